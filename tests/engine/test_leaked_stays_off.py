@@ -13,6 +13,7 @@ from rotator.core.reasons import Reason
 from rotator.core.seen.demand import Demand
 from rotator.core.target import Access, AfterDeadline
 from rotator.engine.commands import Verdict
+from rotator.engine.reconcile import reconcile
 from tests.engine.lab import PATH, POLICY, Lab, command, target
 from tests.engine.promises import FIELD
 from tests.fakes.faults import Kind
@@ -136,6 +137,21 @@ def test_an_enable_that_lands_late_leaves_no_leaked_key_on() -> None:
     command(lab.another("cli").context, lab.targets[0]).rotate(Demand(compromised=True))
     lab.excused.update(lab.account.keys)
     lab.live(12 * HOUR)
+    assert not lab.account.accepts(leaked)
+
+
+def test_a_leaked_key_that_a_person_enables_goes_off_again_though_the_first_try_is_lost() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    leaked = lab.served_hash() or ""
+    lab.excused.add(leaked)
+    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    lab.account.change(leaked, disabled=False)
+    lab.faults.choose = lambda _service, name, _acts: Kind.DIE_BEFORE if name == "disable" else None
+    lab.run(full=True)
+    lab.faults.choose = lambda *_: None
+    lab.clock.sleep(lab.context.settings.claim_timeout.total_seconds() + 5)
+    reconcile(lab.context, lab.targets[0])  # without a listing, it has only the ledger's word
     assert not lab.account.accepts(leaked)
 
 

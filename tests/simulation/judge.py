@@ -5,7 +5,8 @@ by. A person may break a promise by hand. What he broke is excused, and no more 
 
 * a target whose value he removed, or which he made serve a dead key, until it serves a
   working key again, and only while it serves that very value; and so where he disables or
-  deletes an old key after it was let in for a way back to it, right before it is published;
+  deletes an old key, or has it stopped as leaked, after it was let in for a way back to it, right
+  before it is published;
 * a disable or delete that lands after its key was put back, by hand or by a rollback, later
   than the fresh read that allowed it, since the provider has no conditional request; and in
   the same way a delete of a key that he enabled after the look that allowed it;
@@ -121,7 +122,7 @@ class Judge(Promises):
         blind: the processes whose last listing was another account's.
         values: by path, the plaintexts that consumers were served, by hash.
         enabled_at: by hash, when a person last enabled the key.
-        ended_at: by hash, when a person last disabled or deleted the key.
+        ended_at: by hash, when a person last disabled or deleted the key, or it was disabled as leaked.
         tried_at: by hash, when a process last tried the key, and it was let in.
         spent: by hash, each time that consumers spent much, and what was left before.
         may_retire: by target, how often operators asked that all old keys be retired.
@@ -429,9 +430,11 @@ class Judge(Promises):
         for spent_at, before in self.spent[old.hash]:
             if spent_at >= sent.at - self.claim_timeout:
                 most = max(most, before or 0.0)
-        if settings.limit is not None and old.hash in self.strangers:
-            # A person chose that key's limit. The target's counts, less what the key spent.
-            most = max(most, settings.limit - (old.credits.total or 0.0))
+        marker = parse_marker(old.name)
+        made_for_it = marker is not None and marker.target == sent.target.name
+        if settings.limit is not None and not made_for_it:
+            # That key's limit was chosen for another use. The target's counts, less what the key spent.
+            most += max(settings.limit - old.limit, 0.0)
         most = max(most, 0.0)  # a key may spend more than its limit: the last call is not cut off
         if new.limit is None or new.limit > most:
             raise BrokenPromiseError(f"the new key's limit is {new.limit}, not at most {most}")
@@ -513,6 +516,8 @@ class Judge(Promises):
             self.disabled_by_hand(key_hash)  # it was on for so short that nobody saw it
         if self.handing or not self._undoes_a_hand(key_hash):
             self._disabled_since[key_hash] = now
+        if self.leaked_from(key_hash):
+            self.ended_at[key_hash] = now
         if self.handing or self._changed_since_read(key_hash):
             return
         paused = self._is_switched_off(key_hash)

@@ -61,10 +61,9 @@ def _retire_served(ledger: Ledger, *, since: datetime, why: Reason) -> Ledger:
     if ledger.served.is_left_alone:
         return replace(ledger, served=None)  # its owner looks after it
     entry = retire(ledger.served, ledger.secret, since=since, why=why)
-    if ledger.paused is not None and entry.disable_claimed:  # it is off already
-        # If another key took its place, a person restored a ledger that says this of another time.
-        off_since = ledger.paused.at if why is Reason.WITHDRAWN else since
-        entry = replace(entry, since=min(since, off_since), disabled_at=off_since)
+    if ledger.paused is not None and entry.disable_claimed and why is Reason.WITHDRAWN:
+        # It has had its quarantine in the field.
+        entry = replace(entry, since=min(since, ledger.paused.at), disabled_at=ledger.paused.at)
     return replace(ledger.with_entry(entry), served=None)
 
 
@@ -251,7 +250,8 @@ class TakeClaim:
         if self.claim.key is not None and self.claim.kind is ClaimKind.DISABLE:
             if ledger.served is not None and ledger.served.hash == self.claim.key:
                 return replace(ledger, served=replace(ledger.served, disable_claimed=True))
-            return _with_changed(ledger, self.claim.key, disable_claimed=True)
+            works = {"disabled_at": None, "enabled_by_hand": False}  # whatever was remembered
+            return _with_changed(ledger, self.claim.key, disable_claimed=True, **works)
         if self.claim.key is not None and self.claim.kind is ClaimKind.DELETE:
             entry = ledger.entry(self.claim.key)
             left = entry is not None and entry.is_left_to_others
