@@ -90,7 +90,7 @@ class Gate:
         self._queue: list[tuple[Rank, int]] = []
         self._numbers = count()
         self._day = clock.now().date()
-        self._own = self._shared = self._new = 0
+        self._own = self._shared = self._no_sign_ups = 0
         self._refused: str | None = None
         self._refusals: dict[str, Refusals] = {}
 
@@ -160,7 +160,7 @@ class Gate:
             self._next = max(self._next, self._clock.monotonic()) + self._gap
             self._begin_day()
             self._own += 1
-            self._new += place[0] is Rank.SIGN_UP
+            self._no_sign_ups += place[0] is not Rank.SIGN_UP
             return 0.0
 
     def _wait(self, place: tuple[Rank, int]) -> float:
@@ -180,14 +180,14 @@ class Gate:
         self._begin_day()
         if self._per_day is None:
             return False
-        spent = self._own + self._shared >= _SHARE_OF_DAY[rank] * self._per_day
-        many = self._new >= _SHARE_OF_SIGN_UPS * self._per_day
-        return spent or (rank is Rank.SIGN_UP and many)
+        made = self._own + self._shared  # what other processes made may all be sign-ups
+        many = made - self._no_sign_ups >= _SHARE_OF_SIGN_UPS * self._per_day
+        return made >= _SHARE_OF_DAY[rank] * self._per_day or (rank is Rank.SIGN_UP and many)
 
     def _begin_day(self) -> None:
         today = self._clock.now().date()
         if today != self._day:
-            self._day, self._own, self._shared, self._new = today, 0, 0, 0
+            self._day, self._own, self._shared, self._no_sign_ups = today, 0, 0, 0
 
     def _until_midnight(self) -> float:
         now = self._clock.now()

@@ -194,6 +194,22 @@ def test_thousands_of_sign_ups_leave_enough_for_rotations() -> None:
             gate.obtain(rank)
 
 
+def test_sign_ups_do_not_begin_anew_with_each_run_and_own_rotations_take_none_away() -> None:
+    lab = Lab()
+    lab.faults.before_each = lambda *_: None  # a count is no change of a key
+    first, second = (
+        replace(lab.context, gate=Gate(lab.clock, 6000, writes_per_day=100)) for _ in "ab"
+    )
+    for _ in range(60):
+        first.gate.obtain(Rank.SIGN_UP)
+    share_writes(first)
+    share_writes(second)
+    for rank in (*[Rank.SCHEDULED] * 5, *[Rank.SIGN_UP] * 20):
+        second.gate.obtain(rank)
+    with pytest.raises(Transient, match="85 of the account's 100 changes"):
+        second.gate.obtain(Rank.SIGN_UP)
+
+
 def test_writes_of_other_processes_count() -> None:
     lab = Lab()
     lab.faults.before_each = lambda *_: None  # a count is no change of a key
