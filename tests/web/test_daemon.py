@@ -8,6 +8,8 @@ import subprocess
 import urllib.error
 import urllib.request
 
+import httpx
+
 from sandbox.faults import Fault, FaultKind
 from tests.wiring.stand import CALM, DUE, Stand, eventually
 
@@ -153,4 +155,21 @@ def test_what_is_spent_is_on_the_page_and_in_the_metrics_and_is_warned_of(stand:
     eventually(lambda: "target.spending" in stand.audit.read_text(), "people hear of it")
     (told,) = [each for each in stand.events() if each["event"] == "target.spending"]
     assert (told["share"], told["spent"], told["limit"]) == (75, 15.5, 20.0)
+    assert ended(process)[0] == 0
+
+
+def test_a_token_that_was_replaced_in_its_file_is_refused(stand: Stand) -> None:
+    file = stand.folder / "token"
+    file.write_text("leaked")
+    stand.write(more=table(more=f'allowances = {{ file = "{file}" }}'))
+    process, port = running(stand)
+
+    def refused(token: str) -> bool:
+        url = f"http://127.0.0.1:{port}/allowances/billing-api"
+        answer = httpx.get(url, headers={"Authorization": f"Bearer {token}"}, timeout=60)
+        return answer.status_code == 401
+
+    assert not refused("leaked")
+    file.write_text("another")
+    assert (refused("leaked"), refused("another")) == (True, False)
     assert ended(process)[0] == 0
