@@ -51,24 +51,26 @@ def test_one_busy_day_is_no_pace() -> None:
 
 
 @pytest.mark.parametrize(
-    ("day", "today", "month", "last_month", "told"),
+    ("day", "today", "week", "month", "last_month", "runs_away"),
     [
-        (15, 300.0, 356.0, None, "has spent $300.00 today, and about $4.00 a day before"),
-        (15, 300.0, 1700.0, None, ""),
-        (15, 19.0, 19.0, None, ""),
-        (1, 300.0, 300.0, 120.0, "has spent $300.00 today, and about $4.00 a day before"),
-        (1, 300.0, 300.0, 3000.0, ""),
-        (1, 300.0, 300.0, None, ""),
+        (15, 300.0, 304.0, 356.0, None, True),
+        (15, 300.0, 304.0, 1700.0, None, False),
+        (15, 19.0, 19.0, 19.0, None, False),
+        (1, 300.0, 304.0, 300.0, 120.0, True),
+        (1, 300.0, 304.0, 300.0, 3000.0, False),
+        (2, 300.0, 308.0, 304.0, None, True),  # in rotator's first month
+        (22, 25.0, 50.0, 50.0, None, False),  # a target that began yesterday
     ],
 )
 def test_a_program_that_runs_away_is_told_from_a_busy_one(
-    day: int, today: float, month: float, last_month: float | None, told: str
+    day: int, today: float, week: float, month: float, last_month: float | None, runs_away: bool
 ) -> None:
-    at = datetime(2026, 12, day, 4, tzinfo=UTC)
-    spent = Spending(at, Spent(5000.0, today, month, month), NOTHING)
+    at, spent = datetime(2026, 12, day, 4, tzinfo=UTC), Spent(5000.0, today, week, month)
     before = last_month and Period(at, at, {"billing": Amount(last_month)})
-    found = runaways(Books(at, {"billing": spent}), before or None)
-    assert found == ({"billing": told} if told else {})
+    told = {"billing": "has spent $300.00 today, and about $4.00 a day before"}
+    for bought, own_provider in ((spent, NOTHING), (NOTHING, spent)):
+        books = Books(at, {"billing": Spending(at, bought, own_provider)})
+        assert runaways(books, before or None) == (told if runs_away else {})
 
 
 def test_people_hear_of_a_runaway_program_only_if_no_limit_stops_it() -> None:
@@ -91,13 +93,13 @@ def test_status_names_a_runaway_program_without_a_message(
 ) -> None:
     monkeypatch.setattr("rotator.engine.books.is_unsure", lambda _: False)  # around midnight
     stand.call("run", "--once")
-    assert "No limit stops it" not in stand.call("status").output
+    assert "It has no `limit`" not in stand.call("status").output
     now = datetime.now(UTC)
     month = name_of("monthly", window_start("monthly", now) - timedelta(days=1))
     nothing = Period(now, now, {}, Amount()).to_json()
     stand.sandbox.vault.write(f"rotator/spend/{month}", nothing)
     stand.sandbox.account.spend(stand.served(), 870.0)
-    told = "billing-api has spent $870.00 today, and about $0.00 a day before. No limit stops it"
+    told = "billing-api has spent $870.00 today, and about $0.00 a day before. It has no `limit`"
     assert told in stand.call("status").output
     stand.call("run", "--once")
     assert told.partition(" ")[2] in stand.call("history", "billing-api").output

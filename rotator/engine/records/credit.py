@@ -54,7 +54,7 @@ def look_at_credit(context: Context) -> Credit | None:
 
 
 def runaways_now(context: Context) -> dict[str, str]:
-    """Return by target that it spends far more than before, if no limit stops it.
+    """Return by target that it spends far more than before, if its settings name no limit.
 
     Raises:
         ServiceError: Vault did not answer.
@@ -67,7 +67,7 @@ def runaways_now(context: Context) -> dict[str, str]:
         last_month = read_period(context.ledgers, name)
     found = runaways(books, last_month)
     return {
-        each.name: f"{found[each.name]}. No limit stops it: give it one, or stop the program"
+        each.name: f"{found[each.name]}. It has no `limit`: give it one, or stop the program"
         for each in context.fleet.targets(found)
         if each.key.limit in (None, inf)
     }
