@@ -154,6 +154,7 @@ def test_who_has_spent_most_of_a_limit_is_listed_with_limit_and_share(stand: Sta
     for by in ("target", "customer"):
         (acme,) = rows(stand, "--over", "80", "--by", by).values()
         assert (acme["name"], acme["limit"], acme["share"]) == ("customers/acme", "10.0", "0.85")
+        assert acme["cents"] == "850", "no spreadsheet misreads a whole number"
         assert [*acme][:6] == ["period", "name", "spent", "byok", "today", "this_week"]
     nobody = stand.call("spend", "customers", "--over", "90")
     assert (nobody.exit_code, nobody.stderr) == (0, "")

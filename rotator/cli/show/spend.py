@@ -176,10 +176,8 @@ def spend(
     if as_json:
         document(_document(report, rows))
     elif as_csv:
-        head = ("period", "name", "spent", "byok", "today", "this_week", "limit", "share")
-        limits = ((row.allowance and row.allowance.limit, row.share) for row in rows)
-        lines = zip(map(_fields, rows), limits, strict=True)
-        csv_rows(head, ([report.period, *each.values(), *limit] for each, limit in lines))
+        head = ("period", "name", "spent", "byok", "today", "this_week", "limit", "share", "cents")
+        csv_rows(head, ([report.period, *_cells(row)] for row in rows))
     else:
         _print(report, rows, by, whole=not names)
     if not as_json:
@@ -278,6 +276,11 @@ def _fields(row: Row) -> dict[str, Any]:
         "today": None if row.today is None else round(row.today, 6),
         "this_week": None if row.week is None else round(row.week, 6),
     }
+
+
+def _cells(row: Row) -> tuple[object, ...]:
+    limit, cents = row.allowance and row.allowance.limit, round(100 * row.spent.credits)
+    return *_fields(row).values(), limit, row.share, cents
 
 
 def _document(report: Report, rows: Iterable[Row]) -> dict[str, Any]:
