@@ -92,6 +92,7 @@ def test_an_amount_is_read_as_it_is_meant(cell: str, amount: float) -> None:
     ("cell", "told"),
     [
         ("1.000", "can mean 1 or 1000: write 1.00 or 1000"),
+        ("1.000 until 2027-02-01 then 5", "can mean 1 or 1000"),
         ("1,000", "can mean 1 or 1000: write 1.00 or 1000"),
         ("$12,500", "can mean 12.5 or 12500: write 12.50 or 12500"),
         *((cell, "limit must be a number of US dollars") for cell in (

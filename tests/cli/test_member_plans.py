@@ -230,3 +230,101 @@ def test_an_import_says_what_comes_later(stand: Stand) -> None:
     )
     result = stand.call("member", "import", str(listed), "--dry-run")
     assert "acme: later nothing -> plan free from 2099-02-01 00:00 UTC" in result.stdout
+
+
+CREDIT = "[group.plan.credit]\nprepaid = true\n"
+
+
+def in_the_list(stand: Stand, name: str = "acme") -> dict[str, object]:
+    return dict(stand.sandbox.vault.read("customers")["data"][name])
+
+
+def test_a_plan_for_a_while_leaves_the_credit_that_was_paid_for(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS + CREDIT)
+    stand.call("member", "add", "acme", "--plan", "credit", "--limit", "40")
+    stand.call("member", "set", "acme", "--plan", "pro", "--until", "2099-01-12")
+    assert in_the_list(stand)["limit"] == 40
+    stand.call("member", "set", "acme", "--plan", "pro")
+    assert "limit" not in in_the_list(stand)
+
+
+def test_credit_can_begin_on_a_day(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS + CREDIT)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    later = ("member", "set", "acme", "--limit", "20", "--from", "2099-01-01", "--plan")
+    assert stand.call(*later, "free").exit_code == 2, "that plan has a limit of its own"
+    assert stand.call(*later, "credit").exit_code == 0
+    paid = {"plan": "pro until 2099-01-01 then credit", "limit": 20}
+    assert in_the_list(stand).items() >= paid.items()
+
+
+@pytest.mark.parametrize(
+    ("has", "typed", "then"),
+    [
+        ("active until 2099-01-15 then ended", "suspend", None),
+        ("active until 2099-01-15 then ended", "end", "active until 2099-02-01 then ended"),
+        (
+            "active until 2099-01-07 then suspended",
+            "end",
+            "active until 2099-01-07 then suspended until 2099-02-01 then ended",
+        ),
+        (
+            "free until 2099-01-01 then pro",
+            "set --plan free",
+            "free until 2099-01-01 then pro until 2099-02-01 then free",
+        ),
+    ],
+)
+def test_a_change_from_a_day_leaves_what_comes_before_it(
+    stand: Stand, has: str, typed: str, then: str | None
+) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    setting = "plan" if "plan" in typed else "state"
+    patch(stand, acme={setting: has})
+    result = stand.call("member", *typed.split(), "acme", "--from", "2099-02-01")
+    assert result.exit_code == 0, result.output
+    assert in_the_list(stand)[setting] == (then or has)
+
+
+def test_an_import_refuses_a_day_that_has_passed_unless_the_customer_has_it(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    patch(stand, acme={"plan": "pro until 2020-01-08 then free"}, beta={"plan": "pro"})
+    listed = stand.folder / "customers.csv"
+    for name, code in (("acme", 0), ("beta", 2)):
+        listed.write_text(f"member,plan\n{name},pro until 2020-01-08 then free\n")
+        result = stand.call("member", "import", str(listed))
+        assert result.exit_code == code, result.output
+    assert "customers.csv:2: 2020-01-08 has passed" in result.stderr
+
+
+def test_the_list_names_settings_that_do_not_count_and_does_not_save_them(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    patch(stand, acme={"plan": "pro until 2099-01-01 then fre"})
+    assert "acme" in stand.call("member", "list").stderr
+    assert stand.call("member", "list", "--csv").stdout.splitlines()[1] == "acme"
+
+
+def test_a_list_that_cannot_know_who_is_near_a_limit_does_not_say_nobody(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rotator.cli.customers.member_list.FEW_CUSTOMERS", 1)
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    patch(stand, acme={}, beta={})
+    result = stand.call("member", "list", "--over", "80")
+    assert result.exit_code == 2
+    assert "rotator spend customers --over 80" in " ".join(result.stderr.split())
+
+
+def test_a_customer_gets_a_new_name_and_is_served_all_the_time(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    assert stand.call("member", "add", "apex", "--plan", "pro").exit_code == 0
+
+    def working() -> set[str]:
+        keys = stand.issued().values()
+        return {each["name"].split("/")[-2] for each in keys if not each["disabled"]}
+
+    assert working() == {"acme", "apex"}
+    assert stand.call("member", "end", "acme").exit_code == 0
+    assert (working(), limits(stand)["apex"]) == ({"apex"}, 50)

@@ -12,7 +12,7 @@ from rotator.core.account.keys import Spent
 from rotator.core.customers.dated import changing, steps, to_come
 from rotator.core.customers.group import MemberPlan
 from rotator.core.customers.member import Mistake
-from rotator.core.customers.members import follow
+from rotator.core.customers.members import follow, lowers
 from rotator.core.customers.old_list import one_by_one
 from rotator.core.customers.roster import (
     Followed,
@@ -160,3 +160,22 @@ def test_a_number_is_an_amount_only_of_a_limit() -> None:
     assert [each for _, each in steps("plan", changing("2027", RENEWS, "pro"))] == ["2027", "pro"]
     with pytest.raises(Mistake):
         list(steps("plan", "pro until then"))
+
+
+def test_what_was_spent_matters_for_a_downgrade_on_a_later_day() -> None:
+    before = follow(PLANS, Roster(), {name: {"plan": "pro"} for name in MANY}, NOW).roster
+    later = {name: {"plan": NO_MORE_PRO} for name in MANY}
+    assert lowers(PLANS, before, follow(PLANS, before, later, NOW).roster)
+
+
+def test_who_pays_until_a_day_has_the_plan_at_once_and_only_the_end_waits() -> None:
+    found = follow(PLANS, Roster(), {name: {"plan": "free"} for name in MANY}, NOW)
+    paid = {name: {"plan": "pro", "state": TRIAL} for name in MANY}
+    for _ in range(2):
+        found = follow(PLANS, found.roster, paid, NOW + HOUR)
+        assert len(found.waiting) == len(MANY)
+        assert {(each.plan, len(each.dated)) for each in found.roster.members.values()} == {
+            ("pro", 0)
+        }
+    agreed = follow(PLANS, found.roster, paid, NOW + HOUR, release=True)
+    assert all(each.dated == {"state": TRIAL} for each in agreed.roster.members.values())

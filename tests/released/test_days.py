@@ -1,9 +1,11 @@
-"""Customers' settings that have a day, while release 3 runs beside."""
+"""Customers' settings that have a day, while release 2 or 3 runs beside."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+
+import pytest
 
 from tests.daemon.test_members import GROUP
 from tests.released.stages import Program
@@ -12,11 +14,12 @@ from tests.wiring.stand import Stand
 TRIAL = {"state": "active until 2099-01-15 then ended"}
 
 
-def test_release_3_forgets_no_day_and_gives_new_customers_with_one_no_key(
-    stand: Stand, released: Callable[[int], Path]
+@pytest.mark.parametrize("release", [2, 3])
+def test_a_release_forgets_no_day_and_gives_new_customers_with_one_no_key(
+    stand: Stand, released: Callable[[int], Path], release: int
 ) -> None:
     stand.write([], more=GROUP)
-    earlier, today, vault = Program(stand, released(3)), Program(stand), stand.sandbox.vault
+    earlier, today, vault = Program(stand, released(release)), Program(stand), stand.sandbox.vault
     vault.write("customers", {"acme": TRIAL})
     today.do("run --once")
     vault.write("customers", {"acme": TRIAL, "beta": TRIAL, "gamma": {"state": "active"}})

@@ -213,6 +213,8 @@ def _value(name: str, cell: str) -> str | float:
         return cell
     cell = " ".join(cell.lower().split())
     if is_dated(name, cell):
+        for word in cell.split() if name == "limit" else ():
+            _amount(word)  # it refuses one that can mean two
         for _, each in steps(name, cell):
             read_access(each) if name == "state" else read_setting(name, each)
         return cell

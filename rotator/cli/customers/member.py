@@ -17,7 +17,7 @@ from rotator.cli.customers.member_import import import_
 from rotator.cli.customers.member_list import list_
 from rotator.cli.customers.member_suspend import suspend as suspend_customers
 from rotator.cli.root import Session
-from rotator.core.customers.dated import changing, instead, to_come, value_at
+from rotator.core.customers.dated import changing, from_day, instead, to_come, value_at
 from rotator.core.customers.member import (
     DEFAULT,
     SETTINGS,
@@ -162,8 +162,9 @@ def set_(session: Session, /, *, names: tuple[str, ...], until: datetime | None,
     if until is not None and starts is not None:
         raise click.UsageError("give --from or --until, not both")
     default = until is not None and DEFAULT in settings.values()
-    if settings.keys() not in ({"plan"}, {"limit"}) or default:
-        needs = "need a --plan, or a --limit without a period, as in --limit 100"
+    is_credit = starts is not None and settings.keys() == {"plan", "limit"}
+    if (settings.keys() not in ({"plan"}, {"limit"}) and not is_credit) or default:
+        needs = "need either a --plan, or a --limit without a period, as in --limit 100"
         raise click.UsageError(f"--from and --until {needs}")
     if until is not None and "limit" in settings:
         return change(session, names, settings, until=until, **how)
@@ -176,24 +177,29 @@ def _on_day(
     ends: datetime | None,
     member: Member,
     now: datetime,
-) -> dict[str, str]:
+) -> dict[str, Any]:
     """Return settings that count from a day on, or until one. Else those count that the customer has."""
-    del now
     has = {"state": member.access, "plan": member.plan, "limit": written(member.limit)}
-    ((name, value),) = settings.items()
-    own = DEFAULT if has[name] is None else has[name]
+    name = next(each for each in has if each in settings)  # a limit beside a plan is credit for it
+    value, own = settings[name], DEFAULT if has[name] is None else has[name]
+    when = starts or ends
+    assert when is not None  # or there is no day
+    then = value_at(name, member.dated.get(name, str(own)), when)
+    if value == "suspended" and then == "ended":
+        return {name: instead(name, own, member.dated, now)}
     if starts is not None:
-        if value == "suspended":  # who is served again still ends on their day
-            value = instead(name, value, member.dated, starts)
-        return {name: changing(own, starts, value)}
-    assert ends is not None  # or there is no day
-    own = value_at(name, member.dated.get(name, str(own)), ends)
-    if own == value:
+        told = from_day(name, own, when, value, member.dated, now)
+        # Who is suspended still ends on their day.
+        return {
+            **settings,
+            name: instead(name, told, member.dated, when) if value == "suspended" else told,
+        }
+    if then == value:
         told = (
             f"{name} {value} counts then, too: `--{name} NAME --from DAY` says what comes after it"
         )
         raise click.UsageError(told)
-    return {name: changing(value, ends, instead(name, own, member.dated, ends))}
+    return {name: changing(value, when, instead(name, then, member.dated, when))}
 
 
 def _resumed(member: Member, now: datetime) -> dict[str, str]:
@@ -233,7 +239,8 @@ def suspend(session: Session, /, *, names: tuple[str, ...], **how: Any) -> int:
 def resume(session: Session, /, *, names: tuple[str, ...], **how: Any) -> int:
     """Switch the keys of suspended or ended customers on again.
 
-    Customers on a trial still end on their day, unless you add --stay.
+    Customers who are on a trial, or have cancelled, still end on their day, unless you add
+    --stay.
 
     \b
     Examples:
@@ -255,7 +262,7 @@ def end(session: Session, /, *, names: tuple[str, ...], **how: Any) -> int:
     \b
     Examples:
       rotator member end acme
-      rotator member end acme --from 2027-02-01
+      rotator member end acme --from 2027-02-01     `member resume acme --stay` takes it back
     """
     starts = how.pop("from")
     if starts is None:

@@ -19,7 +19,7 @@ from rotator.cli.customers.customer_list import CustomerList, Mistake, WrongList
 from rotator.cli.customers.member_change import save
 from rotator.cli.output import counted, say, warn
 from rotator.cli.root import Session
-from rotator.core.customers.dated import what_comes
+from rotator.core.customers.dated import is_dated, steps, what_comes
 from rotator.core.customers.group import Group
 from rotator.core.customers.member import SETTINGS, Member
 from rotator.core.customers.roster import Followed, Roster
@@ -63,6 +63,7 @@ def import_(session: Session, *, file: Path, dry_run: bool, group: str | None) -
         context = services.context()
         services.groups.follow(context)
         known = services.groups.roster(chosen)
+        mistakes += tuple(_days_gone_by(listed, known, context.clock.now()))
         try:
             foreseen = services.groups.foresee(context, chosen, settings)
         except WrongSettings as wrong:
@@ -93,6 +94,17 @@ def import_(session: Session, *, file: Path, dry_run: bool, group: str | None) -
         warn(str(who_waits(chosen, waiting)))
         return exits.ATTENTION
     return exits.DONE
+
+
+def _days_gone_by(listed: CustomerList, known: Roster, now: datetime) -> Iterator[Mistake]:
+    """Yield new settings whose day is over. With last year's number, a trial would end at once."""
+    for name, row in listed.rows.items():
+        has = known.members[name].dated if name in known.members else {}
+        for each, told in row.settings.items():
+            if is_dated(each, told) and told != has.get(each):
+                _, (day, _), *_ = steps(each, str(told))
+                if day <= now:
+                    yield Mistake(row.line, f"{day:%Y-%m-%d} has passed: write what counts now")
 
 
 def _misspelt(listed: CustomerList, before: Roster, after: Roster) -> dict[str, str]:

@@ -57,8 +57,12 @@ def list_(
         targets = tuple(chosen.targets(roster))
         elsewhere = services.groups.elsewhere()
         served = [each for each in targets if each.name not in elsewhere]
-        lists = (each for each in services.groups.members() if each.group == chosen)
-        waiting = {name for each in lists for name in each.followed.waiting}
+        if over is not None and len(served) > FEW_CUSTOMERS:
+            told = f"`rotator spend {chosen.name} --over {over}` shows them"
+            raise click.UsageError(f"too many customers to ask what each has spent: {told}")
+        lists = [each.followed for each in services.groups.members() if each.group == chosen]
+        waiting = {name for each in lists for name in each.waiting}
+        wrong = {name for each in lists for name in each.mistakes}
         now = context.clock.now()
         seen = _looked_at(context, served)
     spending = {name: use_of(each) for name, each in seen.items()}
@@ -70,9 +74,11 @@ def list_(
         for (name, each), target in zip(roster.members.items(), targets, strict=True)
         if over is None or 100 * _share(spending.get(name)) >= over
     }
+    if wrong:
+        warn(f"settings with a mistake do not count: {few(sorted(wrong))}. See `rotator status`")
     if as_csv:
         odd = {name for name, (each, _) in rows.items() if not _fits_a_row(chosen, each)}
-        odd = rows.keys() & {*odd, *by_hand, *waiting}
+        odd = rows.keys() & {*odd, *by_hand, *waiting, *wrong}
         cells = {name: _cells(chosen, each) for name, (each, _) in rows.items() if name not in odd}
         csv_rows(("member", "state", *SETTINGS), ([n, *cells.get(n, ())] for n in sorted(rows)))
         if odd:
@@ -140,9 +146,7 @@ def _looked_at(context: Context, customers: Collection[Target]) -> dict[str, Sna
 
 def _fits_a_row(group: Group, each: Member) -> bool:
     """Tell whether an import takes what was accepted. Credit for a later plan is only in the list."""
-    words = each.dated.get("plan", "").split()
-    is_prepaid = any(plan.prepaid and name in words for name, plan in group.plans.items())
-    return not (is_prepaid or group.is_cut(each) or group.exceeds(each))
+    return not (group.buys(each.dated.get("plan")) or group.is_cut(each) or group.exceeds(each))
 
 
 def _cells(group: Group, each: Member) -> Iterator[object]:

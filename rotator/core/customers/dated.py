@@ -80,6 +80,16 @@ def instead(name: str, value: Any, dated: Mapping[str, str], now: datetime) -> A
     return value
 
 
+def from_day(
+    name: str, has: Any, day: datetime, value: Any, dated: Mapping[str, str], now: datetime
+) -> Any:
+    """Return a setting that gets a value on a day. What comes before stays, but a day for the same is moved."""
+    for begins, each, after in to_come(dated, now):
+        if each == name and begins < day and after != value:
+            has = changing(has, begins, after)
+    return changing(has, day, value)
+
+
 def what_comes(dated: Mapping[str, str], now: datetime) -> str:
     """Say which settings will change, to what and when."""
     return "; ".join(

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from dataclasses import field as by_default
 from math import floor, inf
 from typing import Literal
 
-from rotator.core.customers.member import AS_GROUP, Member, Raise
+from rotator.core.customers.dated import steps
+from rotator.core.customers.member import AS_GROUP, Member, Mistake, Raise
 from rotator.core.customers.roster import Roster
 from rotator.core.target import (
     NEVER,
@@ -92,6 +94,13 @@ class Group:
         """Tell whether a member can spend what it bought."""
         plan = self.plans.get(member.plan) if member.plan is not None else None
         return plan is not None and plan.prepaid
+
+    def buys(self, plan: object) -> bool:
+        """Tell whether a plan as it is written, maybe with days, is a prepaid one at some time."""
+        with suppress(Mistake):
+            named = (self.plans.get(each) for _, each in steps("plan", str(plan)))
+            return any(each is not None and each.prepaid for each in named)
+        return False
 
     def _limit_for(self, member: Member) -> float | None:
         """Return the amount that a member's settings, its plan or the group name, or None."""

@@ -79,16 +79,22 @@ class Mistake(ValueError):
     """A member's settings cannot be used. The message has nothing of what somebody wrote."""
 
 
-def patched(before: Any, settings: Mapping[str, Any]) -> dict[str, Any]:
+def patched(
+    before: Any, settings: Mapping[str, Any], buys: Callable[[Any], bool] = lambda _: False
+) -> dict[str, Any]:
     """Return a member's settings as written, with some of them changed.
 
     With a new plan, a limit of its own goes: it would not count. So does a misspelt name of what is set.
+
+    Args:
+        buys: tells whether a plan is prepaid on some day. Between two of those, the limit stays.
     """
     try:
         known = as_settings(before) if before is not None else {}
     except Mistake:
         known = {}  # the new settings replace what could not be read as settings
-    replaced = {*settings, *(OWN if "plan" in settings else ())}
+    keeps = buys(known.get("plan")) and buys(settings.get("plan"))
+    replaced = {*settings, *(OWN if "plan" in settings and not keeps else ())}
     return {name: x for name, x in known.items() if _spelt(name) not in replaced} | {**settings}
 
 

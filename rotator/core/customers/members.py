@@ -15,7 +15,7 @@ from math import inf
 from typing import Any
 
 from rotator.core.account.keys import HIGHEST_LIMIT
-from rotator.core.customers.dated import is_dated, steps, to_come, value_at
+from rotator.core.customers.dated import is_dated, to_come, value_at
 from rotator.core.customers.group import Group
 from rotator.core.customers.member import (
     AS_GROUP,
@@ -92,8 +92,11 @@ def follow(
         if name in named:
             member = replace(member, stopped_at=None)
         elif known is not None:
-            if stops_later or _stops(group, known, member, spent.get(name), now):
+            if _stops(group, known, member, spent.get(name), now):
                 stops[name], member = replace(member, stopped_at=now), known
+            elif stops_later:  # only the days wait: what counts today may have been paid for
+                days = {each: told for each, told in known.dated.items() if each in member.dated}
+                stops[name], member = replace(member, stopped_at=now), replace(member, dated=days)
             elif _SOON_SPENT <= group.may_spend(member) > group.may_spend(known):
                 member = replace(member, stopped_at=None)
         after[name] = member
@@ -128,13 +131,16 @@ def _limit_of(member: Member) -> tuple[object, ...]:
 def lowers(group: Group, before: Roster, after: Roster) -> bool:
     """Tell whether a member may spend less than before, so that it matters what it has spent.
 
-    That may also be so if the limit resets at another time.
+    That may also be so if the limit resets at another time, or from a later day on.
     """
     both = ((known, after.members.get(name)) for name, known in before.members.items())
     return any(
         member is not None
         and (limit := group.may_spend(member)) >= _SOON_SPENT
-        and (limit < group.may_spend(known) or member.limit_reset != known.limit_reset)
+        and (
+            limit < group.may_spend(known)
+            or (member.limit_reset, member.dated) != (known.limit_reset, known.dated)
+        )
         for known, member in both
     )
 
@@ -320,8 +326,7 @@ def _is_idle(group: Group, member: Member, value: Any) -> bool:
     if not group.plans and member.plan is None:
         return False
     settings = as_settings(value)
-    plans = [each for _, each in steps("plan", member.dated.get("plan", member.plan or DEFAULT))]
-    buys = any(group.is_prepaid(replace(member, plan=each)) for each in plans)
+    buys = group.buys(member.dated.get("plan", member.plan))
     return any(
         settings.get(each) not in (None, DEFAULT, written(getattr(member, each)))
         for each in OWN

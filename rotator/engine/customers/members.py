@@ -216,7 +216,7 @@ class Groups:
         mistakes: dict[str, str] = {}
         waiting: tuple[str, ...] = ()
         for path, chosen in self._by_path(group, settings):
-            read, changed = changed_in(context, path, chosen)
+            read, changed = changed_in(context, group, path, chosen)
             whole = {**fields_of(read), **changed}
             known, vault_now = self._roster_at(group, path), read.vault_time
             waiting += follow_now(context, group, known, whole, vault_now).waiting
@@ -246,7 +246,7 @@ class Groups:
         """
         news: dict[str, Mapping[str, Any]] = {}
         for path, chosen in self._by_path(group, settings):
-            read, changed = changed_in(context, path, chosen)
+            read, changed = changed_in(context, group, path, chosen)
             fields = fields_of(read)
             news |= {name: chosen[name] for name in chosen if changed[name] != fields.get(name)}
         return news
@@ -292,7 +292,7 @@ class Groups:
                 for each in on_one_list(self._groups, group) if known else ():
                     who, given = known if named else (), here if each.leads else None
                     accept(context, each, path, named=who, raises=given, settings=known)
-                patch(context, path, chosen)
+                patch(context, group, path, chosen)
             except ServiceError as error:
                 failed |= dict.fromkeys(chosen, error)
         return failed

@@ -120,8 +120,8 @@ class Members:
                 f"old {old.version}",
                 f"version {old.version} of {path} is an earlier list, and rotator kept the "
                 f"last changes for {few(old.names, _NAMED)}",
-                f"`vault kv rollback -mount={mount} -version={old.version} {rest}` within two days writes it "
-                "once more, and then it counts",
+                f"`vault kv rollback -mount={mount} -version={old.version} {rest}` within two days makes it "
+                "count, but takes back later writes. Or make the same change once more",
             )
         if (number := len(followed.roster.members)) > _MANY:
             yield Note(
@@ -245,7 +245,7 @@ def accept(
             if found.followed.roster != before or not stored.version:
                 _write(context, group, path, stored, before, found.followed.roster)
                 if tells and before.members and found.live:
-                    patch(context, path, {})
+                    patch(context, group, path, {})
         except CheckAndSetConflict:  # another process was first
             continue
         except TooLarge:
@@ -257,9 +257,11 @@ def accept(
     raise Transient("vault", f"follow {path}", "other processes keep changing it")
 
 
-def patch(context: Context, path: str, settings: Mapping[str, Mapping[str, Any]]) -> None:
+def patch(
+    context: Context, group: Group, path: str, settings: Mapping[str, Mapping[str, Any]]
+) -> None:
     for _ in range(_TRIES):
-        read, changed = changed_in(context, path, settings)
+        read, changed = changed_in(context, group, path, settings)
         try:
             context.secrets.write(path, SecretFields({**fields_of(read), **changed}), read.version)
         except CheckAndSetConflict:  # a sign-up service was first
@@ -269,14 +271,16 @@ def patch(context: Context, path: str, settings: Mapping[str, Mapping[str, Any]]
 
 
 def changed_in(
-    context: Context, path: str, settings: Mapping[str, Mapping[str, Any]]
+    context: Context, group: Group, path: str, settings: Mapping[str, Mapping[str, Any]]
 ) -> tuple[SecretVersion, Mapping[str, Mapping[str, Any]]]:
     """Return the members' secret, and all settings of some members with the changes."""
     read = context.secrets.read(path)
     if read.version and read.fields is None:
         raise Refused("vault", f"change {path}", f"it is deleted\n{_undelete(path, read.version)}")
     fields = fields_of(read)
-    return read, {name: patched(fields.get(name), each) for name, each in settings.items()}
+    return read, {
+        name: patched(fields.get(name), each, group.buys) for name, each in settings.items()
+    }
 
 
 def fields_of(read: SecretVersion) -> Mapping[str, Any]:
@@ -296,7 +300,7 @@ def _followed(
 ) -> Members:
     """Follow a members' secret. If it is an earlier list, follow what it will be once it is mended."""
     read, changed = (
-        changed_in(context, path, settings) if settings else (context.secrets.read(path), {})
+        changed_in(context, group, path, settings) if settings else (context.secrets.read(path), {})
     )
     fields, now, fixed = fields_of(read), read.vault_time, None
     known = before
