@@ -187,7 +187,7 @@ def _fresh_grace(snapshot: Snapshot) -> frozenset[str]:
     ledger, version = snapshot.ledger, snapshot.ledger.version_seen()
     between = versions_since(snapshot, version) if version is not None else None
     digests = [snapshot.versions.get(each) for each in between or ()]
-    if between is None or None in digests:
+    if between is None or None in digests or not snapshot.secret.live:
         return frozenset(each.hash for each in ledger.retiring)
     return frozenset(each.hash for each in ledger.retiring if each.value_sha256 in digests)
 
