@@ -470,7 +470,7 @@ class Judge(Promises):
         """
         served = {each for each in self._where_served(key_hash) if not paused or self._needs(each)}
         if not self.leaked_from(key_hash) and any(
-            not self._may_be_unseen(name, key_hash) for name in served
+            not self._may_be_unseen(name, key_hash, self.served_since[name]) for name in served
         ):
             return True
         self.by_hand |= {(name, key_hash) for name in self._where_served(key_hash)}
@@ -483,14 +483,14 @@ class Judge(Promises):
             return False
         return known and name not in self.paused_at and self.named[name].access is Access.ACTIVE
 
-    def _may_be_unseen(self, name: str, key_hash: str) -> bool:
-        """Tell whether the remover of a key cannot know yet, or ever, that a target serves it.
+    def _may_be_unseen(self, name: str, key_hash: str, since: datetime) -> bool:
+        """Tell whether the remover of a key cannot know yet, or ever, that a target got it.
 
         What is put into a field that it does not have in its file is known by a ledger, or not at all.
         """
         book, sent = self.book(name), self.sent
         outside = sent is not None and name not in sent.file
-        is_new = self.account.now() - self.served_since[name] < self.resync
+        is_new = self.account.now() - since < self.resync
         return is_new or (outside and (book is None or not book.knows(key_hash)))
 
     def _changed_since_read(self, key_hash: str) -> bool:
@@ -533,7 +533,7 @@ class Judge(Promises):
         if last is None or name is None or self._asked_to_go(key_hash, name, sent):
             return
         remover = sent.intent.target if sent.intent is not None else name
-        if name != remover and now - self.put_at[key_hash] < self.resync:
+        if name != remover and self._may_be_unseen(name, key_hash, self.put_at[key_hash]):
             return  # nor could anybody know that another target has had it since
         self._check_drained(key_hash, name, sent, now - last)
 
