@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+import pytest
+
 from rotator.core.reasons import Reason
 from rotator.core.seen.demand import Demand
 from rotator.core.target import Access, AfterDeadline
@@ -153,6 +155,34 @@ def test_a_leaked_key_that_a_person_enables_goes_off_again_though_the_first_try_
     lab.clock.sleep(lab.context.settings.claim_timeout.total_seconds() + 5)
     reconcile(lab.context, lab.targets[0])  # without a listing, it has only the ledger's word
     assert not lab.account.accepts(leaked)
+
+
+@pytest.mark.parametrize("call", ["list_ledgers", "append"])
+def test_a_process_that_stood_still_does_not_enable_a_key_that_leaked_meanwhile(call: str) -> None:
+    lab = Lab()
+    lab.run(full=True)
+    leaked = lab.served_hash() or ""
+    lab.excused.add(leaked)
+    let(lab, "app", Access.SUSPENDED)
+    enabled: list[str] = []
+    lab.account.on_enable = enabled.append
+
+    def stands_still(_service: str, name: str, _acts: bool) -> Kind | None:
+        is_next = call == "append" and lab.faults.calls[-2] != "vault.write_ledger"
+        ledger = lab.ledger()
+        if ledger and not ledger.paused and name == call and (is_next or call != "append"):
+            lab.faults.choose = lambda *_: None
+            return Kind.SLOW
+        return None
+
+    def meanwhile(seconds: float) -> None:
+        command(lab.another("cli").context, lab.targets[0]).rotate(Demand(compromised=True))
+        lab.clock.sleep(seconds)
+
+    lab.faults.choose, lab.faults.sleep = stands_still, meanwhile
+    let(lab, "app", Access.ACTIVE)
+    assert lab.served_hash() != leaked, "the emergency came in between"
+    assert not enabled
 
 
 def test_a_key_is_not_enabled_for_a_moment_before_its_target_is_suspended_again() -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 from rotator.core.life.removal import others_unread
 from rotator.core.memory import edits
@@ -59,7 +60,7 @@ def disable(attempt: Attempt, change: Disable) -> None:
         if may_be_enabled(_as_heard_by_now(attempt, entry.hash), entry.hash):
             try:
                 _enable(attempt, entry.hash)
-            except ServiceError as error:  # the next pass, which begins at once, tries again
+            except (ServiceError, ChangeFailed) as error:  # the next pass tries again at once
                 log.error("target %s: %s", attempt.snapshot.target.name, error)
         raise ChangeFailed(Reason.STILL_SERVED, ending=edits.DropClaim(), quiet=True)
     # A quarantine that began with Vault's whole second would be cut short by a part of one.
@@ -90,7 +91,8 @@ def enable(attempt: Attempt, change: Enable) -> None:
     """Enable a served key; this needs no claim.
 
     Raises:
-        ChangeFailed: it leaked from a target that this process had not looked at.
+        ChangeFailed: it leaked from a target that this process had not looked at, or may have
+            while this process stood still.
         ServiceError: as the call raised it.
     """
     look_at_others(attempt.context, attempt.snapshot.target.name, EMERGENCY)
@@ -112,8 +114,14 @@ def _as_heard_by_now(attempt: Attempt, key: str) -> Snapshot:
 def _enable(attempt: Attempt, key: str) -> None:
     event = attempt.intent(KeyEnable, "enable", reason=Reason.DISABLED_BY_US, key_hash=key)
     attempt.touched = (*attempt.touched, key)
-    issuer = attempt.context.issuer
-    audited(attempt.context, event, lambda: issuer.set_disabled(key, disabled=False))
+    context = attempt.context
+
+    def assert_not_stalled() -> None:  # no claim keeps an emergency away meanwhile
+        if (context.clock.now() - attempt.snapshot.now).total_seconds() > STALLED:
+            raise ChangeFailed(Reason.READ_STALE, quiet=True)
+
+    call = partial(context.issuer.set_disabled, key, disabled=False)
+    audited(context, event, call, guard=assert_not_stalled)
 
 
 def _begin(attempt: Attempt, change: Disable | Delete) -> RetiringKey:
