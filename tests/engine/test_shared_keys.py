@@ -78,6 +78,16 @@ def test_a_key_stays_on_that_a_target_of_another_file_with_the_same_state_serves
     assert SEARCH in sentences(lab.run())
 
 
+def test_a_key_that_somebody_else_disabled_is_not_deleted_while_another_file_serves_it() -> None:
+    lab, key = shared("search")
+    configure(lab, "app")
+    lab.run(full=True)
+    rotate(lab)
+    lab.account.change(key, disabled=True)
+    lab.live(LONG)
+    assert key in lab.account.keys, "whoever disabled it can still enable it"
+
+
 def test_an_old_key_stays_that_somebody_puts_back_where_no_configuration_looks_any_more() -> None:
     lab, key = shared("search")
     value = lab.vault.current(SEARCH)

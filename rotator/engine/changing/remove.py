@@ -165,7 +165,7 @@ def _assert_others_known(attempt: Attempt, entry: RetiringKey, *, hurried: bool)
     seconds = EMERGENCY if hurried else None
     unread = look_at_others(attempt.context, attempt.snapshot.target.name, seconds)
     if not (hurried or entry.never_served):
-        if entry.disabled_at is None and not unread:
+        if not unread:
             unheard = hear_other_ledgers(attempt.context)
             unread = ("other configurations' ledgers",) if isinstance(unheard, Transient) else ()
         hear_again(attempt.context, attempt.snapshot.target.name, entry.hash)
