@@ -239,6 +239,21 @@ def test_a_person_who_names_a_leaked_key_gets_it_back_whoever_else_had_it() -> N
     assert lab.account.accepts(leaked)
 
 
+def test_a_key_that_a_person_wanted_back_does_not_leak_again_by_what_a_daemon_remembers() -> None:
+    lab = Lab(targets=(target(), target("search", path=SEARCH)))
+    lab.vault.put(SEARCH, {"OTHER": "stays"})
+    lab.run(full=True)
+    key, value = lab.served_hash() or "", value_in(lab)
+    lab.excused.add(key)
+    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    lab.run(full=True)
+    command(lab.another("back").context, lab.targets[0]).roll_back(key)
+    lab.vault.put(SEARCH, {FIELD: value})
+    reconcile(lab.context, lab.targets[1])  # it has not looked at app since
+    assert lab.account.accepts(key)
+    assert lab.served_hash(SEARCH) == key
+
+
 def test_who_does_not_know_the_other_targets_looks_at_them_before_a_key_is_enabled() -> None:
     lab, leaked = sharing()
     lab.excused.add(leaked)

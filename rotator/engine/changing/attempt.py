@@ -149,6 +149,11 @@ class Attempt:
         assert self.claim is not None
         return self.claim
 
+    def as_heard_by_now(self, key: str) -> Snapshot:
+        """Return what was seen, with what other targets' ledgers are known to say of a key by now."""
+        words = self.context.fleet.words(self.snapshot.target.name, [key])
+        return replace(self.snapshot, words=words, now=self.context.clock.now())
+
     def late_now(self) -> datetime:
         """Return the later of the two clocks, as of now."""
         return max(self.context.clock.now(), self.snapshot.vault_now)

@@ -17,7 +17,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.stages import Should, durations
 from rotator.core.rules.wish import is_leaked, may_be_enabled, wish
 from rotator.core.seen.changes import Delete, Disable, Enable
-from rotator.core.seen.snapshot import VAULT_SECOND, Snapshot
+from rotator.core.seen.snapshot import VAULT_SECOND
 from rotator.core.target import HookEvent, SecretRef
 from rotator.engine.changing.attach import leave_lists
 from rotator.engine.changing.attempt import STALLED, Attempt, ChangeFailed, obtain_place
@@ -57,7 +57,7 @@ def disable(attempt: Attempt, change: Disable) -> None:
     if _serves(change.secret, entry, read) or _served_where_configured(
         attempt, change, entry, read
     ):
-        if may_be_enabled(_as_heard_by_now(attempt, entry.hash), entry.hash):
+        if may_be_enabled(attempt.as_heard_by_now(entry.hash), entry.hash):
             try:
                 _enable(attempt, entry.hash)
             except (ServiceError, ChangeFailed) as error:  # the next pass tries again at once
@@ -98,17 +98,10 @@ def enable(attempt: Attempt, change: Enable) -> None:
     look_at_others(attempt.context, attempt.snapshot.target.name, EMERGENCY)
     hear_other_ledgers(attempt.context, EMERGENCY)
     hear_again(attempt.context, attempt.snapshot.target.name, change.key)
-    if is_leaked(_as_heard_by_now(attempt, change.key), change.key):
+    if is_leaked(attempt.as_heard_by_now(change.key), change.key):
         raise ChangeFailed(Reason.PUT_BACK_COMPROMISED, quiet=True)
     obtain_place(attempt)
     _enable(attempt, change.key)
-
-
-def _as_heard_by_now(attempt: Attempt, key: str) -> Snapshot:
-    """Return what was seen, with what other targets' ledgers are known to say of a key by now."""
-    context, snapshot = attempt.context, attempt.snapshot
-    words = context.fleet.words(snapshot.target.name, [key])
-    return replace(snapshot, words=words, now=context.clock.now())
 
 
 def _enable(attempt: Attempt, key: str) -> None:
@@ -196,7 +189,7 @@ def _look_again_if_stale(attempt: Attempt, change: Disable | Delete, entry: Reti
     """
     looked = attempt.observation.looked_at.get(entry.hash)
     now = attempt.context.clock.monotonic()
-    heard = _as_heard_by_now(attempt, entry.hash)
+    heard = attempt.as_heard_by_now(entry.hash)
     news = heard.words.get(entry.hash) != attempt.snapshot.words.get(entry.hash)
     if looked is not None and now - looked <= _freshness(attempt) and not news:
         return

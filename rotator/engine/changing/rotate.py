@@ -6,6 +6,7 @@ the claim in the ledger says what was begun, and the next pass settles it.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 
 from rotator.core.account.attachments import joined
@@ -15,12 +16,14 @@ from rotator.core.memory import edits
 from rotator.core.memory.ledger import ClaimKind, RetiringKey
 from rotator.core.reasons import NO_NEW_KEY, Reason
 from rotator.core.rules.protection import configured
+from rotator.core.rules.wish import is_leaked
 from rotator.core.seen.changes import RollBack, Rotate
 from rotator.core.seen.snapshot import SecretSeen, Snapshot, ValueSeen
 from rotator.core.target import SecretRef
 from rotator.engine.changing.attach import attach, attach_at_once, inherited
 from rotator.engine.changing.attempt import Attempt, ChangeFailed, obtain_place, repeating
 from rotator.engine.observing.observe import holds, read_value, secret_of, secret_seen
+from rotator.engine.observing.others import hear_again
 from rotator.engine.records.audit import audited
 from rotator.errors import (
     CheckAndSetConflict,
@@ -51,6 +54,7 @@ def rotate(attempt: Attempt, change: Rotate) -> None:
     Raises:
         ChangeFailed, ServiceError: it stopped; the message says where.
     """
+    _assert_still_leaked(attempt)
     obtain_place(attempt)
     is_refused = attempt.urgent and attempt.reason is not Reason.EXPIRING
     hurried = is_refused or change.leaked is not None
@@ -99,6 +103,16 @@ def roll_back(attempt: Attempt, change: RollBack) -> None:
         unguarded=unguarded,
     )
     _record(attempt, edits.Promote(following(seen.ledger, served), Reason.PUT_ASIDE))
+
+
+def _assert_still_leaked(attempt: Attempt) -> None:
+    """Ask again before another ledger's word becomes ours: a person may have wanted the key back there."""
+    served = attempt.snapshot.ledger.served
+    if attempt.reason is Reason.PUT_BACK_COMPROMISED and served and not served.compromised:
+        with suppress(ServiceError):  # then it has leaked
+            hear_again(attempt.context, attempt.snapshot.target.name, served.hash)
+        if not is_leaked(attempt.as_heard_by_now(served.hash), served.hash):
+            raise ChangeFailed(Reason.READ_STALE, quiet=True)
 
 
 def _create(attempt: Attempt, new: NewKey) -> None:
