@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections.abc import Iterator
 from dataclasses import replace
@@ -17,6 +18,7 @@ from rotator.core.memory.codec import decode_ledger, encode_ledger
 from rotator.core.memory.ledger import Hold
 from rotator.core.money.spending import Books, Period
 from rotator.core.reasons import Reason, State
+from rotator.core.seen.last_run import LastRun
 from rotator.core.seen.troubles import decode_told, encode_told
 from rotator.core.target import KeySettings
 from tests.core.builders import NOW
@@ -25,7 +27,7 @@ from tests.released.stored import HERE, documents, restore
 from tests.wiring.stand import Stand
 
 LEDGERS = documents("[12]", "targets/")
-IN_TODAYS_FORMAT = documents("[23]")
+IN_TODAYS_FORMAT = documents("[2-4]")
 
 
 def objects(value: Any, place: str = "") -> Iterator[tuple[str, ...]]:
@@ -64,10 +66,13 @@ def again(file: str, document: Any) -> Any:
         case ["targets", _]:
             return encode_ledger(decode_ledger(document))
         case ["groups", *_]:
-            return encode_roster(decode_roster(document))
+            version = document.get("writes", {}).get("version", 0)
+            return encode_roster(decode_roster(document, version), version)
         case ["spend", "told.json"]:
             return encode_told(decode_told(document))
-        case ["spend", "so-far.json"]:
+        case ["spend", "last-run.json"]:
+            return LastRun.from_json(document).to_json()
+        case ["spend", "so-far.json" | "keys.json"]:
             return Books.from_json(document).to_json()
         case ["spend", _]:
             return Period.from_json(document).to_json()
@@ -75,8 +80,8 @@ def again(file: str, document: Any) -> Any:
 
 
 @pytest.mark.parametrize("file", IN_TODAYS_FORMAT)
-def test_what_releases_2_and_3_stored_is_the_same_when_it_is_written_again(file: str) -> None:
-    assert again(file, IN_TODAYS_FORMAT[file]) == IN_TODAYS_FORMAT[file]
+def test_what_releases_from_2_on_stored_is_the_same_when_it_is_written_again(file: str) -> None:
+    assert json.loads(json.dumps(again(file, IN_TODAYS_FORMAT[file]))) == IN_TODAYS_FORMAT[file]
 
 
 @pytest.mark.parametrize(
@@ -86,6 +91,7 @@ def test_what_releases_2_and_3_stored_is_the_same_when_it_is_written_again(file:
         "1/audit-every-event-torn-line-sealed.jsonl",
         "2/audit.jsonl",
         "3/audit.jsonl",
+        "4/audit.jsonl",
     ],
 )
 def test_an_audit_trail_can_be_continued_and_verified(stand: Stand, name: str) -> None:
@@ -98,12 +104,12 @@ def test_an_audit_trail_can_be_continued_and_verified(stand: Stand, name: str) -
     assert verified.exit_code == 0, verified.output
 
 
-@pytest.mark.parametrize("release", ["1", "2", "3"])
+@pytest.mark.parametrize("release", ["1", "2", "3", "4"])
 def test_the_example_of_a_release_is_a_configuration(release: str) -> None:
     assert len(load(HERE / release / "config.example.toml").targets) == 1
 
 
-@pytest.mark.parametrize("release", ["1", "2", "3"])
+@pytest.mark.parametrize("release", ["1", "2", "3", "4"])
 def test_a_new_version_goes_on_with_the_state_of_a_release(stand: Stand, release: str) -> None:
     targets = restore(stand, release, "new")
     found = {
