@@ -71,7 +71,7 @@ class Clerk(Operator):
     def act(self) -> None:
         self._steps = iter([(guest, *step) for guest in GUESTS for step in LIFE])
         self._next = next(self._steps, None)
-        self._guests: dict[str, bool] = {}
+        self._guests: dict[str, bool | None] = {}  # None: a command for it is not done yet
         super().act()
 
     def _type(self) -> None:
@@ -92,7 +92,8 @@ class Clerk(Operator):
         self.problems += [
             f"{place.folder.name} cannot read the ledger of {each['name']}"
             for each in done.json["targets"]
-            if each["state"] == "unreadable"
+            # Until today's `suspend` is done, its ledger is too new for the others, who leave it alone.
+            if each["state"] == "unreadable" and self._guests.get(each["name"], True) is not None
         ]
 
     def _retire(self) -> None:
@@ -115,6 +116,8 @@ class Clerk(Operator):
             return
         guest, (verb, *options), works = self._next
         name = guest.removeprefix("customers/")
+        if guest in self._guests:
+            self._guests[guest] = None
         if self._place().run("member", verb, name, *options, within=PATIENCE).code == 0:
             self.count["commands for customers"] += 1
             self._guests[guest], self._next = works, next(self._steps, None)
@@ -122,7 +125,7 @@ class Clerk(Operator):
 
     def _look_at_guests(self) -> None:
         for guest, works in self._guests.items():
-            if any(key.usable for key in self._stage.place.minted(guest)) != works:
+            if works not in (None, any(key.usable for key in self._stage.place.minted(guest))):
                 self.problems.append(f"{guest} has a working key: {not works}")
 
     def end(self) -> None:
