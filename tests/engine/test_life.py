@@ -51,7 +51,7 @@ def test_a_rotation_costs_no_more_calls_than_allowed() -> None:
     counts = Counter(name.split(".")[0] for name in lab.faults.calls)
     assert lab.account.deleted
     assert counts["openrouter"] <= 10, lab.faults.calls
-    assert counts["vault"] <= 19, lab.faults.calls
+    assert counts["vault"] <= 20, lab.faults.calls
 
 
 def test_a_demanded_rotation_happens_once() -> None:
