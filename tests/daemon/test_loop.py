@@ -426,8 +426,8 @@ def test_a_stop_lets_a_rotation_in_hand_come_to_its_end(stand: Stand) -> None:
 def test_a_target_added_to_a_resync_is_kept_by_its_own_wake_ups(stand: Stand) -> None:
     """A resync an hour away: grace, look and quarantine are met by wake-ups alone."""
     stand.write(policy=QUICK)
-    with running(stand):
-        eventually(stand.issued, "a first key")
+    with running(stand) as daemon:
+        resynced(daemon)  # a first key that is still under way would do for the command
         assert stand.call("rotate", "billing-api").exit_code == 0
         stand.call("status")
     with running(stand):
