@@ -549,8 +549,10 @@ class Judge(Promises):
 
     def _check_may_work(self, name: str, what: str, since: timedelta = timedelta()) -> None:
         """Check that the ledger did not say yet that no key may work, when a call was sent."""
-        paused_at = self.paused_at.get(name)
-        if self.sent is not None and paused_at is not None and self.sent.at > paused_at + since:
+        paused_at, sent = self.paused_at.get(name), self.sent
+        if sent is None or any(by == sent.holder and sent.at < ends for by, _, ends in self._taken):
+            return  # who has lost a claim cannot know
+        if paused_at is not None and sent.at > paused_at + since:
             raise BrokenPromiseError(f"a key is {what} for {name}, which is paused")
 
     def _is_switched_off(self, key_hash: str) -> bool:
