@@ -106,7 +106,7 @@ def claimed(written: datetime, kind: ClaimKind = ClaimKind.ROTATE, **changes: An
 
 def test_a_claim_ends_by_its_own_timeout_whatever_ours_is() -> None:
     patient = claimed(NOW - 5 * MINUTE, timeout=HOUR)
-    assert patient.claim_expires_at() == NOW + 55 * MINUTE
+    assert patient.stored.claim_expires_at() == NOW + 55 * MINUTE
     assert not patient.claim_is_over()
     assert claimed(NOW - 5 * MINUTE).claim_is_over()
     assert not claimed(NOW - 5 * MINUTE + SECOND).claim_is_over()
@@ -115,7 +115,7 @@ def test_a_claim_ends_by_its_own_timeout_whatever_ours_is() -> None:
 def test_an_edit_by_somebody_else_does_not_make_a_claim_young_again() -> None:
     """Its age counts from its holder's last write, which such an edit writes down."""
     repeated_hold = claimed(NOW, written_at=NOW - 5 * MINUTE)
-    assert repeated_hold.claim_expires_at() == NOW
+    assert repeated_hold.stored.claim_expires_at() == NOW
     assert repeated_hold.claim_is_over()
 
 

@@ -292,3 +292,12 @@ def test_a_suspended_target_that_serves_the_key_hears_of_it_too() -> None:
     assert book is not None
     assert book.served is not None
     assert book.served.compromised
+
+
+def test_a_rollback_tells_the_ledgers_of_other_configurations_too() -> None:
+    """Their daemon would disable the key again, under the application that got it back."""
+    lab, leaked = leaked_from_search()
+    lab.targets = lab.targets[:1]
+    outcome = command(lab.another("back").context, lab.targets[0]).roll_back(leaked)
+    assert outcome.verdict is Verdict.ROLLED_BACK, outcome
+    assert not lab.promises.leaked_from(leaked)

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 
 from rotator.core.reasons import Reason
 from rotator.core.seen.demand import Demand
+from rotator.engine.reconcile import reconcile
 from rotator.errors import CheckAndSetConflict
 from rotator.ports import Written
 from rotator.secret import SecretFields
 from tests.engine.lab import CLAIM_TIMEOUT, PATH, Lab, target
+from tests.engine.planted import LeapingClock
 from tests.engine.promises import FIELD
 from tests.fakes.faults import Kind, nth
 
@@ -249,3 +252,26 @@ def test_a_refused_management_key_lets_nothing_begin() -> None:
     assert lab.account.minted == 1
     lab.live(timedelta(hours=1))
     assert lab.account.minted == 2
+
+
+def test_a_key_that_is_found_disabled_has_its_quarantine_from_the_answer() -> None:
+    """Whoever disabled it may have done so while the question was under way."""
+    lab = Lab()
+    lab.run(full=True)
+    key = lab.served_hash() or ""
+    lab.excused.add(key)
+    lab.run(demand=Demand())
+    lab.clock.advance(timedelta(minutes=90))
+
+    def meanwhile(_seconds: float) -> None:
+        lab.clock.sleep(30)
+        lab.account.set_disabled(key, disabled=True)
+
+    lab.faults.choose, lab.faults.sleep = nth("openrouter.get", 1, Kind.SLOW), meanwhile
+    behind = LeapingClock(lab.clock, -timedelta(seconds=40))
+    reconcile(replace(lab.context, clock=behind), lab.targets[0])
+    book = lab.ledger()
+    entry = book.entry(key) if book is not None else None
+    assert entry is not None
+    assert entry.disabled_at is not None
+    assert entry.disabled_at >= lab.clock.now()

@@ -126,7 +126,7 @@ def _plan(snapshot: Snapshot) -> Plan:
     if healing := heal_disabled(snapshot):
         return healing
     if claimed := claimed_by_another(snapshot):
-        left = snapshot.claim_expires_at() - snapshot.vault_now
+        left = snapshot.stored.claim_expires_at() - snapshot.vault_now
         return Plan.stopped_by(claimed, wake_at=snapshot.now + left + VAULT_SECOND)
     if snapshot.stored.ledger is None and not snapshot.target.configured:
         return Plan(Reason.NOT_DUE)

@@ -28,7 +28,7 @@ def claimed_by_another(snapshot: Snapshot) -> Finding | None:
     claim = snapshot.claim
     if claim is None or snapshot.claim_is_over():
         return None
-    over = f"If it is dead, another one takes over at {snapshot.claim_expires_at():%H:%M:%S} UTC."
+    over = f"If it is dead, another one takes over at {snapshot.stored.claim_expires_at():%H:%M:%S} UTC."
     return Finding(Reason.CLAIMED, f"It is {claim.holder} ({claim.kind}). {over}", claim.key)
 
 

@@ -112,6 +112,13 @@ class LedgerSeen:
     document: Mapping[str, Any] | None = None
     deletion_time: datetime | None = None
 
+    def claim_expires_at(self) -> datetime:
+        """Return when the claim counts as an accident, by Vault's clock."""
+        claim = self.ledger.claim if self.ledger is not None else None
+        assert claim is not None
+        assert self.created_time is not None
+        return (claim.written_at or self.created_time) + claim.timeout
+
 
 @dataclass(frozen=True, slots=True)
 class ValueSeen:
@@ -321,13 +328,6 @@ class Snapshot:
                 found.add(moved or each.workspace)
         return frozenset(each for each in found if each is not None)
 
-    def claim_expires_at(self) -> datetime:
-        """Return when the claim counts as an accident, by Vault's clock."""
-        claim, written_at = self.claim, self.stored.created_time
-        assert claim is not None
-        assert written_at is not None
-        return (claim.written_at or written_at) + claim.timeout
-
     def claim_is_over(self) -> bool:
         """Tell whether anybody may settle the claim.
 
@@ -337,7 +337,7 @@ class Snapshot:
         if claim is None:
             return False
         hurried = demand is not None and demand.passes(claim, self.identity.holder)
-        return hurried or self.vault_now >= self.claim_expires_at()
+        return hurried or self.vault_now >= self.stored.claim_expires_at()
 
     @property
     def safe_now(self) -> datetime:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
 from rotator.core.account.attachments import Attachment
@@ -16,7 +16,7 @@ from rotator.core.memory.merge import merged
 from rotator.core.money.limits import leaving
 from rotator.core.reasons import Reason
 from rotator.core.seen.failures import Cause
-from rotator.core.seen.snapshot import Draft, LedgerSeen, SecretSeen, Snapshot
+from rotator.core.seen.snapshot import VAULT_SECOND, Draft, LedgerSeen, SecretSeen, Snapshot
 from rotator.core.target import HookEvent
 from rotator.engine.context import Context, ledger_name
 from rotator.engine.gate import Rank
@@ -155,8 +155,13 @@ class Attempt:
         return replace(self.snapshot, words=words, now=self.context.clock.now())
 
     def late_now(self) -> datetime:
-        """Return the later of the two clocks, as of now."""
-        return max(self.context.clock.now(), self.snapshot.vault_now)
+        """Return the later of the two clocks as of now, so that no wait begins too early.
+
+        Vault's was read a while ago, and in whole seconds.
+        """
+        clock = self.context.clock
+        since = timedelta(seconds=clock.monotonic() - self.observation.begun)
+        return max(clock.now(), self.snapshot.vault_now + VAULT_SECOND + since)
 
     def intent(self, kind: type[E], step: str, **fields: Any) -> E:
         """Return the intent event of a step of this change."""
@@ -322,7 +327,7 @@ class Attempt:
             served_works=None,
         )
         value = self.observation.value if secret is snapshot.secret else None
-        return Observation(with_others(context, fresh), value)
+        return Observation(with_others(context, fresh), context.clock.monotonic(), value)
 
     def _read_again(self) -> None:
         """Read the ledger that won, and go on only if our own claim is still in it."""

@@ -73,6 +73,8 @@ def _carry_out(attempt: Attempt, change: Change) -> None:
             warn(attempt, edit)
         case Record(edits.Guarded() as edit):
             guard(attempt, edit)
+        case Record(edits.KeyDisabled() as edit):  # maybe only while it was asked for
+            attempt.write(replace(edit, at=attempt.late_now()))
         case Record(edit):
             attempt.write(edit)
         case Rotate():

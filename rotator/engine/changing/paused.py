@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
-from datetime import timedelta
 from functools import partial
 
 from rotator.core.account.marker import parse_marker
 from rotator.core.memory import edits
+from rotator.core.memory.ledger import ClaimKind
 from rotator.core.reasons import Reason
 from rotator.core.seen.changes import SwitchOff, Withdraw
 from rotator.core.seen.snapshot import ValueSeen
 from rotator.core.target import Target
 from rotator.engine.changing.attempt import Attempt, ChangeFailed, obtain_place
+from rotator.engine.changing.remove import waiting_for
 from rotator.engine.context import Context
 from rotator.engine.gate import Rank
 from rotator.engine.observing.account import list_account
 from rotator.engine.observing.observe import held_outside
-from rotator.engine.observing.others import look_at_others
+from rotator.engine.observing.others import hear_again, look_at_others
 from rotator.engine.records.audit import audited
-from rotator.errors import CheckAndSetConflict
+from rotator.errors import CheckAndSetConflict, ServiceError
 from rotator.events import KeyDisable, Phase, SecretWithdraw
 from rotator.patience import EMERGENCY
 
@@ -30,12 +32,16 @@ def switch_off(attempt: Attempt, change: SwitchOff) -> None:
     As in an emergency, other targets that cannot be read in time stop nothing.
 
     Raises:
-        ChangeFailed: another target serves the key; or OpenRouter refused (the claim ends), or
-            the answer was lost (it must expire).
+        ChangeFailed: another target serves the key, or goes back to it; or OpenRouter refused (the claim
+            ends), or the answer was lost (it must expire).
     """
     key, name = change.claim.key, attempt.snapshot.target.name
     assert key is not None  # the plan names one
     look_at_others(attempt.context, name, EMERGENCY)
+    with suppress(ServiceError):
+        busy = hear_again(attempt.context, name, key)
+        if ClaimKind.ROLLBACK in busy.values():
+            raise waiting_for(attempt, busy)
     known = next(each for each in attempt.snapshot.ledger.known_keys() if each.hash == key)
     outside = held_outside(attempt.context, attempt.snapshot.target, known, at_last=True)
     waits = outside and change.claim.reason is not Reason.SUSPENDED
@@ -47,11 +53,7 @@ def switch_off(attempt: Attempt, change: SwitchOff) -> None:
         attempt.intent(KeyDisable, "disable", key_hash=key),
         lambda: attempt.context.issuer.set_disabled(key, disabled=True),
     )
-    # The quarantine must not begin too early, and our last look at Vault's clock was a while ago.
-    claimed = attempt.stored.created_time
-    assert claimed is not None  # the claim was written
-    since = timedelta(seconds=attempt.context.clock.monotonic() - attempt.claimed_at)
-    attempt.write(edits.KeyDisabled(key, max(attempt.late_now(), claimed + since)))
+    attempt.write(edits.KeyDisabled(key, attempt.late_now()))
 
 
 def switch_off_by_name(context: Context, target: Target, off: set[str]) -> bool:

@@ -6,6 +6,7 @@ looked at for one resync: the key must not be served anywhere.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -63,9 +64,7 @@ def disable(attempt: Attempt, change: Disable) -> None:
             except (ServiceError, ChangeFailed) as error:  # the next pass tries again at once
                 log.error("target %s: %s", attempt.snapshot.target.name, error)
         raise ChangeFailed(Reason.STILL_SERVED, ending=edits.DropClaim(), quiet=True)
-    # A quarantine that began with Vault's whole second would be cut short by a part of one.
-    disabled_at = max(attempt.late_now(), read.vault_time + VAULT_SECOND)
-    attempt.write(edits.KeyDisabled(entry.hash, disabled_at))
+    attempt.write(edits.KeyDisabled(entry.hash, attempt.late_now()))
     if not entry.compromised:  # others that leaked may wait; it leaves them once it is deleted
         leave_lists(attempt, entry)
 
@@ -161,12 +160,16 @@ def _assert_others_known(attempt: Attempt, entry: RetiringKey, *, hurried: bool)
         if not unread:
             unheard = hear_other_ledgers(attempt.context)
             unread = ("other configurations' ledgers",) if isinstance(unheard, Transient) else ()
-        hear_again(attempt.context, attempt.snapshot.target.name, entry.hash)
-    if not unread or hurried:
-        return
-    detail = others_unread(unread).detail
+        unread += tuple(hear_again(attempt.context, attempt.snapshot.target.name, entry.hash))
+    if unread and not hurried:
+        raise waiting_for(attempt, unread)
+
+
+def waiting_for(attempt: Attempt, others: Collection[str]) -> ChangeFailed:
+    """Return what puts a change off until it is known what other targets do with its key."""
+    detail = others_unread(others).detail
     after = min(_LOOK_AGAIN, attempt.context.settings.claim_timeout.total_seconds() / 4)
-    raise ChangeFailed(Reason.OTHERS_UNREAD, detail, retry_after=after, quiet=True)
+    return ChangeFailed(Reason.OTHERS_UNREAD, detail, retry_after=after, quiet=True)
 
 
 def _freshness(attempt: Attempt) -> float:

@@ -16,9 +16,10 @@ from rotator.core.target import Target
 from rotator.engine.commands.outcome import Outcome, Verdict
 from rotator.engine.commands.passes import HOPELESS, served_before
 from rotator.engine.commands.rotation import Rotation
-from rotator.engine.observing.others import look_at_others
+from rotator.engine.observing.others import hear_other_ledgers, look_at_others
 from rotator.engine.reconcile import Report
 from rotator.errors import RotatorError
+from rotator.patience import EMERGENCY
 
 _NO_WAY_BACK = HOPELESS | {
     Reason.OLD_KEY_GONE,
@@ -46,6 +47,7 @@ class OldKeys(Rotation):
         """
         # A key that another target uses is refused.
         look_at_others(self._context, self._target.name)
+        hear_other_ledgers(self._context, EMERGENCY)
         rest: Snapshot | Outcome = self._until(Demand(rollback=Rollback()), self._at_rest)
         if isinstance(rest, Outcome):
             return rest

@@ -212,7 +212,7 @@ class Rotation(Passes):
         """
         leaked, fleet = isinstance(edit, edits.OldKeyLeaked), self._context.fleet
         for word in fleet.words(self.name, [key]).get(key, ()):
-            if isinstance(word.key, RetiringKey) and word.key.compromised is not leaked:
+            if word.key.compromised is not leaked:
                 other = Rotation(self._context, word.target, by=self._by, limit=self._limit)
                 other._write(edit)
                 other._observed()

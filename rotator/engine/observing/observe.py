@@ -44,12 +44,14 @@ class Observation:
 
     Attributes:
         snapshot: the value that decisions are made from.
+        begun: the monotonic time at which Vault's clock was read for it.
         value: the target's secret as last read, or None.
         looked_at: by hash, the monotonic time of the last GET.
         account: the listing that was made, or None.
     """
 
     snapshot: Snapshot
+    begun: float
     value: Secret | None = None
     looked_at: dict[str, float] = field(default_factory=dict)
     account: Account | None = None
@@ -73,6 +75,7 @@ def observe(
     Raises:
         ServiceError: a read failed.
     """
+    begun = context.clock.monotonic()
     record = context.ledgers.read(ledger_name(target.name))
     stored = ledger_seen(record, lenient=context.reads_newer)
     try:
@@ -101,7 +104,7 @@ def observe(
         outside={key: fields for key, fields in outside.items() if fields},
         beside=_beside(context, target),
     )
-    return Observation(with_others(context, snapshot))
+    return Observation(with_others(context, snapshot), begun)
 
 
 def _going(target: Target, ledger: Ledger) -> tuple[KnownKey, ...]:
@@ -273,11 +276,13 @@ def observe_unread(context: Context, target: Target) -> Observation | None:
     Raises:
         ServiceError: Vault itself is away, or refuses.
     """
+    begun = context.clock.monotonic()
     record = context.ledgers.read(ledger_name(target.name))
     try:
         look_at(context, target)
     except Transient:
-        return Observation(without_secret(context, target, ledger_seen(record), record.vault_time))
+        snapshot = without_secret(context, target, ledger_seen(record), record.vault_time)
+        return Observation(snapshot, begun)
     return None
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
+from rotator.core.memory.ledger import Claim, ClaimKind
 from rotator.core.target import Target
 from rotator.engine.context import Context, ledger_name, log
 from rotator.engine.observing.observe import ledger_seen, look_at
@@ -74,7 +77,10 @@ def _hear_others(context: Context, seconds: float) -> ServiceError | None:
         for name in (each for each in names if not each.endswith("/")):
             if context.clock.monotonic() - now > seconds:
                 return Transient("vault", f"read {folder}", "there are too many")
-            refused = _hear(context, name) or refused
+            try:
+                _hear(context, name)
+            except Refused as error:
+                refused = error
     except Transient as error:
         log.warning("ledgers of other configurations: %s", error)
         return error
@@ -86,22 +92,30 @@ def _hear_others(context: Context, seconds: float) -> ServiceError | None:
     return refused
 
 
-def hear_again(context: Context, target: str, key_hash: str) -> None:
+def hear_again(context: Context, target: str, key_hash: str) -> dict[str, ClaimKind]:
     """Read again what the ledgers of other targets say of a key, before it is switched for one.
 
     It may have leaked since, or be in use there, or be off for a shorter time.
 
+    Returns:
+        By target, what is being done with the key there. What a look has shown may be half of that.
+
     Raises:
         ServiceError: one could not be read.
     """
-    for name in context.fleet.knowing(key_hash) - {target}:
-        _hear(context, name)
+    busy = {}
+    for name in sorted(context.fleet.knowing(key_hash) - {target}):
+        with suppress(Refused):
+            claim = _hear(context, name)
+            if claim is not None and claim.key == key_hash:
+                busy[name] = claim.kind
+    return busy
 
 
-def _hear(context: Context, name: str) -> Refused | None:
-    """Read a ledger, or return why we may not."""
-    try:
-        context.fleet.tell(name, ledger_seen(context.ledgers.read(ledger_name(name))).ledger)
-    except Refused as error:
-        return error
-    return None
+def _hear(context: Context, name: str) -> Claim | None:
+    """Read a ledger, and return the claim that stands in it."""
+    record = context.ledgers.read(ledger_name(name))
+    seen = ledger_seen(record)
+    context.fleet.tell(name, seen.ledger)
+    claim = seen.ledger.claim if seen.ledger is not None else None
+    return claim if claim is not None and record.vault_time < seen.claim_expires_at() else None
