@@ -20,7 +20,7 @@ by. A person may break a promise by hand. What he broke is excused, and no more 
   expired, for it cannot know before it next writes there;
 * a claim in a ledger that he deleted with all its versions, for as long as a claim stands: the
   numbers begin anew, and a check-and-set prepared before may fit;
-* a write sent before he made the secret anew: no fence stops it;
+* a write that was read for before he made the secret anew: its version may fit again;
 * a cap of which consumers spent after the look that the new key's limit was taken from, or
   whose key he put there only after the create was sent, which lands late.
 """
@@ -79,7 +79,7 @@ class Sent:
         holder: the process that sent it.
         at: when.
         local: when, by the process's clock.
-        read_at: for a removal, when the process had last seen the secret.
+        read_at: for a removal or a write of the secret, when the process had last seen the secret.
         intent: the last thing that the process had written into the trail.
         target: what that is about, as configured for the process; None where it is not.
         file: names of the targets that the process has in its configuration.
@@ -721,10 +721,14 @@ class Judge(Promises):
             self.retired_by |= retired
 
     def _excuse_recreated(self, target: Target) -> bool:
-        """No fence stops a late write where a person made the secret anew, from version 1 on."""
+        """Check-and-set stops no write where a person made the secret anew, from version 1 on."""
         path = target.secret.path
         made_anew = self.recreated_at.get(path)
-        if made_anew is None or self.sent is None or self.sent.at >= made_anew:
+        if (
+            made_anew is None
+            or self.sent is None
+            or (self.sent.read_at or self.sent.at) >= made_anew
+        ):
             return False
         self.by_hand.add((target.name, self.serving[target.name]))
         self.others[path] = (self.vault.current(path) or {}).get(OTHER)

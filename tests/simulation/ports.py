@@ -103,7 +103,7 @@ class SimulatedFaults(Faults):
 
     def _sent(self, label: str) -> Sent:
         sim, process = self.sim, self.process
-        read_at = sim.last_read(process.holder) if label in REMOVALS else None
+        read_at = sim.last_read(process.holder) if label in {*REMOVALS, "vault.write"} else None
         last = sim.trail.last_by.get(process.holder)
         named = last.target if last is not None else None
         target = next((each for each in process.targets if each.name == named), None)
