@@ -207,8 +207,11 @@ class Books:
         if not self.keys or not other.keys:
             return self if self.keys else other
         keys, targets, at = dict(self.keys), dict(self.targets), max(self.at, other.at)
+        recent = _recent(self.at)
         for name, theirs in other.keys.items():
             mine = keys.get(name)
+            if mine is None and theirs.spent.seen_at < recent:
+                continue  # it was counted, and forgotten
             if mine is None or _total(mine) < _total(theirs):
                 more = theirs.spent - mine.spent if mine is not None else theirs.spent
                 total = targets.get(theirs.target, Spending(at, _NOTHING, _NOTHING))
@@ -257,6 +260,11 @@ class Books:
             },
             {str(name): str(each) for name, each in document.get("sharing", {}).items()},
         )
+
+
+def _recent(at: datetime) -> datetime:
+    """Return since when books remember keys that are gone: last month is still to be reported."""
+    return window_start("monthly", window_start("monthly", at) - SETTLING)
 
 
 def _total(key: KeySpending) -> float:
@@ -318,8 +326,7 @@ def looked_at(
     base = before or Books(at, {})
     made_for = {key_hash: name for name, hashes in marked.items() for key_hash in hashes}
     serving, knowing = _who_has(ledgers)
-    # What ended last month is still to be reported. What is older can be forgotten.
-    recent = window_start("monthly", window_start("monthly", at) - SETTLING)
+    recent = _recent(at)
     known = {name: each for name, each in base.keys.items() if each.spent.seen_at >= recent}
     more: dict[str, Spending] = defaultdict(lambda: Spending(at, _NOTHING, _NOTHING))
     sharing: dict[str, str] = {}
