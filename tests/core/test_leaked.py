@@ -42,6 +42,9 @@ LOST, ANOTHER = Owner(Role.LEFT_BEHIND, "chat"), Owner(Role.OF_ANOTHER, "chat")
         (Leak(works=True, listed=True, owner=NOBODY), Disable()),
         (Leak(works=False, listed=True, owner=NOBODY), Nothing()),
         (Leak(works=False, listed=False, owner=NOBODY), Nothing()),
+        # Its target may be suspended, and would get it back.
+        (Leak(works=False, listed=True, owner=NOBODY, configured=False), Disable(configured=False)),
+        (Leak(works=False, listed=False, owner=NOBODY, configured=False), Nothing()),
         (Leak(works=True, listed=True, owner=ANOTHER), OfAnother("chat")),
         (Leak(works=False, listed=True, owner=ANOTHER), Nothing()),
         (Leak(works=False, listed=True, owner=LOST, unread=("chat",)), Disable(("chat",))),

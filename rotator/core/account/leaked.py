@@ -161,8 +161,9 @@ def way_to_stop(leak: Leak) -> Way:
         return Retire(target)
     disable = Disable(leak.may_serve, leak.configured)
     if not leak.works:
-        needed = leak.made_for_unread or (leak.outside and leak.listed)
-        return disable if needed else Nothing()
+        # A target that we cannot tell may be suspended, and would get it back.
+        needed = leak.made_for_unread or leak.outside or not leak.configured
+        return disable if needed and leak.listed else Nothing()
     return OfAnother(target) if role is Role.OF_ANOTHER else disable
 
 
