@@ -13,12 +13,12 @@ import pytest
 
 from rotator.core.reasons import Reason
 from rotator.core.seen.demand import Demand
-from rotator.core.target import Access, AfterDeadline
+from rotator.core.target import Access, AfterDeadline, SecretRef
 from rotator.engine.commands import Verdict
 from rotator.engine.reconcile import reconcile
 from tests.engine.lab import PATH, POLICY, Lab, command, target
 from tests.engine.promises import FIELD
-from tests.fakes.faults import Kind
+from tests.fakes.faults import Kind, ProcessDeath, nth
 
 SEARCH = "secret/search"
 HOUR = timedelta(hours=1)
@@ -301,3 +301,69 @@ def test_a_rollback_tells_the_ledgers_of_other_configurations_too() -> None:
     outcome = command(lab.another("back").context, lab.targets[0]).roll_back(leaked)
     assert outcome.verdict is Verdict.ROLLED_BACK, outcome
     assert not lab.promises.leaked_from(leaked)
+
+
+def in_quarantine() -> tuple[Lab, str]:
+    """Return a life with an old key that is off, and has not leaked yet."""
+    lab = Lab()
+    lab.run(full=True)
+    old = lab.served_hash() or ""
+    lab.run(demand=Demand())
+    lab.live(1.5 * HOUR)
+    lab.excused.update(lab.account.keys)
+    return lab, old
+
+
+def test_a_rollback_does_not_forgive_a_leak_that_is_reported_while_it_is_under_way() -> None:
+    lab, key = in_quarantine()
+    back, app = lab.another("back"), lab.targets[0]
+
+    def meanwhile(_seconds: float) -> None:
+        command(lab.another("emergency").context, app, limit=15).stop_leak(key)
+
+    back.faults.choose, back.faults.sleep = nth("openrouter.enable", 1, Kind.SLOW), meanwhile
+    outcome = command(back.context, app).roll_back(None)
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.COMPROMISED)
+    assert not lab.account.accepts(key)
+    assert lab.account.accepts(lab.served_hash() or "")
+
+
+def test_who_settles_a_rollback_forgives_no_leak() -> None:
+    lab, key = in_quarantine()
+    back, app = lab.another("back"), lab.targets[0]
+    back.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
+    with pytest.raises(ProcessDeath):
+        command(back.context, app).roll_back(None)
+    command(lab.another("emergency").context, app, limit=15).stop_leak(key)
+    lab.live(HOUR)
+    assert not lab.account.accepts(key)
+    assert lab.account.accepts(lab.served_hash() or "")
+
+
+def test_a_hold_keeps_no_leaked_key_that_works() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    leaked, value = lab.served_hash() or "", value_in(lab)
+    lab.excused.add(leaked)
+    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    command(lab.context, lab.targets[0]).hold("freeze")
+    lab.vault.put(PATH, {"OTHER": "stays", FIELD: value})
+    lab.run(full=True)
+    lab.account.change(leaked, disabled=False)  # in the console, since applications are refused
+    lab.run(full=True)
+    assert not lab.account.accepts(leaked)
+    assert lab.account.accepts(lab.served_hash() or "")
+
+
+def test_a_rollback_that_is_refused_forgives_nothing_in_other_ledgers() -> None:
+    """The key was left behind at an earlier path, so app's own ledger cannot call it leaked."""
+    lab, leaked = sharing()
+    lab.excused.add(leaked)
+    lab.vault.put("secret/new", {"OTHER": "stays"})
+    lab.began.discard("app")
+    lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)), lab.targets[1])
+    lab.run(full=True)
+    command(lab.another("emergency").context, lab.targets[1]).rotate(Demand(compromised=True))
+    outcome = command(lab.another("back").context, lab.targets[0]).roll_back(leaked)
+    assert outcome.reason is Reason.NO_OLDER_KEY
+    assert lab.promises.leaked_from(leaked) == ["search"]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from rotator.core.seen.demand import Demand
 from rotator.core.target import Access
 from rotator.engine.commands import Verdict
@@ -53,3 +55,21 @@ def test_a_key_that_another_target_disables_just_now_is_not_deleted() -> None:
     retiring.faults.sleep = meanwhile
     assert command(retiring.context, app).retire(key).verdict is Verdict.DONE
     assert key in lab.account.keys
+
+
+@pytest.mark.parametrize("call", ["openrouter.disable", "openrouter.delete"])
+def test_a_rollback_waits_while_another_target_removes_the_key(call: str) -> None:
+    lab, key = sharing()
+    app, search = lab.targets
+    for number, each in enumerate(lab.targets):
+        command(lab.another(f"cli{number}").context, each).rotate(Demand())
+    removing, verdicts = lab.another("daemon"), []
+    removing.faults.choose = nth(call, 1, Kind.SLOW)
+    removing.faults.sleep = lambda _: verdicts.append(
+        command(lab.another("back").context, app, limit=5).roll_back(key).verdict
+    )
+    for _ in ("disable", "delete"):
+        lab.clock.advance(3 * HOUR)
+        reconcile(removing.context, search)
+    assert verdicts == [Verdict.FAILED]
+    assert lab.account.accepts(lab.served_hash() or "")

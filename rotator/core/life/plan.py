@@ -394,9 +394,9 @@ def _stopped(snapshot: Snapshot, reason: Reason) -> Finding | None:
         return None
     held, served = target_is_held(snapshot), snapshot.ledger.served
     if reason is Reason.PUT_BACK_COMPROMISED:
-        # Without a claimed disable nobody put it back: the emergency itself was cut off.
-        cut_off = served is not None and not served.disable_claimed
-        passes = cut_off and held is not None and held.reason is Reason.HELD
+        # One that works never waits. Without a claimed disable, the emergency itself was cut off.
+        urgent = served is not None and (snapshot.works(served.hash) or not served.disable_claimed)
+        passes = urgent and held is not None and held.reason is Reason.HELD
         return (None if passes else held) or backing_off(snapshot)
     named = snapshot.demand is not None and snapshot.demand.named and reason in _DEMANDED
     can_wait = reason in FOR_ITS_AGE or (reason in _DEMANDED and not named)

@@ -213,7 +213,6 @@ def _recover_rollback(snapshot: Snapshot, claim: Claim) -> Plan:
         return _settled(claim, edits.DropClaim(), fence=_can_fence(snapshot))
     if value is not None and value.sha256 == entry.value_sha256:
         served = following(ledger, served_again(snapshot, entry))
-        served = replace(served, compromised=False)  # an operator named it, and meant it
         return _settled(claim, edits.Promote(served, Reason.PUT_ASIDE))
     afresh = edits.GraceAfresh(entry.hash, snapshot.late_now)
     return _settled(claim, afresh, fence=_can_fence(snapshot))

@@ -11,14 +11,17 @@ keeps writing the field.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from rotator.core.account.keys import cause_of_death
 from rotator.core.life.rotation import claim_for
 from rotator.core.memory.ledger import ClaimKind, Removal, RetiringKey
 from rotator.core.reasons import Reason
 from rotator.core.rules.checks import key_served_twice, value_is_foreign
-from rotator.core.rules.wish import is_leaked
+from rotator.core.rules.stages import Should
+from rotator.core.rules.wish import is_leaked, wish
 from rotator.core.seen.changes import Finding, NeedLook, NeedVersions, Plan, RollBack
-from rotator.core.seen.demand import Rollback
+from rotator.core.seen.demand import Demand, Rollback
 from rotator.core.seen.snapshot import Snapshot
 
 OLDEST = 100
@@ -69,11 +72,11 @@ def plan_rollback(snapshot: Snapshot, rollback: Rollback) -> Plan:
         return Plan.stopped_by(stop)
     if rollback.key is None or not snapshot.may_read_values:
         return Plan(Reason.NOT_DUE)
-    if refused := _key_refuses(snapshot, rollback.key):
+    if refused := key_refuses(snapshot, rollback.key):
         return Plan.stopped_by(refused)
     entry = snapshot.ledger.entry(rollback.key)
     assert entry is not None  # it would have been refused
-    if rollback.chosen and is_leaked(snapshot, entry.hash):
+    if wish(replace(snapshot, demand=Demand(rollback=rollback)), entry).should is not Should.ON:
         return Plan.stopped_by(Finding(Reason.NO_OLDER_KEY, _NAME_IT, entry.hash))
     look = snapshot.looks.get(entry.hash)
     if look is None:
@@ -108,7 +111,7 @@ def _target_refuses(snapshot: Snapshot) -> Finding | None:
     return key_served_twice(snapshot)
 
 
-def _key_refuses(snapshot: Snapshot, key: str) -> Finding | None:
+def key_refuses(snapshot: Snapshot, key: str) -> Finding | None:
     """Return what the ledger alone has against serving one key again, or None."""
     entry = snapshot.ledger.entry(key)
     if entry is None:

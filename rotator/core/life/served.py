@@ -25,7 +25,7 @@ from rotator.core.memory.ledger import (
 from rotator.core.money.limits import has_spent_limit
 from rotator.core.reasons import Reason
 from rotator.core.rules.checks import access_is_over, too_many_dead
-from rotator.core.rules.wish import is_leaked, may_be_enabled
+from rotator.core.rules.wish import is_leaked, wish
 from rotator.core.seen.changes import (
     Enable,
     Finding,
@@ -272,12 +272,12 @@ def heal_disabled(snapshot: Snapshot) -> Plan | None:
     ledger = snapshot.stored.ledger
     if ledger is None or ledger.served is None or not snapshot.target.configured:
         return None
-    look = snapshot.look(ledger.served.hash)
-    disabled = look is not None and look.key is not None and look.key.disabled
-    unmoved = snapshot.secret.live and not snapshot.version_moved()
-    if not disabled or not ledger.served.disable_claimed:
+    if (
+        not ledger.served.disable_claimed
+        or wish(snapshot, ledger.served).why is not Reason.DISABLED_BY_US
+    ):
         return None
-    if not unmoved or not may_be_enabled(snapshot, ledger.served.hash):
+    if not snapshot.secret.live or snapshot.version_moved():
         return None
     return Plan(Reason.DISABLED_BY_US, Enable(ledger.served.hash), urgent=True)
 

@@ -343,14 +343,18 @@ class Promote:
     Attributes:
         served: the key that is now served.
         why: why its predecessor retires.
+        forgives: whether a person named it who knew that it leaked. Else the ledger's word stays.
     """
 
     change: ClassVar[str] = "promote"
 
     served: ServedKey
     why: Reason = Reason.SUPERSEDED
+    forgives: bool = False
 
     def apply(self, ledger: Ledger) -> Ledger:
+        leaked = any(x.compromised for x in ledger.known_keys() if x.hash == self.served.hash)
+        served = replace(self.served, compromised=leaked and not self.forgives)
         if ledger.served is None and ledger.foreign is None:
             # Its last key was taken out of the field, and gets its successor only now.
             last = ledger.last_retired()
@@ -362,9 +366,7 @@ class Promote:
             ledger = replace(ledger, served=replace(ledger.served, attached=attached))
             ledger = _retire_served(ledger, since=self.served.published_at, why=self.why)
         ledger = ledger.without_entry(self.served.hash)
-        return replace(
-            ledger, served=self.served, foreign=None, vacant=None, claim=None, failure=None
-        )
+        return replace(ledger, served=served, foreign=None, vacant=None, claim=None, failure=None)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -14,14 +13,14 @@ from rotator.core.seen.changes import SwitchOff, Withdraw
 from rotator.core.seen.snapshot import ValueSeen
 from rotator.core.target import Target
 from rotator.engine.changing.attempt import Attempt, ChangeFailed, obtain_place
-from rotator.engine.changing.remove import waiting_for
+from rotator.engine.changing.remove import give_way
 from rotator.engine.context import Context
 from rotator.engine.gate import Rank
 from rotator.engine.observing.account import list_account
 from rotator.engine.observing.observe import held_outside
-from rotator.engine.observing.others import hear_again, look_at_others
+from rotator.engine.observing.others import look_at_others
 from rotator.engine.records.audit import audited
-from rotator.errors import CheckAndSetConflict, ServiceError
+from rotator.errors import CheckAndSetConflict
 from rotator.events import KeyDisable, Phase, SecretWithdraw
 from rotator.patience import EMERGENCY
 
@@ -38,10 +37,6 @@ def switch_off(attempt: Attempt, change: SwitchOff) -> None:
     key, name = change.claim.key, attempt.snapshot.target.name
     assert key is not None  # the plan names one
     look_at_others(attempt.context, name, EMERGENCY)
-    with suppress(ServiceError):
-        busy = hear_again(attempt.context, name, key)
-        if ClaimKind.ROLLBACK in busy.values():
-            raise waiting_for(attempt, busy)
     known = next(each for each in attempt.snapshot.ledger.known_keys() if each.hash == key)
     outside = held_outside(attempt.context, attempt.snapshot.target, known, at_last=True)
     waits = outside and change.claim.reason is not Reason.SUSPENDED
@@ -49,6 +44,7 @@ def switch_off(attempt: Attempt, change: SwitchOff) -> None:
         raise ChangeFailed(Reason.STILL_SERVED, quiet=True)
     obtain_place(attempt)
     attempt.take_claim(change.claim)
+    give_way(attempt, ClaimKind.ROLLBACK)
     attempt.do(
         attempt.intent(KeyDisable, "disable", key_hash=key),
         lambda: attempt.context.issuer.set_disabled(key, disabled=True),

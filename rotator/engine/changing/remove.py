@@ -7,13 +7,14 @@ looked at for one resync: the key must not be served anywhere.
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
 from rotator.core.life.removal import others_unread
 from rotator.core.memory import edits
-from rotator.core.memory.ledger import Removal, RetiringKey, Spending
+from rotator.core.memory.ledger import ClaimKind, Removal, RetiringKey, Spending
 from rotator.core.reasons import Reason
 from rotator.core.rules.stages import Should, durations
 from rotator.core.rules.wish import is_leaked, may_be_enabled, wish
@@ -125,12 +126,15 @@ def _begin(attempt: Attempt, change: Disable | Delete) -> RetiringKey:
     key = change.claim.key
     entry = attempt.snapshot.ledger.entry(key) if key is not None else None
     assert entry is not None  # the plan names a retiring key
-    _assert_others_known(attempt, entry, hurried=entry.compromised and isinstance(change, Disable))
+    hurried = entry.compromised and isinstance(change, Disable)
+    _assert_others_known(attempt, entry, hurried=hurried)
     if isinstance(change, Disable) and entry.removal is not Removal.AT_ONCE:
         run_hooks(attempt, HookEvent.BEFORE_DISABLE, entry.hash, change.secret)
     obtain_place(attempt)
     _look_again_if_stale(attempt, change, entry)
     attempt.take_claim(change.claim, spending=_spending(attempt, change, entry))
+    if not hurried:
+        give_way(attempt, ClaimKind.ROLLBACK)
     seen = attempt.snapshot.looks[entry.hash].key
     return replace(entry, last_used_at=seen.last_used_at) if seen is not None else entry
 
@@ -162,14 +166,31 @@ def _assert_others_known(attempt: Attempt, entry: RetiringKey, *, hurried: bool)
             unread = ("other configurations' ledgers",) if isinstance(unheard, Transient) else ()
         unread += tuple(hear_again(attempt.context, attempt.snapshot.target.name, entry.hash))
     if unread and not hurried:
-        raise waiting_for(attempt, unread)
+        raise _waiting_for(attempt, unread)
 
 
-def waiting_for(attempt: Attempt, others: Collection[str]) -> ChangeFailed:
+def give_way(attempt: Attempt, *kinds: ClaimKind) -> None:
+    """End our claim if another target has claimed the same key, for one of these.
+
+    Each reads after it has claimed, so of two at least one sees the other.
+
+    Raises:
+        ChangeFailed: one has; the target's turn comes later.
+    """
+    with suppress(ServiceError):  # a suspension must not wait for a ledger that cannot be read
+        key = attempt.our_claim.key or ""
+        busy = hear_again(attempt.context, attempt.snapshot.target.name, key)
+        if others := [name for name, kind in busy.items() if kind in kinds]:
+            raise _waiting_for(attempt, others)
+
+
+def _waiting_for(attempt: Attempt, others: Collection[str]) -> ChangeFailed:
     """Return what puts a change off until it is known what other targets do with its key."""
     detail = others_unread(others).detail
     after = min(_LOOK_AGAIN, attempt.context.settings.claim_timeout.total_seconds() / 4)
-    return ChangeFailed(Reason.OTHERS_UNREAD, detail, retry_after=after, quiet=True)
+    return ChangeFailed(
+        Reason.OTHERS_UNREAD, detail, retry_after=after, ending=edits.DropClaim(), quiet=True
+    )
 
 
 def _freshness(attempt: Attempt) -> float:

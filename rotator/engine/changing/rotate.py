@@ -22,6 +22,7 @@ from rotator.core.seen.snapshot import SecretSeen, Snapshot, ValueSeen
 from rotator.core.target import SecretRef
 from rotator.engine.changing.attach import attach, attach_at_once, inherited
 from rotator.engine.changing.attempt import Attempt, ChangeFailed, obtain_place, repeating
+from rotator.engine.changing.remove import give_way
 from rotator.engine.observing.observe import holds, read_value, secret_of, secret_seen
 from rotator.engine.observing.others import hear_again
 from rotator.engine.records.audit import audited
@@ -86,6 +87,7 @@ def roll_back(attempt: Attempt, change: RollBack) -> None:
     if change.enable:
         obtain_place(attempt)
     attempt.take_claim(change.claim)
+    give_way(attempt, ClaimKind.DISABLE, ClaimKind.DELETE)
     if change.enable:
         _enable(attempt)
     unguarded = attach_at_once(attempt)
@@ -94,15 +96,14 @@ def roll_back(attempt: Attempt, change: RollBack) -> None:
     entry = seen.ledger.entry(key.hash)
     assert entry is not None  # the plan names a retiring key
     served = replace(
-        served_again(seen, entry),
+        following(seen.ledger, served_again(seen, entry)),
         workspace=key.workspace_id or entry.workspace,
         expires_at=key.expires_at or entry.expires_at,
         terms=terms_of(key) or entry.terms,
-        compromised=False,  # an operator named it, and meant it
         attached=tuple(sorted(joined(attempt.attached, entry.attached))),
         unguarded=unguarded,
     )
-    _record(attempt, edits.Promote(following(seen.ledger, served), Reason.PUT_ASIDE))
+    _record(attempt, edits.Promote(served, Reason.PUT_ASIDE, forgives=entry.compromised))
 
 
 def _assert_still_leaked(attempt: Attempt) -> None:

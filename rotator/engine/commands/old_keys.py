@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rotator.core.life.rollback import choose
+from rotator.core.life.rollback import choose, key_refuses
 from rotator.core.memory import edits
 from rotator.core.memory.ledger import Ledger, RetiringKey
 from rotator.core.reasons import Reason
@@ -17,7 +17,7 @@ from rotator.engine.commands.outcome import Outcome, Verdict
 from rotator.engine.commands.passes import HOPELESS, served_before
 from rotator.engine.commands.rotation import Rotation
 from rotator.engine.observing.others import hear_other_ledgers, look_at_others
-from rotator.engine.reconcile import Report
+from rotator.engine.reconcile import Report, reconcile
 from rotator.errors import RotatorError
 from rotator.patience import EMERGENCY
 
@@ -66,6 +66,8 @@ class OldKeys(Rotation):
                 return replace(self._refused(found), old=old)
             key = found.hash
         self._note("rollback", key, key)
+        if refused := key_refuses(rest, key):
+            return replace(self._refused(refused), old=old)
         if prefix is not None and key in rest.words and is_leaked(rest, key):
             self._write(edits.OldKeyLeaked(key))  # until it is served again
             self._tell_others(key, edits.OldKeyWanted(key))
@@ -73,7 +75,12 @@ class OldKeys(Rotation):
         def rolled_back(report: Report) -> Outcome | None:
             ledger = report.ledger
             if ledger is not None and ledger.served is not None and ledger.served.hash == key:
-                return self._proved(report, ledger, old, Verdict.ROLLED_BACK)
+                if not ledger.served.compromised:
+                    return self._proved(report, ledger, old, Verdict.ROLLED_BACK)
+                reconcile(self._context, self._target)  # replaces it, as a daemon would
+                see = f"`rotator status {self.name}` says what is served now"
+                detail = f"{key[:12]} is called leaked, and does not stay: {see}."
+                return self._not_done(Verdict.FAILED, Reason.COMPROMISED, detail)
             chosen = report.plan
             if chosen is not None and chosen.change is None and chosen.findings:
                 stop = chosen.findings[0]
