@@ -77,6 +77,18 @@ def test_access_that_had_ended_before_stays_ended_and_is_reported(
     assert asked(stand, code=0, state="ok") == "one target with a working key"
 
 
+def test_check_says_that_a_key_ends_and_nobody_has_replaced_it(stand: Stand, later: Later) -> None:
+    ends = give(stand, 4 * DAY)
+    stand.call("run", "--once")
+    assert "ends on" not in stand.call("check").stdout
+    later(3.75 * DAY)
+    told = " ".join(stand.call("check").stdout.split())
+    assert (
+        f"billing-api: its key ends on {ends:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
+        in told
+    )
+
+
 def ending(stand: Stand, day: datetime | None) -> None:
     """Let access end on a day, or go on."""
     key = f'key = {{ ends = "{day:%Y-%m-%d}" }}' if day is not None else ""

@@ -141,6 +141,9 @@ def _trouble(row: Row) -> Result | None:
         detail = f"{name}: its field is empty, so applications get no key"
         hint = "`rotator run --once` makes one" if acts else more
         return Result(_NAME, False, detail, hint, attention=True)
+    if row.plan.reason is Reason.EXPIRING and seen.served and (ends := seen.served.expires_at):
+        detail = f"{name}: its key ends on {ends:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
+        return Result(_NAME, True, detail, "`rotator run --once` does it now", warning=True)
     return None
 
 
