@@ -24,7 +24,7 @@ def used_elsewhere(snapshot: Snapshot, key: KnownKey) -> Finding | None:
         if each.unread:
             advice.append(f"{what} held it, and cannot be read: {each.unread}.")
         else:
-            how = "`rotator rotate`, with the configuration that names it"
+            how = "`rotator rotate NAME`, with a configuration that has its `[[target]]`"
             advice.append(f"{what} holds it: give it another key ({how}), or remove the field.")
     return Finding(Reason.STILL_SERVED, " ".join(advice), key.hash) if advice else None
 
