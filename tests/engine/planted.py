@@ -31,7 +31,7 @@ from rotator.core.rules import stages, wish
 from rotator.core.seen import snapshot as snapshots
 from rotator.core.seen.changes import Delete, Disable, Plan
 from rotator.core.seen.demand import Demand, Rollback
-from rotator.core.seen.snapshot import Look, SecretSeen, Snapshot
+from rotator.core.seen.snapshot import LedgerSeen, Look, SecretSeen, Snapshot
 from rotator.core.target import Access, AfterDeadline, Drain, KeySettings
 from rotator.engine import reconcile
 from rotator.engine.changing import attempt as attempts
@@ -585,8 +585,10 @@ def guard_before_the_intent(patch: Patch) -> None:
 
 
 def claim_expired_too_early(patch: Patch) -> None:
-    original = Snapshot.claim_expires_at
-    patch.setattr(Snapshot, "claim_expires_at", lambda self: original(self) - timedelta(minutes=4))
+    original = LedgerSeen.claim_expires_at
+    patch.setattr(
+        LedgerSeen, "claim_expires_at", lambda self: original(self) - timedelta(minutes=4)
+    )
 
 
 def no_read_before_a_disable(patch: Patch) -> None:

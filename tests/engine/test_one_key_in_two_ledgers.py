@@ -28,8 +28,11 @@ def test_a_suspended_target_does_not_disable_the_key_that_another_goes_back_to()
     lab, key = off_for_both()
     let(lab, "search", Access.SUSPENDED)
     back = lab.another("back")
-    back.faults.choose = nth("openrouter.whoami", 1, Kind.SLOW_AFTER)
-    back.faults.sleep = lambda _: lab.run(full=True)
+
+    def meanwhile(_seconds: float) -> None:
+        lab.run(full=True)
+
+    back.faults.choose, back.faults.sleep = nth("openrouter.whoami", 1, Kind.SLOW_AFTER), meanwhile
     assert command(back.context, lab.targets[0]).roll_back(key).verdict is Verdict.ROLLED_BACK
     assert lab.account.accepts(key)
 
