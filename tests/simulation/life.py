@@ -331,7 +331,7 @@ class Simulation:
         self.conditions: Counter[str] = Counter()
         self.passes: Counter[str] = Counter()
         self.most_passes = 0
-        self.paused_until = 0.0
+        self.paused_until = self.told_to_wait_until = 0.0
         self.history: list[tuple[float, str, str, str]] = []
         self.weather: list[tuple[str, datetime]] = []
         self.adopted_until: datetime | None = None
@@ -481,7 +481,8 @@ class Simulation:
     def _is_calm(self) -> bool:
         """Tell whether all processes are up, and nothing that went wrong lasts."""
         down = any(each.doomed for each in self.replicas)
-        late = self.hub.late.effects or self.paused_until > self.hub.elapsed
+        waits = max(self.paused_until, self.told_to_wait_until) > self.hub.elapsed
+        late = self.hub.late.effects or waits
         return not (down or late or self.current_weather())
 
     def current_weather(self) -> list[tuple[str, datetime]]:

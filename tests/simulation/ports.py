@@ -128,7 +128,9 @@ class SimulatedFaults(Faults):
             case "unsaid":
                 raise _slower(service, name, None)
             case "daily":
-                raise _slower(service, name, _until_midnight(self.now()))
+                wait = _until_midnight(self.now())
+                self.sim.told_to_wait_until = self.sim.hub.elapsed + wait
+                raise _slower(service, name, wait)
             case "not_there" if name in ("disable", "enable"):
                 raise Refused(service, name, "not found", status=404)
             case "not_there":
