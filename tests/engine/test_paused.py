@@ -121,6 +121,16 @@ def test_after_the_quarantine_nothing_is_left_of_a_target_that_ended() -> None:
     assert working(lab) == {lab.served_hash()}
 
 
+def test_the_end_of_a_target_writes_nothing_that_stops_an_earlier_release() -> None:
+    """After a downgrade, each customer who ever left would need attention, and could not return."""
+    lab = Lab()
+    lab.run(full=True)
+    turn(lab, Access.ENDED)
+    lab.live(POLICY.quarantine + timedelta(minutes=1))
+    assert not lab.account.keys
+    assert not [each for each in lab.vault.paths[LEDGER] if "vacant" in (each.data or {})]
+
+
 def test_a_customer_that_is_back_in_the_last_moment_keeps_its_field() -> None:
     """Another process may have heard of it earlier, so it is asked before the field goes."""
     lab = Lab()

@@ -196,11 +196,12 @@ def _seen(
     snapshot: Snapshot, served: ServedKey | None, why: Reason, nonce: str | None = None
 ) -> Plan:
     """Plan the record of what the secret now holds."""
-    fresh, vacant = _fresh_grace(snapshot), snapshot.secret.version if served is None else None
+    removed = served is None and snapshot.access is Access.ACTIVE
+    # Only until the next key, so not for one that has ended: earlier releases stop at that word.
+    fresh, vacant = _fresh_grace(snapshot), snapshot.secret.version if removed else None
     edit = edits.FollowValue(
         served, None, why, snapshot.late_now, fresh, nonce=nonce, vacant=vacant
     )
-    removed = served is None and snapshot.access is Access.ACTIVE
     found = (Finding(why, "To change one field, use `vault kv patch`."),) if removed else ()
     return Plan(why, Record(edit), findings=found)
 

@@ -456,7 +456,7 @@ class Ledger:
         audit_heads: the head of each audit trail that recorded changes, the latest at the end.
         served: the key that is served, or None.
         foreign: set where the field holds a value that no key explains.
-        vacant: the secret's version in which the field was seen to be empty, or None.
+        vacant: the secret's version in which an active target's field was seen to be empty, or None.
         retiring: predecessors, each with its own clock.
         abandoned: the last nonces whose key can never have been served. A "?" is before those of which
             nobody knows if they made a key, or if it was served.
