@@ -870,7 +870,7 @@ class Judge(Promises):
             mine = marker is not None and marker.target == name
             if self._may_be_a_copys(name, key.hash):
                 continue
-            if mine and key.hash != served and book.entry(key.hash) is None:
+            if mine and not self._where_served(key.hash) and book.entry(key.hash) is None:
                 return f"{key.hash[:8]} is left over"
         return None
 
@@ -884,11 +884,11 @@ class Judge(Promises):
         if book.claim is not None or book.failure is not None:
             return f"it is not idle: {book.claim} {book.failure}"
         # A key that was never served, and has lost its name, is left to a person.
-        active = {self.serving[each.name] for each in self._active()}
+        others = {key for each, key in self.serving.items() if each != name}
         own = [
             each
             for each in self.keys_of(name)
-            if each not in {*self.renamed, *active} and not self._may_be_a_copys(name, each)
+            if each not in {*self.renamed, *others} and not self._may_be_a_copys(name, each)
         ]
         secret = self.named[name].secret
         fields = self.vault.current(secret.path)

@@ -100,6 +100,10 @@ class SimulatedFaults(Faults):
         except NotThereError as answer:
             self._answered()
             return cast("T", answer.answer)
+        except Transient as error:
+            until = sim.hub.elapsed + (error.retry_after or 0.0)
+            sim.told_to_wait_until = max(sim.told_to_wait_until, until)
+            raise
 
     def _sent(self, label: str) -> Sent:
         sim, process = self.sim, self.process
@@ -128,9 +132,7 @@ class SimulatedFaults(Faults):
             case "unsaid":
                 raise _slower(service, name, None)
             case "daily":
-                wait = _until_midnight(self.now())
-                self.sim.told_to_wait_until = self.sim.hub.elapsed + wait
-                raise _slower(service, name, wait)
+                raise _slower(service, name, _until_midnight(self.now()))
             case "not_there" if name in ("disable", "enable"):
                 raise Refused(service, name, "not found", status=404)
             case "not_there":
