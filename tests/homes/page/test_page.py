@@ -169,10 +169,12 @@ def test_it_works_without_scripts_filters_and_pages_included(browser: Browser) -
         assert page.url.endswith("/?page=2")
         page.locator(".chip", has_text="held").click()
         assert page.url.endswith("/?state=held")
+        page.wait_for_load_state()  # a click returns once the next page begins to arrive
         assert page.locator(".row").count() == 50
         page.get_by_role("searchbox").fill("billing-agent-2")
         page.get_by_role("button", name="Find").click()
         assert "q=billing-agent-2" in page.url
+        page.wait_for_load_state()
         assert page.locator(".row .name").all_inner_texts()[0].startswith("billing-agent-2")
         page.get_by_role("link", name="Show all").click()
         assert page.url == address
