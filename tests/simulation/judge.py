@@ -592,6 +592,8 @@ class Judge(Promises):
             if not _open(partial(opens_at, policy), sent):
                 raise BrokenPromiseError(f"{key_hash[:8]} disabled outside the windows")
             waits.append(PolicyDurations.of(policy))
+        elif sent.intent is not None and (own := self.book(sent.intent.target or "")):
+            waits.append(own.policy)  # it has left the configuration
         configured = PolicyDurations.of(self.named[name].policy)
         waits.append(book.policy if book is not None else configured)
         early = [self._too_early(key_hash, since, each) for each in waits]
