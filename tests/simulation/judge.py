@@ -486,12 +486,15 @@ class Judge(Promises):
     def _may_be_unseen(self, name: str, key_hash: str, since: datetime) -> bool:
         """Tell whether the remover of a key cannot know yet, or ever, that a target got it.
 
-        What is put into a field that it does not have in its file is known by a ledger, or not at all.
+        What is put into a field that it does not have in its file is known by a ledger, or not at all;
+        and that is read once for each resync.
         """
-        book, sent = self.book(name), self.sent
+        book, sent, read_at = self.book(name), self.sent, self.account.now() - self.resync
         outside = sent is not None and name not in sent.file
-        is_new = self.account.now() - since < self.resync
-        return is_new or (outside and (book is None or not book.knows(key_hash)))
+        versions = self.vault.paths.get(f"{FakeLedgers.prefix}targets/{name}", [])
+        then = [each.data for each in versions if each.created_time <= read_at][-1:]
+        known = book is not None and book.knows(key_hash) and key_hash in str(then)
+        return since > read_at or (outside and not known)
 
     def _changed_since_read(self, key_hash: str) -> bool:
         """Tell whether the key was put back after its remover had last seen the secret."""
