@@ -623,9 +623,10 @@ class Judge(Promises):
         books = [self.book(each.name) for each in shared]
         entries = [each.entry(key_hash) for each in books if each is not None]
         whys = {each.why for each in entries if each is not None}
-        if not whys:
-            touched = self._touched_at.get(name)
-            return touched is not None and touched >= sent.at - self.claim_timeout
+        touched = self._touched_at.get(name)
+        was_lost = touched is not None and touched >= sent.at - self.claim_timeout
+        if not whys or (was_lost and sent.holder in self.emergencies):
+            return was_lost
         if Reason.RETIRED in whys:
             return key_hash in self.retired_by
         said = [self._compromised_at.get(each.name) for each in shared]
