@@ -66,6 +66,9 @@ from tests.fakes.issuer import FakeAccount
 from tests.fakes.vault import Entry, FakeLedgers, FakeVault
 from tests.simulation.money import Money
 
+COMMAND_TRIES = 600.0
+"""Seconds after which a command gives up."""
+
 OTHER = "OTHER"
 WHOLE_SECOND = timedelta(seconds=1)
 """Vault's ``Date`` has whole seconds, so that what is judged by it may be early by a part."""
@@ -634,8 +637,10 @@ class Judge(Promises):
         made_at = self.account.keys[key_hash].created_at
         if Reason.COMPROMISED not in whys or said_at is None or made_at is None:
             return False
-        # The command itself goes on until a key is served that was made after it was given.
-        return made_at <= said_at + self.claim_timeout or sent.holder.startswith("operator")
+        # The command itself goes on until a key is served that was made after it was given. What it
+        # has called leaked until it gives up, a daemon disables.
+        ended_at = said_at + timedelta(seconds=COMMAND_TRIES)
+        return made_at <= ended_at or sent.holder.startswith("operator")
 
     def _before_delete(self, key_hash: str) -> None:
         self.money.note()

@@ -40,7 +40,7 @@ from tests.fakes.faults import Kind, ProcessDeath
 from tests.fakes.vault import FakeLedgers, FakeVault
 from tests.simulation import hands
 from tests.simulation.hub import Hub, SkewedClock
-from tests.simulation.judge import OTHER, Judge
+from tests.simulation.judge import COMMAND_TRIES, OTHER, Judge
 from tests.simulation.ports import (
     SimulatedAccount,
     SimulatedFaults,
@@ -55,9 +55,6 @@ HEARTBEAT = 15.0
 MOST_HOURS = 96
 MOST_PASSES = 600
 """How many reconciliations one target may need, beside those of its resyncs, to come to rest."""
-
-COMMAND_TRIES = 600.0
-"""Seconds after which a command gives up."""
 
 WATCH = 1800.0
 """Seconds between two listings of the account's keys. In truth there are more of them."""
