@@ -255,7 +255,7 @@ def test_a_refused_management_key_lets_nothing_begin() -> None:
 
 
 def test_a_key_that_is_found_disabled_has_its_quarantine_from_the_answer() -> None:
-    """Whoever disabled it may have done so while the question was under way."""
+    """It may have been disabled while the request was on its way."""
     lab = Lab()
     lab.run(full=True)
     key = lab.served_hash() or ""

@@ -113,7 +113,7 @@ def hear_again(context: Context, target: str, key_hash: str) -> dict[str, ClaimK
 
 
 def _hear(context: Context, name: str) -> Claim | None:
-    """Read a ledger, and return the claim that stands in it."""
+    """Read a ledger, and return its claim unless that has expired."""
     record = context.ledgers.read(ledger_name(name))
     seen = ledger_seen(record)
     context.fleet.tell(name, seen.ledger)
