@@ -3,6 +3,9 @@
 The text of a row stands in the code, beside what it explains. Above each table its page has a line such as
 ``<!-- table: reasons from superseded -->``: the rows begin with that one, or else with the first, and end
 where the page's next table of the kind begins.
+
+What a field of ``--json`` means stands in the docstring of the function that makes the document, below a line
+such as ``Fields of status:``. There ``{Stage}`` stands for all words of that kind.
 """
 
 from __future__ import annotations
@@ -17,8 +20,9 @@ from datetime import timedelta
 from functools import cache
 from itertools import pairwise
 from pathlib import Path
-from typing import Annotated, Any, Union, get_origin
+from typing import Annotated, Any, Union, get_args, get_origin
 
+import yaml
 from pydantic import Field, TypeAdapter
 from pydantic.fields import FieldInfo
 from pydantic.json_schema import GenerateJsonSchema
@@ -27,14 +31,23 @@ from rotator.adapters.audit.schema import models
 from rotator.config.load import TABLES, Head
 from rotator.config.problems import nested
 from rotator.config.schema import Listen, SecretSource, Table
-from rotator.core.reasons import NEEDS_A_PERSON, Reason
+from rotator.core.account.owner import Role
+from rotator.core.memory.history import What
+from rotator.core.reasons import NEEDS_A_PERSON, Reason, State
+from rotator.core.rules.stages import Stage
+from rotator.core.seen.changes import Change
 from rotator.core.target import AtMost
 from rotator.core.times.durations import format_duration
+from rotator.engine.commands import Verdict
 from rotator.events import CATALOGUE
 from rotator.web.metrics import DESCRIBED
 
 DOCS = Path(__file__).parent
-TABLE = re.compile(r"^(<!-- table: (\w+)(?: from (\S+))? -->\n)(?:\|.*\n)*", re.MULTILINE)
+ROOT = DOCS.parent
+TABLE = re.compile(
+    r"^(<!-- table: (\w+)(?: of ([\w ]+))?(?: from (\S+))? -->\n)(?:\|.*\n)*", re.MULTILINE
+)
+FIELDS = re.compile(r"^ {4}Fields of ([\w ]+):\n((?: {8}.*\n)+)", re.MULTILINE)
 
 Row = tuple[str, ...]
 
@@ -91,14 +104,17 @@ def keys() -> Iterator[tuple[str, type[Table], str]]:
 
 
 @cache
-def texts_below(table: type[Table]) -> dict[str, str]:
-    """Return the text that the source has below each key of a table."""
+def texts_below(kind: type) -> dict[str, str]:
+    """Return the text that the source has below each key of a table, or each word of a kind."""
     found = {}
-    for each in reversed(table.__mro__[: table.__mro__.index(Table)]):
+    for each in reversed([it for it in kind.__mro__ if it.__module__.startswith("rotator.")]):
         (tree,) = ast.parse(inspect.getsource(each)).body
         for pair in pairwise(ast.iter_child_nodes(tree)):
             match pair:
-                case ast.AnnAssign(ast.Name(name)), ast.Expr(ast.Constant(str(text))):
+                case (
+                    ast.AnnAssign(ast.Name(name)) | ast.Assign([ast.Name(name)]),
+                    ast.Expr(ast.Constant(str(text))),
+                ):
                     found[name] = text
     return found
 
@@ -129,21 +145,69 @@ def events() -> Iterator[Row]:
         yield f"`{event.name}`", text
 
 
-KINDS: dict[str, Callable[[], Iterator[Row]]] = {
+def results() -> Iterator[Row]:
+    yield "`result`", "meaning"
+    yield from ((f"`{each}`", texts_below(Verdict)[each.name]) for each in Verdict)
+
+
+def fields(command: str) -> Iterator[Row]:
+    """Yield the fields of a command's document that are explained, in the order of its sample."""
+    sample = json.dumps(json.loads((DOCS / "json-samples.json").read_bytes())[command])
+    source = "".join(each.read_text(encoding="utf-8") for each in ROOT.glob("rotator/cli/**/*.py"))
+    section = "".join(text for of, text in FIELDS.findall(source) if of == command)
+    texts = {}
+    for entry in re.split(r"^ {8}(?=\w)", section, flags=re.MULTILINE)[1:]:
+        names, _, text = entry.partition(": ")
+        texts[tuple(names.split(", "))] = text.format_map(words())
+    unknown = [name for names in texts for name in names if f'"{name}":' not in sample]
+    assert not unknown, f"the sample of {command} in json-samples.json has no {unknown}"
+    yield "field", "meaning"
+    for names in sorted(texts, key=lambda names: sample.index(f'"{names[0]}":')):
+        yield ", ".join(f"`{name}`" for name in names), texts[names]
+
+
+@cache
+def words() -> dict[str, str]:
+    """Return all words of each kind as a sentence lists them, with what the source says of each."""
+    kinds: dict[str, dict[str, str | None]] = {
+        kind.__name__: {each: texts_below(kind).get(each.name) for each in kind}
+        for kind in (State, Stage, What, Role)
+    }
+    del kinds["State"][State.UNSEEN]  # only the page and the metrics have that
+    kinds["Change"] = {each.__name__: each.to_do for each in get_args(Change)}
+    return {
+        kind: ", ".join(f"`{word}` ({text})" if text else f"`{word}`" for word, text in of.items())
+        for kind, of in kinds.items()
+    }
+
+
+def alerts() -> Iterator[Row]:
+    yield "alert", "severity", "what happened"
+    rules = yaml.safe_load((ROOT / "deploy" / "prometheus" / "rules.yaml").read_bytes())
+    for rule in (rule for group in rules["groups"] for rule in group["rules"]):
+        name, summary = rule["alert"], rule["annotations"]["summary"].replace("$value", "n")
+        summary = re.sub(r"{{ (?:\$labels\.)?(\w+) }}", lambda it: it[1].upper(), summary)
+        yield f"[`{name}`](runbook.md#{name.lower()})", rule["labels"]["severity"], summary
+
+
+KINDS: dict[str, Callable[..., Iterator[Row]]] = {
     "reasons": reasons,
     "metrics": metrics,
     "settings": settings,
     "events": events,
+    "results": results,
+    "fields": fields,
+    "alerts": alerts,
 }
 
 
 def filled(page: str) -> str:
     """Return a page with its tables as the program has them."""
-    begins = {f"`{first}`" for _, _, first in TABLE.findall(page)}
+    begins = {f"`{first}`" for *_, first in TABLE.findall(page)}
 
     def table(found: re.Match[str]) -> str:
-        mark, kind, first = found.groups()
-        head, *rows = KINDS[kind]()
+        mark, kind, of, first = found.groups()
+        head, *rows = KINDS[kind](of) if of else KINDS[kind]()
         keys = [row[0] for row in rows]
         begin = keys.index(f"`{first}`") if first else 0
         end = next((n for n in range(begin + 1, len(rows)) if keys[n] in begins), len(rows))

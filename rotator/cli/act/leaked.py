@@ -503,6 +503,14 @@ def _tell(leak: Leak, ending: Ending) -> None:
 
 
 def _document(found: FoundKey, leak: Leak, ending: Ending) -> dict[str, Any]:
+    """Return what ``--json`` has.
+
+    Fields of leaked:
+        role: as in `keys`, or `management` for a management key, or `other_account`
+        worked, refused: whether the key worked before, and whether OpenRouter refuses it now
+        replaced, without_key: the targets that have a new key, and those that may have no working
+            key now
+    """
     whose_key = "management" if leak.manages else str(leak.owner.role)
     return {
         "key": found.hash,

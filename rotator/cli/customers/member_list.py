@@ -177,6 +177,15 @@ def _left(use: Use | None, access: Access) -> str:
 def _document(
     group: Group, name: str, each: Member, target: Target, use: Use | None, now: datetime
 ) -> dict[str, Any]:
+    """Return what ``--json`` has.
+
+    Fields of member list:
+        limit, raised_until: what counts now, a number or `"unlimited"`, and until when, if somebody
+            raised it for a while
+        next: the settings that [change on a day](customers.md#settings-of-a-customer)
+        can_spend: what the served key can still spend until its limit resets: 0 if it is off, null
+            if there are more than 200 customers
+    """
     given = group.raise_of(each)
     return {
         "name": name,

@@ -54,5 +54,11 @@ def line(entry: Entry, now: datetime, *, target: bool = False) -> str:
 
 
 def entry_document(entry: Entry) -> Any:
+    """Return what ``--json`` has.
+
+    Fields of history:
+        what: {What}
+        times, until: how often it happened, and when it last did
+    """
     told = ("at", "target", "what", "sentence", "key", "old_key", "reason", "by")
     return fields_of(entry, *told, "times", "until", "last_used_at")

@@ -255,6 +255,15 @@ _COLUMNS = (
 
 
 def _document(row: Row) -> dict[str, Any]:
+    """Return what ``--json`` has.
+
+    Fields of keys:
+        state: `works`, `disabled` or `expired`
+        spent_today, spent_this_week, spent_this_month: OpenRouter's credits. `byok_this_month` is
+            what was spent with your own provider keys
+        can_spend: what is left of the limit until it resets; null without a limit
+        role: whose it is, if there is a configuration: {Role}
+    """
     key, owner = row.key, row.owner
     values = (
         key.hash, key.name, row.workspace, row.state,

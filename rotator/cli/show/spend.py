@@ -284,6 +284,21 @@ def _cells(row: Row) -> tuple[object, ...]:
 
 
 def _document(report: Report, rows: Iterable[Row]) -> dict[str, Any]:
+    """Return what ``--json`` has.
+
+    Fields of spend:
+        spent, byok: in the whole `period`, with OpenRouter's credits and with your own provider
+            keys
+        to, today, this_week: when the period is over, `to` is its end, and the other two are null.
+            A week is called `2026-W51`
+        allowance: what you can [show a customer](spending.md#show-your-customers-what-they-spent).
+            Null without a limit, for a group, and for a period that is over. Of two keys, the
+            fuller one's
+        at_least: true if somebody deleted a key of the target before rotator saw all that it spent
+        counted_for: the target that has the spending of a shared key
+        other_keys: what the account's other keys spent
+        missing: targets that are not in the sum, because their ledgers cannot be read
+    """
     return {
         "period": report.period,
         "from": moment(report.began),

@@ -128,6 +128,17 @@ def _print_each(config: Config, seen: Overview) -> None:
 
 
 def _document(seen: Overview, of: Callable[[Row], dict[str, Any]]) -> dict[str, Any]:
+    """Return what ``--json`` has.
+
+    Fields of status:
+        question: what [only you can answer](operations.md#i-restored-moved-or-copied-vault) before
+            any key is changed
+        attached_error: why rotator cannot see the [guardrails and lists](rotation.md#guardrails) of
+            keys
+        last_run: when and where rotator last reported that it works. `records`: whether it can
+            write its audit trail. `next_at`: when a daemon reports again (`at` if it stopped).
+            `rules`: digest of its targets, groups and policies
+    """
     error = str(seen.unasked) if seen.unasked is not None else None
     return {
         "targets": [of(row) for row in seen.rows],

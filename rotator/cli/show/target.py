@@ -134,6 +134,16 @@ def _when(seen: TargetView, at: datetime, now: datetime) -> str:
 
 
 def target_document(seen: TargetView) -> dict[str, Any]:
+    """Return what ``--json`` has.
+
+    Fields of status:
+        state: the first of these that applies: {State}
+        retiring: the old keys. `stage` is {Stage}; `until` is its end, or null if it needs
+            attention. If a key was last used after its `since`, an application still has it
+        claim: the change in progress. If it is not finished at `until`, another process finishes it
+        safe: what applications can use meanwhile, in one sentence
+        findings: what you should know; `attention` marks what needs attention
+    """
     served = ("hash", "minted_at", "secret_version", "minted_by_us", "expires_at")
     claim = fields_of(seen.claim, "kind", "holder", "started_at")
     if claim is not None:
@@ -172,6 +182,15 @@ def failure_document(failure: Failure | None) -> Any:
 def plan_document(
     seen: TargetView, plan: Plan, error: Exception | None, next_has: Iterable[Attachment] = ()
 ) -> dict[str, Any]:
+    """Return what ``--json`` has.
+
+    Fields of plan:
+        change: what rotator does now, or null for nothing: {Change}. `SwitchOff` is for a target
+            that is suspended, has ended or spent its limit
+        needs: what rotator reads before it decides. `plan` does not read it
+        next_has: the `guardrail`, and the lists of a `provider_key` or a `log_destination`, that
+            the next key has from the start
+    """
     return {
         "name": seen.target.name,
         "state": str(seen.state),

@@ -15,11 +15,13 @@ class Role(StrEnum):
     """What a key is to rotator."""
 
     SERVED = "served"
+    """the key of `target`"""
     OLD = "old"
+    """an earlier key of `target`"""
     LEFT_BEHIND = "left_behind"
-    """Made by rotator, but no target knows it any more."""
+    """made by rotator, but no target knows it any more"""
     OF_ANOTHER = "of_another"
-    """Made by another installation of rotator, which may serve it."""
+    """made by another installation of rotator, which may serve it"""
     UNKNOWN = "unknown"
 
 

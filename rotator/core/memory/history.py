@@ -18,12 +18,16 @@ _CLOCKS = timedelta(minutes=5)
 
 
 class What(StrEnum):
-    """What kind of thing happened. ``docs/json.md`` lists them."""
+    """What kind of thing happened."""
 
     SERVED = "served"
+    """a new key, or an older one again"""
     PUT_BACK = "put_back"
+    """somebody wrote an older key into the secret"""
     CHANGED = "changed"
+    """somebody wrote another key there"""
     WITHDRAWN = "withdrawn"
+    """the key was removed from the secret"""
     DISABLED = "disabled"
     ENABLED = "enabled"
     DELETED = "deleted"
@@ -33,7 +37,9 @@ class What(StrEnum):
     ATTENTION = "attention"
     SPENDING = "spending"
     KNOWN = "known"
+    """rotator saw the target for the first time"""
     DAEMON = "daemon"
+    """it started or stopped"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

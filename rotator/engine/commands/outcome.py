@@ -12,16 +12,26 @@ from rotator.engine.reconcile import Report
 
 
 class Verdict(StrEnum):
-    """How a command ended for one target."""
+    """How a command ended for one target: the ``result`` of its ``--json``."""
 
     DONE = "done"
+    """the keys in `disabled` are disabled; the customer is as you asked"""
     ROTATED = "rotated"
+    """Vault serves `new`. `old` is null for a first key"""
     ROLLED_BACK = "rolled_back"
+    """Vault serves `new`, the older key, again, and `old` retires"""
     ADOPTED = "adopted"
+    """rotator manages this key now"""
     UNCHANGED = "unchanged"
+    """it was like that before"""
     HELD = "held"
+    """after `rotate --all`: the target is on hold, and was skipped"""
     ATTENTION = "attention"
+    """something needs attention first. After `member suspend`: the keys are off, but the customers'
+    list could not be changed
+    """
     FAILED = "failed"
+    """it was refused, or not done in time"""
 
 
 @dataclass(frozen=True, slots=True)
