@@ -45,9 +45,9 @@ from rotator.web.metrics import DESCRIBED
 DOCS = Path(__file__).parent
 ROOT = DOCS.parent
 TABLE = re.compile(
-    r"^(<!-- table: (\w+)(?: of ([\w ]+))?(?: from (\S+))? -->\n)(?:\|.*\n)*", re.MULTILINE
+    r"^(<!-- table: (\w+)(?: of (.+?))?(?: from (\S+))? -->\n)(?:\|.*\n)*", re.MULTILINE
 )
-FIELDS = re.compile(r"^ {4}Fields of ([\w ]+):\n((?: {8}.*\n)+)", re.MULTILINE)
+FIELDS = re.compile(r'Fields of ([^:\n]+):\n(.*?)\s*"""', re.DOTALL)
 
 Row = tuple[str, ...]
 
@@ -147,23 +147,38 @@ def events() -> Iterator[Row]:
 
 def results() -> Iterator[Row]:
     yield "`result`", "meaning"
-    yield from ((f"`{each}`", texts_below(Verdict)[each.name]) for each in Verdict)
+    for each in Verdict:
+        assert each.name in texts_below(Verdict), f"below Verdict.{each.name} there is no text"
+        yield f"`{each}`", texts_below(Verdict)[each.name]
 
 
 def fields(command: str) -> Iterator[Row]:
-    """Yield the fields of a command's document that are explained, in the order of its sample."""
     sample = json.dumps(json.loads((DOCS / "json-samples.json").read_bytes())[command])
-    source = "".join(each.read_text(encoding="utf-8") for each in ROOT.glob("rotator/cli/**/*.py"))
-    section = "".join(text for of, text in FIELDS.findall(source) if of == command)
-    texts = {}
-    for entry in re.split(r"^ {8}(?=\w)", section, flags=re.MULTILINE)[1:]:
-        names, _, text = entry.partition(": ")
-        texts[tuple(names.split(", "))] = text.format_map(words())
-    unknown = [name for names in texts for name in names if f'"{name}":' not in sample]
-    assert not unknown, f"the sample of {command} in json-samples.json has no {unknown}"
     yield "field", "meaning"
-    for names in sorted(texts, key=lambda names: sample.index(f'"{names[0]}":')):
-        yield ", ".join(f"`{name}`" for name in names), texts[names]
+    for names, text in (
+        entry for of, each in sections() if of == command for entry in entries(each)
+    ):
+        unknown = [name for name in names if f'"{name}":' not in sample]
+        assert not unknown, f"the sample of {command} in json-samples.json has no {unknown}"
+        meaning = re.sub(r"{([A-Z]\w+)}", lambda it: words()[it[1]], text)
+        yield ", ".join(f"`{name}`" for name in names), meaning
+
+
+@cache
+def sections() -> list[tuple[str, str]]:
+    """Return each command whose fields a docstring explains, with the rest of that docstring."""
+    # Backwards, so that what `status` says of a target comes before what it says of all.
+    paths = sorted(ROOT.glob("rotator/cli/**/*.py"), reverse=True)
+    return [found for each in paths for found in FIELDS.findall(each.read_text(encoding="utf-8"))]
+
+
+def entries(section: str) -> Iterator[tuple[list[str], str]]:
+    for entry in re.split(r"\n(?! {12})", section):
+        found = re.fullmatch(r" {8}(\w+(?:, \w+)*): (.+)", entry, re.DOTALL)
+        assert found, (
+            f'below "Fields of …:", write "name: text", in line with the others: {entry!r}'
+        )
+        yield found[1].split(", "), found[2]
 
 
 @cache
@@ -174,7 +189,7 @@ def words() -> dict[str, str]:
         for kind in (State, Stage, What, Role)
     }
     del kinds["State"][State.UNSEEN]  # only the page and the metrics have that
-    kinds["Change"] = {each.__name__: each.to_do for each in get_args(Change)}
+    kinds["Change"] = dict.fromkeys(each.__name__ for each in get_args(Change))
     return {
         kind: ", ".join(f"`{word}` ({text})" if text else f"`{word}`" for word, text in of.items())
         for kind, of in kinds.items()
@@ -185,8 +200,9 @@ def alerts() -> Iterator[Row]:
     yield "alert", "severity", "what happened"
     rules = yaml.safe_load((ROOT / "deploy" / "prometheus" / "rules.yaml").read_bytes())
     for rule in (rule for group in rules["groups"] for rule in group["rules"]):
-        name, summary = rule["alert"], rule["annotations"]["summary"].replace("$value", "n")
-        summary = re.sub(r"{{ (?:\$labels\.)?(\w+) }}", lambda it: it[1].upper(), summary)
+        name, summary = rule["alert"], rule["annotations"]["summary"]
+        summary = re.sub(r"{{ *\$labels\.(\w+).*?}}", lambda it: it[1].upper(), summary)
+        summary = re.sub(r"{{.*?}}", "N", summary)
         yield f"[`{name}`](runbook.md#{name.lower()})", rule["labels"]["severity"], summary
 
 
@@ -217,7 +233,8 @@ def filled(page: str) -> str:
 
 
 def line(row: Row) -> str:
-    return " ".join(" | ".join(("", *row, "")).split()) + "\n"
+    cells = (each.replace("|", r"\|") for each in row)
+    return " ".join(" | ".join(("", *cells, "")).split()) + "\n"
 
 
 class Plain(GenerateJsonSchema):
@@ -237,6 +254,11 @@ def schema() -> str:
 def outdated(docs: Path = DOCS) -> dict[Path, str]:
     """Return the files that differ from what they should be, each with its right text."""
     right = {path: filled(path.read_text(encoding="utf-8")) for path in sorted(docs.glob("*.md"))}
+    shown = {of for text in right.values() for _, _, of, _ in TABLE.findall(text) if of}
+    alone = shown ^ {of for of, _ in sections()}
+    assert not alone, (
+        f'"Fields of …:" needs its "<!-- table: fields of … -->", and the other way round: {alone}'
+    )
     right[docs / "audit-event.schema.json"] = schema()
     meanings = {str(each): each.meaning for each in Reason}
     right[docs / "reasons.json"] = json.dumps(meanings, indent=2, ensure_ascii=False) + "\n"

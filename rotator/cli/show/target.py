@@ -138,7 +138,7 @@ def target_document(seen: TargetView) -> dict[str, Any]:
 
     Fields of status:
         state: the first of these that applies: {State}
-        retiring: the old keys. `stage` is {Stage}; `until` is its end, or null if it needs
+        retiring: the old keys. `stage` is one of {Stage}; `until` is its end, or null if it needs
             attention. If a key was last used after its `since`, an application still has it
         claim: the change in progress. If it is not finished at `until`, another process finishes it
         safe: what applications can use meanwhile, in one sentence
@@ -185,8 +185,11 @@ def plan_document(
     """Return what ``--json`` has.
 
     Fields of plan:
-        change: what rotator does now, or null for nothing: {Change}. `SwitchOff` is for a target
-            that is suspended, has ended or spent its limit
+        change: what rotator does now; null for nothing. One of {Change}. `Record` updates only the
+            ledger. `SwitchOff` disables a key of a target that is suspended, has ended or spent its
+            limit. `Withdraw` removes the key of an ended customer from Vault. `Fence` writes the
+            secret again with the same value, to stop a late write or before Vault deletes it.
+            `Settle` repairs an interrupted change. `Announce` runs the hooks
         needs: what rotator reads before it decides. `plan` does not read it
         next_has: the `guardrail`, and the lists of a `provider_key` or a `log_destination`, that
             the next key has from the start

@@ -25,7 +25,7 @@ class What(StrEnum):
     PUT_BACK = "put_back"
     """somebody wrote an older key into the secret"""
     CHANGED = "changed"
-    """somebody wrote another key there"""
+    """somebody wrote another key into the secret"""
     WITHDRAWN = "withdrawn"
     """the key was removed from the secret"""
     DISABLED = "disabled"
