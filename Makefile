@@ -60,7 +60,7 @@ examples: venv  ## look for new examples that fail a random test, a thousand for
 simulate: venv  ## run SEEDS simulated lives from seed FIRST on
 	$(BIN)/python -m tests.simulation $(SEEDS) $(FIRST)
 
-pairs: venv  ## run a rotation with every two things that can go wrong in it (20 minutes)
+pairs: venv  ## run a rotation with every two things that can go wrong in it (an hour and a half)
 	$(BIN)/python -m tests.engine.pairs $(ARGS)
 
 soak: venv  ## twenty targets under load, every fault path, twenty take-overs, ten thousand signals
