@@ -6,6 +6,7 @@ client library, and lets none of that library's exceptions out.
 
 import sys
 
-# httpx imports its own command line if it can, and with it rich and pygments. That would be a tenth
-# of the time that rotator takes to start.
-sys.modules.setdefault("httpx._main", None)  # type: ignore[arg-type]
+# If they can, httpx imports its own command line and structlog coloured tracebacks, both with
+# pygments. rotator uses neither, and they would take a tenth of its start and 2 MiB.
+for _unused in ("httpx._main", "rich.traceback"):
+    sys.modules.setdefault(_unused, None)  # type: ignore[arg-type]

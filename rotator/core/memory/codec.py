@@ -18,7 +18,9 @@ from functools import cache
 from math import isfinite
 from typing import Any, Literal
 
-from rotator.core.memory.ledger import ClaimKind, Ledger, Removal
+from rotator.core.account.common import once
+from rotator.core.account.keys import Spent
+from rotator.core.memory.ledger import ClaimKind, KeyTerms, Ledger, PolicyDurations, Removal
 from rotator.core.reasons import Reason
 from rotator.core.target import AfterDeadline, Evidence, LimitReset
 from rotator.core.times.durations import LONGEST
@@ -51,6 +53,9 @@ _TIMEOUT_OF_SCHEMA_1 = 300.0
 
 _MOST = 2**53
 """The largest whole number that every reader of JSON takes for the same."""
+
+_COMMON = frozenset({KeyTerms, PolicyDurations, Spent})
+"""What is often the same in many ledgers."""
 
 _AS_THEY_ARE = frozenset({str, int, float, bool})
 """Types whose values JSON has too."""
@@ -233,7 +238,8 @@ def _object(kind: Any, place: str, *, lenient: bool) -> Decoder:
         if missing := needed - value.keys():
             raise Undecodable(f"{place} lacks: {_listed(missing)}")
         known = ((name, each) for name, each in value.items() if name not in unknown)
-        return kind(**{name: decoders[name](each) for name, each in known})
+        found = kind(**{name: decoders[name](each) for name, each in known})
+        return once(found) if kind in _COMMON else found
 
     return decoded
 
@@ -290,7 +296,7 @@ _PLAIN: dict[type, Decoder] = {
     timedelta: _duration,
     float: _number,
     int: _whole,
-    str: lambda value: value if type(value) is str else None,
+    str: lambda value: once(value) if type(value) is str else None,
     bool: lambda value: value if type(value) is bool else None,
 }
 """By type, what makes a value of it from a JSON scalar, or None where that is not one."""

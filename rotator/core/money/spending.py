@@ -18,6 +18,7 @@ from dataclasses import astuple, dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, Literal
 
+from rotator.core.account.common import once
 from rotator.core.account.keys import SETTLING, IssuedKey, Spent, cause_of_death, window_start
 from rotator.core.memory.ledger import Ledger, Spending
 from rotator.core.words import moment
@@ -284,19 +285,19 @@ def _packed(seen: Spending, at: datetime) -> list[float | None]:
 
 
 def _rounded(figure: float | None) -> float | None:
-    return None if figure is None else round(figure, 4)
+    return None if figure is None else round(float(figure), 4)
 
 
 def _as_written(seen: Spending) -> Spending:
     """Return figures as the books keep them: else a rounded one could seem to be more than its key spent."""
-    used, byok = (Spent(*map(_rounded, astuple(each))) for each in (seen.credits, seen.byok))
+    used, byok = (once(Spent(*map(_rounded, astuple(each)))) for each in (seen.credits, seen.byok))
     return Spending(seen.seen_at, used, byok)
 
 
 def _unpacked(figures: list[float | None], at: datetime) -> Spending:
-    age, *rest = figures
+    age, *rest = (None if each is None else float(each) for each in figures)  # Vault drops ".0"
     credits_and_byok = [
-        Spent(total, weekly=weekly, monthly=monthly)
+        once(Spent(total, weekly=weekly, monthly=monthly))
         for total, weekly, monthly in (rest[:3], rest[3:6] or (0.0, 0.0, 0.0))
     ]
     return Spending(at - timedelta(seconds=age or 0), *credits_and_byok)

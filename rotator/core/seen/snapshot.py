@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from rotator.core.account.attachments import Attachment
+from rotator.core.account.common import NONE
 from rotator.core.account.keys import IssuedKey, cause_of_death
 from rotator.core.account.marker import Marker, parse_marker
 from rotator.core.memory.ledger import (
@@ -267,8 +268,8 @@ class Snapshot:
     vault_now: datetime
     stored: LedgerSeen
     secret: SecretSeen
-    versions: Mapping[int, str | None] = field(default_factory=dict)
-    looks: Mapping[str, Look] = field(default_factory=dict)
+    versions: Mapping[int, str | None] = field(default_factory=lambda: NONE)
+    looks: Mapping[str, Look] = field(default_factory=lambda: NONE)
     listing: Listing | None = None
     served_works: bool | None = None
     shared: Mapping[str, frozenset[str]] = field(default_factory=dict)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
+from rotator.core.account.common import NONE, once
 from rotator.core.life.served import has_moved
 from rotator.core.memory.codec import Undecodable, decode_ledger
 from rotator.core.memory.ledger import KnownKey, Ledger, RetiringKey, Spending
@@ -99,9 +100,9 @@ def observe(
         without_secret(context, target, stored, vault_now),
         secret=SecretSeen(found.version, found.created_time, found.live, deletion_time=ends),
         demand=demand,
-        hooks=context.hooks.events(target.name),
+        hooks=once(context.hooks.events(target.name)),
         may_read_values=may_read_values,
-        outside={key: fields for key, fields in outside.items() if fields},
+        outside={key: fields for key, fields in outside.items() if fields} or NONE,
         beside=_beside(context, target),
     )
     return Observation(with_others(context, snapshot), begun)
@@ -177,7 +178,7 @@ def with_others(context: Context, snapshot: Snapshot) -> Snapshot:
     if snapshot.stored.ledger is not None:
         fleet.heard(snapshot.target, snapshot.stored.ledger)
     hashes = {*own_keys(snapshot), *(snapshot.listing.keys if snapshot.listing else ())}
-    snapshot = replace(snapshot, words=fleet.words(name, hashes))
+    snapshot = replace(snapshot, words=fleet.words(name, hashes) or NONE)
     _note_served(context, snapshot)
     failure = snapshot.stored.ledger.failure if snapshot.stored.ledger is not None else None
     refused_until = None
@@ -195,14 +196,14 @@ def with_others(context: Context, snapshot: Snapshot) -> Snapshot:
     }
     return replace(
         snapshot,
-        shared=fleet.shared(name, hashes),
+        shared=fleet.shared(name, hashes) or NONE,
         last_spent=_last_spent(context, snapshot.stored.ledger),
-        sharing={key: frozenset(fields) for key, fields in sharing.items() if fields},
-        witnesses=fleet.witnesses(name),
+        sharing={key: frozenset(fields) for key, fields in sharing.items() if fields} or NONE,
+        witnesses=once(fleet.witnesses(name)),
         dead=fleet.dead_besides(name),
         unlisted=fleet.unlisted,
         refused_until=refused_until,
-        attached=known_of(context, snapshot),
+        attached=known_of(context, snapshot) or NONE,
     )
 
 
