@@ -70,6 +70,7 @@ def test_people_hear_once_that_vault_is_away_and_once_that_it_is_over(
         assert [each for each in lines if "Vault" in each] == lines[:1], caplog.text
         vault.sealed = False
         token.write_text(vault.add_token())
+        eventually(lambda: not daemon.state.vault_away, "the daemon knows that it is over")
         before = daemon.state.resynced_at
         eventually(lambda: daemon.state.resynced_at != before, "the work goes on")
         told.send()
