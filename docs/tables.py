@@ -4,8 +4,8 @@ The text of a row stands in the code, beside what it explains. Above each table 
 ``<!-- table: reasons from superseded -->``: the rows begin with that one, or else with the first, and end
 where the page's next table of the kind begins.
 
-What a field of ``--json`` means stands in the docstring of the function that makes the document, below a line
-such as ``Fields of status:``. There ``{Stage}`` stands for all words of that kind.
+The function that makes a ``--json`` document explains its fields in its docstring, below a line such as
+``Fields of status:``. A name such as ``{Stage}`` is replaced by all words of that kind.
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ def events() -> Iterator[Row]:
 def results() -> Iterator[Row]:
     yield "`result`", "meaning"
     for each in Verdict:
-        assert each.name in texts_below(Verdict), f"below Verdict.{each.name} there is no text"
+        assert each.name in texts_below(Verdict), f"Verdict.{each.name} needs a text below it"
         yield f"`{each}`", texts_below(Verdict)[each.name]
 
 
@@ -196,10 +196,14 @@ def words() -> dict[str, str]:
     }
 
 
+def rules() -> list[dict[str, Any]]:
+    document = yaml.safe_load((ROOT / "deploy" / "prometheus" / "rules.yaml").read_bytes())
+    return [rule for group in document["groups"] for rule in group["rules"]]
+
+
 def alerts() -> Iterator[Row]:
     yield "alert", "severity", "what happened"
-    rules = yaml.safe_load((ROOT / "deploy" / "prometheus" / "rules.yaml").read_bytes())
-    for rule in (rule for group in rules["groups"] for rule in group["rules"]):
+    for rule in rules():
         name, summary = rule["alert"], rule["annotations"]["summary"]
         summary = re.sub(r"{{ *\$labels\.(\w+).*?}}", lambda it: it[1].upper(), summary)
         summary = re.sub(r"{{.*?}}", "N", summary)

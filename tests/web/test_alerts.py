@@ -8,13 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
+from docs.tables import rules
 from rotator.config.schema import LONGEST_HEARTBEAT
 from rotator.web.metrics import DESCRIBED
 
 ROOT = Path(__file__).resolve().parents[2]
-RULES = ROOT / "deploy" / "prometheus" / "rules.yaml"
 RUNBOOK = (ROOT / "docs" / "runbook.md").read_text(encoding="utf-8")
 DASHBOARDS = sorted((ROOT / "deploy" / "grafana").glob("*.json"))
 METRIC = re.compile(r"\b(?:rotator|process)_\w+")
@@ -22,11 +21,6 @@ THERE = {each.name for each in DESCRIBED} | {
     "process_resident_memory_bytes",
     "process_cpu_seconds_total",
 }
-
-
-def rules() -> list[dict[str, Any]]:
-    document = yaml.safe_load(RULES.read_text(encoding="utf-8"))
-    return [rule for group in document["groups"] for rule in group["rules"]]
 
 
 def entries() -> dict[str, str]:
