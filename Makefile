@@ -50,9 +50,9 @@ long: venv  ## run the tests that `make test` leaves out, because each takes min
 	$(PYTEST) -m long $(ARGS)
 
 homes: venv servers  ## run rotator in real homes: systemd, Kubernetes, image (root, Debian, Go); ARGS as above
-	@tests/servers/kubernetes/build
-	@tests/homes/install
-	$(BIN)/python -m pytest tests/homes -n 2 --dist loadfile --no-loadscope-reorder $(ARGS)
+	@tests/support/servers/kubernetes/build
+	@tests/deployment/install
+	$(BIN)/python -m pytest tests/deployment tests/e2e/browser -n 2 --dist loadfile --no-loadscope-reorder $(ARGS)
 
 examples: venv  ## look for new examples that fail a random test, a thousand for each
 	$(BIN)/python -m pytest -m hypothesis --hypothesis-profile=new -n auto $(ARGS)
@@ -61,24 +61,24 @@ simulate: venv  ## run SEEDS simulated lives from seed FIRST on
 	$(BIN)/python -m tests.simulation $(SEEDS) $(FIRST)
 
 pairs: venv  ## run a rotation with every two things that can go wrong in it (an hour and a half)
-	$(BIN)/python -m tests.engine.pairs $(ARGS)
+	$(BIN)/python -m tests.unit.engine.pairs $(ARGS)
 
 soak: venv  ## twenty targets under load, every fault path, twenty take-overs, ten thousand signals
-	ROTATOR_LONG=1 $(BIN)/python -m pytest -s tests/end_to_end/test_many_targets.py tests/end_to_end/test_canaries.py \
-		tests/end_to_end/test_replicas.py tests/daemon/test_storm.py tests/engine/test_limits.py tests/engine/test_crash_table.py \
-		tests/test_examples.py
+	ROTATOR_LONG=1 $(BIN)/python -m pytest -s tests/e2e/test_many_targets.py tests/e2e/test_canaries.py \
+		tests/e2e/test_replicas.py tests/integration/daemon/test_storm.py tests/unit/engine/actions/test_limits.py tests/unit/engine/resilience/test_crash_table.py \
+		tests/repo/test_examples.py
 
 chaos: venv  ## kill the daemon for MINUTES beside a real Vault; MODE=raft or MODE=releases: see tests/README.md
 	$(BIN)/python -m tests.chaos $(MINUTES) $(MODE) $(SEED)
 
 day: venv  ## people work beside a daemon with its defaults and a real Vault, for MINUTES
-	$(BIN)/python -m tests.chaos.ordinary_day $(MINUTES) $(SEED)
+	$(BIN)/python -m tests.chaos.operator_workload $(MINUTES) $(SEED)
 
 prices: venv  ## change the prices of plans for CUSTOMERS (5000), beside release 2 and a real Vault
-	$(BIN)/python -m tests.end_to_end.new_prices $(CUSTOMERS)
+	$(BIN)/python -m tests.e2e.new_prices $(CUSTOMERS)
 
 midnight: venv  ## let CHANGES (1000) of CUSTOMERS (5000) come at one midnight, beside a real Vault
-	$(BIN)/python -m tests.end_to_end.one_midnight $(CUSTOMERS) $(CHANGES)
+	$(BIN)/python -m tests.e2e.one_midnight $(CUSTOMERS) $(CHANGES)
 
 coverage: venv  ## run the tests and list the lines that they never reach
 	$(BIN)/python -m pytest --cov $(ARGS)
@@ -105,7 +105,7 @@ format: venv  ## format the code and mend what can be mended by itself
 	$(BIN)/ruff format .
 
 servers:  ## get the real Vault that the tests drive: by micromamba, or built with Go in 6 minutes
-	@tests/servers/build-vault
+	@tests/support/servers/build-vault
 
 lock: venv  ## resolve the dependencies again and write requirements/*.txt
 	@compile="$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-strip-extras --no-emit-index-url $(ARGS)" && \

@@ -25,8 +25,8 @@ import httpx
 import hvac
 
 from bench.servers import FIELD, Servers, servers
-from tests.servers.vault_cluster import VaultCluster
-from tests.servers.vault_server import find_vault
+from tests.support.servers.vault_cluster import VaultCluster
+from tests.support.servers.vault_server import find_vault
 
 GROUP = """
 [daemon]

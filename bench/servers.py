@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import rotator
-from tests.servers.vault_server import VaultServer, find_vault
+from tests.support.servers.vault_server import VaultServer, find_vault
 
 FIELD = "OPENROUTER_API_KEY"
 CONFIG = """\

@@ -12,13 +12,13 @@ import pytest
 from hypothesis import settings
 
 from sandbox.server import Sandbox
-from tests.released.history import HistoryMissingError, unpack
-from tests.servers.vault_server import VaultServer, find_vault
-from tests.wiring.stand import Stand, Times
+from tests.compatibility.history import HistoryMissingError, unpack
+from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.stand import Stand, Times
 
 HOW_TO_GET_VAULT = "no Vault on PATH and none built: run `make servers` (once; needs micromamba, or Go and 6 minutes)"
 
-collect_ignore = ["homes"]
+collect_ignore = ["deployment", "e2e/browser"]
 """What needs root and a machine of its own runs by `make homes`, or where its folder is named."""
 
 IN_CI = os.environ.get("CI", "").lower() in {"1", "true"}

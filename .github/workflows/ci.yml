@@ -28,6 +28,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@44694675825211faa026b3c33043df3e48a5fa00 # v6.0.0
         with:
-          go-version-file: tests/servers/kubernetes/go.mod
+          go-version-file: tests/support/servers/kubernetes/go.mod
           cache: false
       - run: bash .ci/run

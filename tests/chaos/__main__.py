@@ -9,9 +9,9 @@ import tempfile
 from pathlib import Path
 
 from tests.chaos.run import Wanted, chaos
+from tests.compatibility.history import COMMITS, HistoryMissingError, Release, unpack
 from tests.conftest import HOW_TO_GET_VAULT
-from tests.released.history import COMMITS, HistoryMissingError, Release, unpack
-from tests.servers.vault_server import find_vault
+from tests.support.servers.vault_server import find_vault
 
 MODES = ("single", "raft", "releases")
 """One Vault that is restarted, three whose leader is killed, or each release with today's program."""

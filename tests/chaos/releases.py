@@ -6,10 +6,10 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import cycle, pairwise
 
-from tests.chaos.promises import events
-from tests.chaos.stage import CACHE_FOR, GUESTS, Stage
-from tests.chaos.troubles import PATIENCE, Killer, Operator
-from tests.end_to_end.bench import Place, Running, eventually
+from tests.chaos.faults import PATIENCE, Killer, Operator
+from tests.chaos.harness import CACHE_FOR, GUESTS, Stage
+from tests.chaos.invariants import events
+from tests.e2e.harness import Place, Running, eventually
 
 STANDSTILL = 120.0
 """Seconds after which a target that still serves the same key stands still: ten rotations."""

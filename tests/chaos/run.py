@@ -9,12 +9,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.chaos import promises
+from tests.chaos import invariants
+from tests.chaos.faults import Actor, Killer, Operator, Troubles
+from tests.chaos.harness import Stage
 from tests.chaos.releases import Clerk, Neighbours, Successors
-from tests.chaos.stage import Stage
-from tests.chaos.troubles import Actor, Killer, Operator, Troubles
-from tests.end_to_end.bench import eventually
-from tests.released.history import Release
+from tests.compatibility.history import Release
+from tests.e2e.harness import eventually
 
 LONGER = 10
 """So many times the wanted time may pass until enough has happened."""
@@ -112,7 +112,7 @@ def chaos(
         _troubled(stage, wanted, outcome, say)
         say("no more troubles: waiting for rest")
         began = time.monotonic()
-        outcome.problems += promises.settle(stage, REST_WITHIN)
+        outcome.problems += invariants.settle(stage, REST_WITHIN)
         outcome.figures["seconds until rest"] = round(time.monotonic() - began)
         stage.consumers.stop()
         stage.watcher.stop.set()
@@ -193,12 +193,12 @@ def _judge(stage: Stage, outcome: Outcome) -> None:
     problems += [f"a consumer's call failed: {each}" for each in consumers.failures[:50]]
     problems += [f"an orphan was seen: {each}" for each in watcher.orphans]
     problems += [f"{target}: a field that is not ours was changed" for target in stage.fields()]
-    mints, states = promises.mints_accounted_for(stage)
-    audit, lines = promises.audit_holds(stage)
-    leaks, secrets = promises.secrets_in_files(stage)
+    mints, states = invariants.mints_accounted_for(stage)
+    audit, lines = invariants.audit_holds(stage)
+    leaks, secrets = invariants.secrets_in_files(stage)
     problems += mints + audit + leaks
     figures |= stage.figures() | {
-        "publishes in the audit trail": promises.rotations(stage),
+        "publishes in the audit trail": invariants.rotations(stage),
         "keys made": sum(states.values()),
         "keys served": states["served"],
         "keys deleted": states["deleted"],

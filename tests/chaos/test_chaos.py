@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.run import LONGER, REST_WITHIN, Wanted, chaos
-from tests.released.history import COMMITS, Release
+from tests.compatibility.history import COMMITS, Release
 
 SECONDS = 40.0
 SEED, RELEASES_SEED = 1, 23

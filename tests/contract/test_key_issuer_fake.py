@@ -10,9 +10,9 @@ import pytest
 from rotator.core.account.attachments import Attachable, Attachment
 from rotator.ports import KeyIssuer
 from tests.contract.key_issuer_contract import KeyIssuerBench, KeyIssuerContract
-from tests.fakes.clock import FakeClock
-from tests.fakes.faults import Faults, Kind, next_write
-from tests.fakes.issuer import FakeAccount, FakeIssuer
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.faults import Faults, Kind, next_write
+from tests.support.fakes.issuer import FakeAccount, FakeIssuer
 
 
 class FakeBench:

@@ -10,9 +10,9 @@ import pytest
 from rotator.ports import LedgerStore, SecretStore
 from tests.contract.ledger_store_contract import LedgerBench, LedgerStoreContract
 from tests.contract.secret_store_contract import SecretBench, SecretStoreContract
-from tests.fakes.clock import FakeClock
-from tests.fakes.faults import Faults, Kind, next_write
-from tests.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.faults import Faults, Kind, next_write
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
 
 
 class Losses:

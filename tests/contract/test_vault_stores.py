@@ -11,7 +11,7 @@ from sandbox.server import Sandbox
 from tests.contract.ledger_store_contract import LedgerBench, LedgerStoreContract
 from tests.contract.secret_store_contract import SecretBench, SecretStoreContract
 from tests.contract.vault_bench import VaultLedgerBench, VaultSecretBench, relayed
-from tests.servers.vault_server import VaultServer
+from tests.support.servers.vault_server import VaultServer
 
 
 class TestSecretsOnTheRealVault(SecretStoreContract):

@@ -20,8 +20,8 @@ from referencing import Registry
 from referencing.jsonschema import DRAFT202012
 
 from sandbox.server import Sandbox
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 DOCUMENT = Path(
     os.environ.get("ROTATOR_OPENAPI", ROOT.parent / "shared/reference/openrouter.openapi.yaml")
 )

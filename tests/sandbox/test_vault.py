@@ -19,8 +19,8 @@ from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 from sandbox.vault import BESIDE, LARGEST, MOST_ENTRIES, SimulatedVault, VaultError
 from tests.sandbox.conftest import StillClock
-from tests.servers.vault_cluster import VaultCluster
-from tests.servers.vault_server import VaultServer, find_vault
+from tests.support.servers.vault_cluster import VaultCluster
+from tests.support.servers.vault_server import VaultServer, find_vault
 
 
 def test_a_secret_that_is_made_again_repeats_its_version_but_not_its_time(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from tests.simulation.runs import run, tell_progress, told
+from tests.simulation.campaign import run, tell_progress, told
 
 
 def main(arguments: list[str]) -> int:

@@ -41,11 +41,11 @@ from rotator.errors import RotatorError
 from rotator.ports import MintedKey
 from rotator.secret import Secret
 from rotator.wiring import Services
-from tests.fakes.audit import FakeAudit, FakeTrail
-from tests.fakes.clock import FakeClock
-from tests.fakes.faults import Faults, Kind, ProcessDeath
-from tests.fakes.issuer import FakeAccount, FakeIssuer
-from tests.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
+from tests.support.fakes.audit import FakeAudit, FakeTrail
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.faults import Faults, Kind, ProcessDeath
+from tests.support.fakes.issuer import FakeAccount, FakeIssuer
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
 
 NAMES = ("acme", "beta", "gamma")
 """They are customers of the first group when a life begins."""

@@ -16,14 +16,14 @@ from rotator.core.account.keys import CallerKey, IssuedKey, NewKey, Spent
 from rotator.errors import AuditUnavailable, Refused, RotatorError, Transient, Unauthorised
 from rotator.ports import MintedKey, SecretVersion, Written
 from rotator.secret import Secret
-from tests.fakes.faults import Faults, Kind, ProcessDeath
-from tests.fakes.issuer import FakeAccount, FakeIssuer
-from tests.fakes.vault import Entry, FakeSecrets, FakeVault
-from tests.simulation.judge import Sent
+from tests.simulation.invariants import Sent
 from tests.simulation.scenario import ODD
+from tests.support.fakes.faults import Faults, Kind, ProcessDeath
+from tests.support.fakes.issuer import FakeAccount, FakeIssuer
+from tests.support.fakes.vault import Entry, FakeSecrets, FakeVault
 
 if TYPE_CHECKING:
-    from tests.simulation.life import Process, Simulation
+    from tests.simulation.run import Process, Simulation
 
 T = TypeVar("T")
 

@@ -21,8 +21,8 @@ from rotator.core.target import (
     Target,
     Window,
 )
-from tests.engine.promises import FIELD
-from tests.fakes.faults import Kind
+from tests.support.fakes.faults import Kind
+from tests.unit.engine.invariants import FIELD
 
 STEPS = {
     "audit.append": 150,

@@ -9,20 +9,19 @@ import os
 import subprocess
 import sys
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from rotator.core.life import plan as planning
 from rotator.core.target import KeySettings
-from tests.engine.planted import BUGS
-from tests.engine.promises import BrokenPromiseError
-from tests.simulation.runs import ENOUGH_FOR_ALL, Totals, lived, run
+from tests.simulation.campaign import ENOUGH_FOR_ALL, Totals, lived, run
 from tests.simulation.scenario import CELLS, CONDITIONS, Trouble, scenario
+from tests.support.paths import ROOT
+from tests.unit.engine.invariants import BrokenPromiseError
+from tests.unit.engine.mutants import BUGS
 
 pytestmark = pytest.mark.long
 
-ROOT = Path(__file__).parents[2]
 SEEDS = 1000
 
 FEW = 25
@@ -30,7 +29,7 @@ FEW = 25
 
 DIGESTS = """
 import logging
-from tests.simulation.runs import lived
+from tests.simulation.campaign import lived
 from tests.simulation.scenario import scenario
 logging.disable(logging.CRITICAL)
 print([lived(scenario(seed))[0].digest() for seed in range(6)])

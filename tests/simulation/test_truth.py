@@ -22,13 +22,13 @@ from rotator.core.seen.snapshot import Identity, Settings
 from rotator.core.target import Access
 from rotator.engine.context import Context, Fleet
 from rotator.engine.gate import Gate
-from tests.config.test_load import MINIMAL
-from tests.fakes.audit import FakeAudit
-from tests.fakes.faults import Faults
-from tests.fakes.issuer import FakeIssuer
-from tests.fakes.vault import FakeLedgers, FakeSecrets
-from tests.simulation.life import INSTALLATION, Simulation
+from tests.simulation.run import INSTALLATION, Simulation
 from tests.simulation.scenario import scenario
+from tests.support.fakes.audit import FakeAudit
+from tests.support.fakes.faults import Faults
+from tests.support.fakes.issuer import FakeIssuer
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets
+from tests.unit.config.test_load import MINIMAL
 
 pytestmark = pytest.mark.long
 

@@ -1,0 +1,211 @@
+"""What a version offers to people and their scripts: commands, settings, fields, metrics, words.
+
+It records the rotator that Python imports. So an old one can be recorded, too, if Python also finds
+what its requirements/run.txt names::
+
+    git archive v0.3.0 rotator docs deploy | tar x -C /tmp/old
+    PYTHONPATH=/tmp/old:$PWD .venv/bin/python tests/compatibility/api_snapshot.py
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+import typing
+from collections.abc import Iterator
+from enum import Enum
+from importlib import import_module
+from pathlib import Path
+from pkgutil import walk_packages
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import click
+from prometheus_client.parser import text_string_to_metric_families
+from pydantic import BaseModel
+
+import rotator
+from rotator.cli import exits
+from rotator.cli.root import cli
+from rotator.cli.run import run
+from rotator.config.load import TABLES, Head
+from rotator.web.metrics import DESCRIBED
+from sandbox.server import Sandbox
+from tests.integration.daemon.test_http import asked, ended, running, table
+from tests.support.stand import Stand, Times
+
+TREE = Path(rotator.__file__).resolve().parents[1]
+
+OPEN_LABELS = {"group", "target", "version"}
+"""Labels of metrics whose values are names, not words of ours."""
+
+WORDS = {
+    "state of a target": ("core", "State"),
+    "stage of an old key": ("core", "Stage"),
+    "change": ("core", "Change", "Step"),
+    "claim": ("core", "ClaimKind"),
+    "state of a customer": ("core", "Access"),
+    "result of a command": ("engine", "Verdict"),
+    "role of a key": ("engine", "Role"),
+    "result in the audit trail": ("events", "Result"),
+    "problem in the audit trail": ("adapters.audit", "Kind"),
+    "reason": ("core", "Reason"),
+}
+"""Closed lists of words: the package that has each, and what it is or was called there."""
+
+
+def offers(stand: Stand) -> dict[str, Any]:
+    """Return everything, in a stable order."""
+    metrics, routes = served(stand)
+    return {
+        "commands": dict(commands(cli, "rotator")),
+        "exit codes": {
+            str(code): [name] for name, code in vars(exits).items() if type(code) is int
+        },
+        "signals": sorted(set(re.findall(r"SIG[A-Z0-9]+", run.help or ""))),
+        "configuration": sorted(set(configuration())),
+        "json": {command: sorted(set(fields(shown))) for command, shown in documents().items()},
+        "audit events": audit_events(),
+        "metrics": metrics,
+        "routes": routes,
+        "words": {name: words(*where) for name, where in WORDS.items()},
+        "chart": sorted(chart()),
+    }
+
+
+def commands(
+    command: click.Command, name: str, parent: click.Context | None = None
+) -> Iterator[tuple[str, list[str]]]:
+    """Yield each command with its options, and with the words that an option takes."""
+    context = click.Context(command, parent, name, **command.context_settings)
+    yield name, sorted({each for param in command.get_params(context) for each in written(param)})
+    if isinstance(command, click.Group):
+        for each in sorted(command.list_commands(context)):
+            found = command.get_command(context, each)
+            assert found is not None
+            yield from commands(found, f"{name} {each}", context)
+
+
+def written(param: click.Parameter) -> Iterator[str]:
+    """Yield what a command line can have."""
+    if isinstance(param, click.Argument):
+        yield "NAME"
+        if param.nargs < 0:
+            yield "NAME..."
+        return
+    values = [""]
+    if not getattr(param, "is_flag", False):
+        values = getattr(param.type, "choices", ["VALUE"])
+    names = [*param.opts, *param.secondary_opts]
+    yield from (f"{name} {value}".strip() for name in names for value in values)
+    if param.envvar is not None:
+        yield f"{param.envvar}=VALUE"
+
+
+def configuration() -> Iterator[str]:
+    yield from settings(Head, "")
+    for name, model in TABLES.items():
+        yield from settings(model, f"{name}.NAME." if name == "policy" else f"{name}.")
+
+
+def settings(kind: Any, place: str) -> Iterator[str]:
+    """Yield the keys of a table and of the tables in it, and the words that they take."""
+    if isinstance(kind, type) and issubclass(kind, BaseModel):
+        for name, field in kind.model_fields.items():
+            yield f"{place}{name}"
+            yield from settings(field.annotation, f"{place}{name}.")
+        yield from (f"{place}{name}" for name in getattr(kind, "without_effect", ()))
+    elif typing.get_origin(kind) is typing.Literal:
+        yield from (f"{place.rstrip('.')} = {word}" for word in typing.get_args(kind))
+    else:
+        for each in typing.get_args(kind):
+            yield from settings(each, place)
+
+
+def documents() -> dict[str, Any]:
+    """Return a sample for each command."""
+    found: dict[str, Any] = json.loads(
+        (TREE / "docs/json-samples.json").read_text(encoding="utf-8")
+    )
+    return found
+
+
+def fields(value: Any, place: str = "") -> Iterator[str]:
+    """Yield the place of each field in a JSON document. A name with a slash is a path of Vault."""
+    if isinstance(value, dict):
+        for name, inner in value.items():
+            if "/" not in name:
+                yield f"{place}{name}"
+                yield from fields(inner, f"{place}{name}.")
+    elif isinstance(value, list):
+        for inner in value:
+            yield from fields(inner, f"{place.removesuffix('.')}[].")
+
+
+def audit_events() -> dict[str, list[str]]:
+    schema = json.loads((TREE / "docs/audit-event.schema.json").read_text(encoding="utf-8"))
+    found = [each["properties"] for each in schema["$defs"].values() if "properties" in each]
+    return {each["event"]["const"]: sorted(each) for each in found}
+
+
+def served(stand: Stand) -> tuple[dict[str, Any], list[str]]:
+    """Return the metrics of a running daemon, and the paths that it serves."""
+    stand.write(more=table(more="page = true"))
+    process, port = running(stand)
+    metrics = {each.name: {label: set[str]() for label in each.labels} for each in DESCRIBED}
+    for family in text_string_to_metric_families(asked(port, "/metrics")[1]):
+        for sample in family.samples:
+            if sample.name.startswith("rotator_"):
+                labels = metrics.setdefault(sample.name, {})
+                for label in sample.labels.keys() - OPEN_LABELS:
+                    labels.setdefault(label, set()).add(sample.labels[label])
+    source = "".join(file.read_text() for file in (TREE / "rotator/web").glob("*.py"))
+    paths = sorted(set(re.findall(r'"(/[a-z]*)"', source)))
+    routes = [path for path in paths if asked(port, path)[0] != 404]
+    ended(process)
+    return {
+        name: {label: sorted(values) for label, values in labels.items()}
+        for name, labels in sorted(metrics.items())
+    }, routes
+
+
+def words(package: str, *names: str) -> list[str]:
+    """Return the words of an enumeration, or the names of the classes in a union."""
+    parent = import_module(f"rotator.{package}")
+    below = walk_packages(getattr(parent, "__path__", ()), f"{parent.__name__}.")
+    for module in [parent, *(import_module(each.name) for each in below)]:
+        for name in names:
+            found = getattr(module, name, None)
+            if isinstance(found, type) and issubclass(found, Enum):
+                return sorted(each.value for each in found)
+            if typing.get_args(found):
+                return sorted(each.__name__ for each in typing.get_args(found))
+    return []
+
+
+def chart() -> Iterator[str]:
+    schema = TREE / "deploy/helm/values.schema.json"
+    if schema.exists():
+        yield from properties(json.loads(schema.read_text(encoding="utf-8")), "")
+
+
+def properties(schema: dict[str, Any], place: str) -> Iterator[str]:
+    for name, inner in schema.get("properties", {}).items():
+        yield f"{place}{name}"
+        yield from properties(inner, f"{place}{name}.")
+
+
+def main() -> None:
+    times = Times()
+    with TemporaryDirectory() as folder, Sandbox(now=times, seed=7) as sandbox:
+        stand = Stand(Path(folder), sandbox, times)
+        stand.environment["PYTHONPATH"] = os.environ.get("PYTHONPATH", "")
+        json.dump(offers(stand), sys.stdout, indent=1)
+        stand.close()
+    print()
+
+
+if __name__ == "__main__":
+    main()

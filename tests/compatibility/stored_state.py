@@ -1,0 +1,49 @@
+"""The documents that each release stored in Vault, from `fixtures/release-N/state/`."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from tests.support.stand import Stand
+
+FIXTURES = Path(__file__).with_name("fixtures")
+
+RELEASES_WITH_STATE = sorted(
+    folder.parent.name.removeprefix("release-") for folder in FIXTURES.glob("release-*/state")
+)
+
+GROUP = """
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/keys/{member}"
+"""
+
+
+def fixtures_of(release: int | str) -> Path:
+    """Return the folder with what was recorded of a release."""
+    return FIXTURES / f"release-{release}"
+
+
+def documents(release: str, folder: str = "") -> dict[str, Any]:
+    """Return the documents of a release by their names below `vault.state`."""
+    state = fixtures_of(release) / "state"
+    return {
+        str(file.relative_to(state).with_suffix("")): json.loads(file.read_bytes())
+        for file in sorted((state / folder).rglob("*.json"))
+    }
+
+
+def restore(stand: Stand, release: str, *more: str) -> list[str]:
+    """Store all documents of a release, configure its targets and `more`, and return its targets."""
+    targets = []
+    for name, document in documents(release).items():
+        if name.startswith("targets/"):
+            targets.append(name.removeprefix("targets/"))
+            # Several fixtures were recorded from one target, so each gets a secret of its own.
+            document["secret"]["path"] = f"secret/apps/{targets[-1]}"
+        stand.sandbox.vault.write(f"rotator/{name}", document)
+    stand.write([*targets, *more], more=GROUP)
+    return targets

@@ -1,0 +1,84 @@
+"""What an earlier release offered is still there. `make release` adds a record."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from tests.compatibility.api_snapshot import fields, offers
+from tests.compatibility.stored_state import FIXTURES, GROUP, restore
+from tests.support.stand import Stand
+
+RECORDS = {
+    file.parent.name.removeprefix("release-"): json.loads(file.read_bytes())
+    for file in sorted(FIXTURES.glob("*/api.json"))
+}
+
+GONE_ON_PURPOSE = {
+    "1: commands: rotator demo": "it says to type `make demo`",
+    "1: commands: rotator sandbox": "it says to type `python -m sandbox`",
+    "1: json: status: leader.": "`leader` is null, as it was without a leader",
+    "1: json: status: targets[].request.": "`request` is null, as it was without one",
+    "1: metrics: rotator_account_keys: kind: all": "CHANGELOG.md names its successor",
+    "1: metrics: rotator_targets: state: disabled": "CHANGELOG.md names its successor",
+    "1: words: ": "CHANGELOG.md names their successors",
+}
+"""The beginnings of what may be missing, with what people have instead. From release 2 on no word
+is renamed, and nothing is removed: keep the old name beside the new one."""
+
+
+def printed(stand: Stand) -> dict[str, set[str]]:
+    """Return the fields that the documents of each command really have."""
+    found: dict[str, set[str]] = {}
+
+    def ask(command: str, *words: str) -> None:
+        told = stand.call(*command.split(), *words, "--json").stdout.splitlines()
+        found.setdefault(command, set()).update(fields(json.loads(told[-1])))
+
+    restore(stand, "2", "newer")
+    stand.sandbox.vault.write("rotator/targets/newer", {"schema": 99})
+    ask("status", "--all")
+    ask("plan", "--all")
+    ask("spend")
+    stand.write(more=GROUP)
+    ask("run --once")
+    ask("status")  # now it says who ran last
+    stand.sandbox.account.add_guardrail(*stand.issued())
+    ask("plan")
+    for command in ("rotate", "rollback", "retire", "adopt"):
+        ask(command, "billing-api")
+    ask("member", "add", "umbrella", "--limit", "20", "--until", "2099-01-01")
+    for command in ("member list", "spend", "keys", "check", "vault-policy", "history"):
+        ask(command)
+    leaked = stand.run("leaked", "--yes", "--json", given=stand.value())
+    found["leaked"] = set(fields(json.loads(leaked.stdout)))
+    lines = stand.audit.read_text().splitlines(keepends=True)
+    begun = max(number for number, line in enumerate(lines) if '"phase":"intent"' in line)
+    del lines[begun + 2 :], lines[3]  # one is gone, one intent is open
+    stand.audit.write_text("".join(lines)[:-20])  # the last line is torn
+    ask("audit verify", str(stand.audit))
+    return found
+
+
+def missing(before: Any, now: Any, place: str) -> Iterator[str]:
+    """Yield what a record has and another one lacks."""
+    for each in before:
+        if each not in now:
+            yield f"{place}: {each}"
+        elif isinstance(before, dict):
+            yield from missing(before[each], now[each], f"{place}: {each}")
+
+
+def test_whatever_a_release_offered_is_still_there(stand: Stand) -> None:
+    shown = offers(stand)
+    today = {**shown, "json": printed(stand)}
+    records = {
+        **RECORDS,
+        "docs/json-samples.json": {"json": shown["json"]},
+    }  # the next release's record
+    gone = [each for name in records for each in missing(records[name], today, name)]
+    broken = [each for each in gone if not each.startswith(tuple(GONE_ON_PURPOSE))]
+    assert not broken, "\n".join(["these have what is missing in today's program:", *broken])
+    back = [each for each in GONE_ON_PURPOSE if not any(it.startswith(each) for it in gone)]
+    assert not back, f"nothing of this is missing, so take it off the list: {back}"

@@ -1,0 +1,30 @@
+"""Customers' settings that have a day, while release 2 or 3 runs beside."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.stages import Program
+from tests.integration.daemon.test_members import GROUP
+from tests.support.stand import Stand
+
+TRIAL = {"state": "active until 2099-01-15 then ended"}
+
+
+@pytest.mark.parametrize("release", [2, 3])
+def test_a_release_forgets_no_day_and_gives_new_customers_with_one_no_key(
+    stand: Stand, released: Callable[[int], Path], release: int
+) -> None:
+    stand.write([], more=GROUP)
+    earlier, today, vault = Program(stand, released(release)), Program(stand), stand.sandbox.vault
+    vault.write("customers", {"acme": TRIAL})
+    today.do("run --once")
+    vault.write("customers", {"acme": TRIAL, "beta": TRIAL, "gamma": {"state": "active"}})
+    earlier.run("run", "--once")
+    assert {each["name"].split("/")[-2] for each in stand.issued().values()} == {"acme", "gamma"}
+    today.do("run --once")
+    members = stand.document("member", "list")["members"]
+    assert [each["name"] for each in members if each["next"]] == ["acme", "beta"]

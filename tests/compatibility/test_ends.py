@@ -1,0 +1,40 @@
+"""An earlier release took over a key that has an end. Its application is supplied by today's program, too."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.history import COMMITS
+from tests.compatibility.stages import Program
+from tests.integration.cli.test_ends import DAY, Later, asked, give, later, works
+from tests.support.stand import Stand
+
+__all__ = ["later"]
+
+STEP = 3 * DAY
+PROMISED = "access goes on after"
+
+
+@pytest.mark.parametrize("life", [20 * DAY, 40 * DAY], ids=["short", "long"])
+@pytest.mark.parametrize("release", COMMITS)
+def test_an_upgrade_keeps_an_application_supplied(
+    stand: Stand,
+    released: Callable[[int], Path],
+    later: Later,
+    release: int,
+    life: timedelta,
+) -> None:
+    give(stand, life)
+    done = Program(stand, released(release)).run("run", "--once")
+    assert done.returncode == 0, done.stderr
+    promised = release == 3 and life == 20 * DAY
+    assert (PROMISED in asked(stand, code=0, state="ok")) is promised
+    for _ in range(2 * life // STEP):
+        stand.call("run", "--once")
+        assert works(stand)
+        later(STEP)
+    assert PROMISED not in stand.call("check").stdout

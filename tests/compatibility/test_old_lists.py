@@ -1,0 +1,61 @@
+"""Earlier customers' lists that are written again, where an earlier release ran before or runs beside."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.stages import Program
+from tests.integration.daemon.test_members import GROUP
+from tests.support.stand import Stand
+
+Released = Callable[[int], Path]
+
+FIRST = {name: {"state": "active"} for name in ("acme", "beta", "gamma")}
+CHANGES = ("member suspend acme", "member end beta")
+
+
+def off(stand: Stand) -> set[str]:
+    """Return the customers whose keys are disabled."""
+    return {each["name"].split("/")[-2] for each in stand.issued().values() if each["disabled"]}
+
+
+@pytest.mark.parametrize("release", [2, 3])
+def test_nothing_is_old_before_two_changes_were_seen(
+    stand: Stand, released: Released, release: int
+) -> None:
+    stand.write([], more=GROUP)
+    earlier, today, vault = Program(stand, released(release)), Program(stand), stand.sandbox.vault
+    vault.write("customers", FIRST)
+    earlier.do("run --once")
+    for change in CHANGES:
+        earlier.do(change)
+    assert off(stand) == {"acme", "beta"}
+    vault.write("customers", FIRST)
+    today.do("run --once")
+    assert not off(stand)
+    for change in CHANGES:
+        today.do(change)
+    vault.write("customers", FIRST)
+    assert "earlier list" in today.run("run", "--once").stderr
+    assert off(stand) == {"acme", "beta"}
+
+
+@pytest.mark.parametrize("release", [2, 3])
+def test_what_an_earlier_release_changed_meanwhile_makes_no_list_old(
+    stand: Stand, released: Released, release: int
+) -> None:
+    stand.write([], more=GROUP)
+    earlier, today, vault = Program(stand, released(release)), Program(stand), stand.sandbox.vault
+    vault.write("customers", FIRST)
+    today.do("run --once")
+    for change in CHANGES:
+        today.do(change)
+    today.do("run --once")  # sees that the list says the same as the person who suspended acme
+    earlier.do("member suspend gamma")
+    assert off(stand) == set(FIRST)
+    vault.write("customers", {**FIRST, "gamma": {"state": "suspended"}})
+    today.do("run --once")
+    assert off(stand) == {"gamma"}

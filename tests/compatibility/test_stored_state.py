@@ -1,0 +1,161 @@
+"""What an earlier release stored is read, changed and written again."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+from rotator.config import load
+from rotator.core.customers.members import follow
+from rotator.core.customers.roster import decode_roster, encode_roster
+from rotator.core.memory.codec import decode_ledger, encode_ledger
+from rotator.core.memory.ledger import Hold
+from rotator.core.money.spending import Books, Period
+from rotator.core.reasons import Reason, State
+from rotator.core.seen.last_run import LastRun
+from rotator.core.seen.troubles import decode_told, encode_told
+from rotator.core.target import KeySettings
+from tests.compatibility.stored_state import (
+    FIXTURES,
+    RELEASES_WITH_STATE,
+    documents,
+    fixtures_of,
+    restore,
+)
+from tests.support.stand import Stand
+from tests.unit.core.builders import NOW
+from tests.unit.core.customers.test_members import GROUP
+
+
+def documents_of(releases: Iterable[str], folder: str = "") -> dict[str, Any]:
+    """Return the documents of several releases by `RELEASE/NAME`."""
+    return {
+        f"{release}/{name}": document
+        for release in releases
+        for name, document in documents(release, folder).items()
+    }
+
+
+LEDGERS = documents_of(["1", "2"], "targets")
+IN_TODAYS_FORMAT = documents_of(release for release in RELEASES_WITH_STATE if release != "1")
+ROSTERS = documents_of(RELEASES_WITH_STATE, "groups")
+AUDIT_TRAILS = sorted(str(file.relative_to(FIXTURES)) for file in FIXTURES.glob("*/*.jsonl"))
+
+
+def objects(value: Any, place: str = "") -> Iterator[tuple[str, ...]]:
+    """Yield the place of each JSON object, with the names of its fields."""
+    if isinstance(value, dict):
+        yield place, *sorted(value)
+        for name, inner in value.items():
+            yield from objects(inner, f"{place}.{name}")
+    elif isinstance(value, list):
+        for inner in value:
+            yield from objects(inner, f"{place}[]")
+
+
+KNOWN_TO_RELEASE_2 = {
+    each for ledger in documents("2", "targets/").values() for each in objects(ledger)
+}
+"""Release 2 refuses a ledger if an object has one field more or less."""
+
+
+@pytest.mark.parametrize("file", LEDGERS)
+def test_a_ledger_can_be_changed_and_release_2_can_still_read_it(file: str) -> None:
+    hold = Hold(Reason.HELD, "lunch", "alice@ops1", datetime(2027, 1, 1, tzinfo=UTC))
+    changed = replace(decode_ledger(LEDGERS[file]), hold=hold)
+    written = encode_ledger(changed)
+    assert decode_ledger(written) == changed
+    for key in (written["served"], *written["retiring"]):
+        # Release 2 can read it again once the keys of release 1, which keep their limits, are gone.
+        assert key is None or key.pop("limit_kept", False) is file.startswith("1/")
+    assert set(objects(written)) - KNOWN_TO_RELEASE_2 == set()
+    assert written["schema"] == 2
+
+
+def again(file: str, document: Any) -> Any:
+    """Read a document and return it as this version writes it."""
+    match file.split("/")[1:]:
+        case ["targets", _]:
+            return encode_ledger(decode_ledger(document))
+        case ["groups", *_]:
+            version = document.get("writes", {}).get("version", 0)
+            return encode_roster(decode_roster(document, version), version)
+        case ["spend", "told"]:
+            return encode_told(decode_told(document))
+        case ["spend", "last-run"]:
+            return LastRun.from_json(document).to_json()
+        case ["spend", "so-far" | "keys"]:
+            return Books.from_json(document).to_json()
+        case ["spend", _]:
+            return Period.from_json(document).to_json()
+    return document
+
+
+@pytest.mark.parametrize("file", IN_TODAYS_FORMAT)
+def test_what_releases_from_2_on_stored_is_the_same_when_it_is_written_again(file: str) -> None:
+    assert json.loads(json.dumps(again(file, IN_TODAYS_FORMAT[file]))) == IN_TODAYS_FORMAT[file]
+
+
+@pytest.mark.parametrize("name", AUDIT_TRAILS)
+def test_an_audit_trail_can_be_continued_and_verified(stand: Stand, name: str) -> None:
+    shutil.copy(FIXTURES / name, stand.audit)
+    before = stand.audit.stat().st_size
+    done = stand.call("run", "--once")
+    assert done.exit_code == 0, done.output
+    assert stand.audit.stat().st_size > before
+    verified = stand.call("audit", "verify", str(stand.audit))
+    assert verified.exit_code == 0, verified.output
+
+
+@pytest.mark.parametrize("release", RELEASES_WITH_STATE)
+def test_the_example_of_a_release_is_a_configuration(release: str) -> None:
+    assert len(load(fixtures_of(release) / "config.example.toml").targets) == 1
+
+
+@pytest.mark.parametrize("release", RELEASES_WITH_STATE)
+def test_a_new_version_goes_on_with_the_state_of_a_release(stand: Stand, release: str) -> None:
+    targets = restore(stand, release, "new")
+    found = {
+        each["name"]: each["state"] for each in stand.document("run", "--once", code=1)["targets"]
+    }
+    assert found.keys() >= {*targets, "new"}
+    assert found["new"] == "ok"
+    assert State.UNREADABLE not in found.values()
+    installation = documents(release)["installation"]["id"]
+    assert f"/{installation}/new/" in stand.issued()[stand.served("new")]["name"]
+
+
+def test_customers_of_release_2_keep_their_settings_and_can_be_changed(stand: Stand) -> None:
+    restore(stand, "2")
+
+    def members() -> dict[str, tuple[str, float]]:
+        found = stand.document("member", "list")["members"]
+        return {each["name"]: (each["state"], each["limit"]) for each in found}
+
+    assert members().items() >= {"acme": ("active", 50.0), "globex": ("suspended", None)}.items()
+    assert stand.document("member", "set", "acme", "--limit", "60")["result"] == "done"
+    assert members().items() >= {"acme": ("active", 60.0), "globex": ("suspended", None)}.items()
+
+
+@pytest.mark.parametrize("file", ROSTERS)
+def test_a_customer_who_had_more_than_max_limit_allows_today_keeps_it(file: str) -> None:
+    roster = decode_roster(ROSTERS[file])
+    group = replace(GROUP, key=KeySettings())
+    had: tuple[dict[str, Any], ...] = (
+        {},
+        {"limit_reset": "weekly"},
+        {"limit": 400.0, "limit_reset": "daily"},
+    )
+    for settings in had:
+        kept = {"limit": None, "limit_reset": None} | settings
+        members = {name: replace(each, plan=None, **kept) for name, each in roster.members.items()}
+        fields = {name: {"state": str(each.access), **settings} for name, each in members.items()}
+        now = follow(group, replace(roster, members=members), fields, NOW)
+        sent = [(each.key.limit, each.key.limit_reset) for each in group.targets(now.roster)]
+        assert sent == [(kept["limit"], kept["limit_reset"])] * len(members)

@@ -1,0 +1,130 @@
+"""A program of an earlier release and today's, one after the other on one configuration and state."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.history import COMMITS
+from tests.compatibility.stages import FIRST, QUICK, STAGES, TARGETS, Program, Scene
+from tests.support.paths import ROOT
+from tests.support.stand import Stand, eventually
+
+Released = Callable[[int], Path]
+
+WHICH = "import rotator; print(rotator.__file__)"
+
+
+def test_a_program_of_an_earlier_release_runs_beside_the_installed_one(
+    stand: Stand, released: Released
+) -> None:
+    files = released(2)
+    earlier, today = Program(stand, files), Program(stand)
+    assert earlier.run(python=WHICH).stdout == f"{files}/rotator/__init__.py\n"
+    assert today.run(python=WHICH).stdout == f"{ROOT}/rotator/__init__.py\n"
+
+
+@pytest.mark.parametrize(("ci", "code"), [("", 0), ("true", 1)])
+def test_without_the_history_a_test_says_how_to_get_it_and_fails_where_ci_is_set(
+    tmp_path: Path, ci: str, code: int
+) -> None:
+    test = tmp_path / "test_it.py"
+    test.write_text("def test_it(released):\n    released(2)\n", encoding="utf-8")
+    shallow = tmp_path / "git"
+    shallow.write_text("#!/bin/sh\necho fatal: not a valid object name >&2\nexit 128\n")
+    shallow.chmod(0o755)
+    options = ["-c", str(ROOT / "pyproject.toml"), "--rootdir", str(tmp_path)]
+    run = subprocess.run(
+        [sys.executable, "-m", "pytest", *options, "-p", "tests.conftest", str(test)],
+        cwd=tmp_path,
+        env={"PATH": str(tmp_path), "CI": ci, "PYTHONPATH": str(ROOT), "COLUMNS": "999"},
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=240,
+    )
+    assert run.returncode == code, run.stdout + run.stderr
+    assert "git fetch --unshallow" in run.stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("case", ["from 1", "from 2", "from 3", "back to 2", "back to 3"])
+def test_the_next_program_brings_every_target_to_its_end_and_no_application_is_refused(
+    stand: Stand, released: Released, case: str
+) -> None:
+    earlier, today = Program(stand, released(int(case[-1]))), Program(stand)
+    before, after = (today, earlier) if case.startswith("back") else (earlier, today)
+    of_release_1 = case == "from 1"
+    scene = Scene(stand, 'lease = "1s"' if of_release_1 else 'watch = "1s"', not of_release_1)
+    daemon = scene.begin(before)
+    with scene.applications() as calling:
+        eventually(lambda: len(calling.report().calls_by_key) >= len(scene.calling), "first calls")
+        scene.bring_to_stages(before, daemon)
+        stages = {name: stage for name, stage in STAGES.items() if name in scene.everyone}
+        assert after.stages() == stages
+        assert of_release_1 or before.stages() == stages
+
+        scene.configure(QUICK, *TARGETS, FIRST)
+        after.do(
+            "release on-hold",
+            "release failing",
+            "retire blocked",
+            "rotate foreign --overwrite-foreign",
+            "rotate refused",
+            *(("member resume suspended", "member set over --limit 50") if scene.customers else ()),
+        )
+        after.start("run")
+        eventually(lambda: not scene.unfinished(), "the end of all old keys", 240)
+    assert calling.report().failures == ()
+    left = {key for key, shown in stand.issued().items() if not shown["deleted"]}
+    served = {stand.served(name) for name in (*scene.everyone, FIRST) if name != "customers/ended"}
+    assert left == served
+    assert all(map(stand.sandbox.account.works, served))
+    for program in (before, after):
+        program.do(f"audit verify {stand.audit}")
+
+
+def test_release_2_leaves_alone_and_reports_what_uses_something_new_and_rotates_all_others(
+    stand: Stand, released: Released
+) -> None:
+    stand.write(("newer", "other"))
+    stand.call("run", "--once")
+    ledgers = Scene(stand, "", customers=False).ledgers
+    newer = ledgers()["newer"] | {"something": "new"}
+    stand.sandbox.vault.write("rotator/targets/newer", newer)
+    before = stand.served("newer"), stand.served("other")
+    done = Program(stand, released(2)).run("rotate", "--all", "--json")
+    results = {each["name"]: each["result"] for each in json.loads(done.stdout)["targets"]}
+    assert results == {"newer": "attention", "other": "rotated"}
+    assert ledgers()["newer"] == newer
+    assert stand.served("newer") == before[0]
+    assert stand.served("other") != before[1]
+
+
+@pytest.mark.parametrize("release", COMMITS)
+def test_after_the_upgrade_a_key_with_text_around_it_is_rotated_and_the_text_stays(
+    stand: Stand, released: Released, release: int
+) -> None:
+    names = ("alone", "wrapped")
+    stand.write(names)
+    alone, inside = stand.make_key(), stand.make_key()
+    stand.put(alone, "alone")
+    stand.put(f'{{"key": "{inside}"}}\n', "wrapped")
+    Program(stand, released(release)).run("run", "--once")
+    today = Program(stand)
+    today.do("run --once")
+    states = json.loads(today.run("status", "--json").stdout)["targets"]
+    assert {each["name"]: each["state"] for each in states} == dict.fromkeys(names, "ok")
+    assert (stand.value("alone"), inside in stand.value("wrapped")) == (alone, True)
+    today.do("rotate alone", "rotate wrapped")
+    new = json.loads(stand.value("wrapped"))["key"]
+    assert stand.value("wrapped") == f'{{"key": "{new}"}}\n'
+    served = {stand.served("alone"), hashlib.sha256(new.encode()).hexdigest()}
+    assert served <= stand.issued().keys()
+    assert all(map(stand.sandbox.account.works, served))

@@ -1,0 +1,30 @@
+"""Before the restart, `check` of the new version names each target that it will treat differently."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.stages import Program
+from tests.support.stand import CALM, Stand
+
+
+def told(stand: Stand) -> list[str]:
+    found = stand.document("check")["checks"]
+    return [each["detail"] for each in found if each["name"] == "upgrade"]
+
+
+@pytest.mark.parametrize("release", [1, 2, 3])
+def test_a_key_inside_a_text_is_named_until_rotator_has_taken_it_over(
+    stand: Stand, released: Callable[[int], Path], release: int
+) -> None:
+    stand.write(("quoted", "plain"), CALM)
+    stand.put(f'"{stand.make_key()}"\n', "quoted")
+    stand.put(stand.make_key(), "plain")
+    Program(stand, released(release)).run("run", "--once")
+    (line,) = told(stand)
+    assert line.startswith("quoted: the key inside its text is rotated from now on")
+    stand.call("run", "--once")
+    assert told(stand) == []

@@ -1,0 +1,112 @@
+"""The guide for containers: each command in it is given, in its order, and does what it says."""
+
+from __future__ import annotations
+
+import os
+import sys
+import urllib.request
+from collections.abc import Iterator
+from hashlib import sha256
+from pathlib import Path
+
+import hvac
+import pytest
+
+from sandbox.server import Sandbox
+from tests.conftest import IN_CI
+from tests.deployment import containers
+from tests.deployment.conftest import Program
+from tests.deployment.guides import Follower, advice, blocks, first_hour, programs_beside
+from tests.support.servers.vault_server import VaultServer, find_vault, free_port
+from tests.support.stand import eventually
+
+
+@pytest.fixture
+def own_vault(tmp_path: Path) -> Iterator[VaultServer]:
+    """A Vault without anything in it, as the guide's commands name mounts and roles."""
+    binary = find_vault()
+    if binary is None:
+        told = "no Vault: run `make servers`"
+        if IN_CI:
+            pytest.fail(told)
+        pytest.skip(told)
+    with VaultServer(binary) as server:
+        yield server
+
+
+@pytest.fixture
+def follower(image: str, context: Path, tmp_path: Path, own_vault: VaultServer) -> Follower:
+    """Somebody in a fresh checkout, with docker and vault at hand."""
+    folder = containers.copy_of_context(tmp_path / "checkout", context)
+    tools = tmp_path / "bin"
+    tools.mkdir()
+    vault = find_vault()
+    assert vault
+    (tools / "vault").symlink_to(vault)
+    (tools / "rotator").symlink_to(Path(sys.executable).with_name("rotator"))
+    environment = {
+        "ROTATOR_CONFIG": "config.toml",
+        "HOME": str(tmp_path),
+        "PATH": os.environ["PATH"],
+        "VAULT_ADDR": own_vault.address,
+        "VAULT_TOKEN": own_vault.root_token,
+    }
+    return Follower(folder, programs_beside(environment, containers.docker(tools)))
+
+
+def served(vault: VaultServer) -> str:
+    client = hvac.Client(url=vault.address, token=vault.root_token)
+    kv = client.secrets.kv.v2
+    found = kv.read_secret_version("apps/billing", raise_on_deleted_version=True)
+    client.adapter.close()
+    return str(found["data"]["data"]["OPENROUTER_API_KEY"])
+
+
+@pytest.fixture
+def no_container_left() -> Iterator[None]:
+    yield
+    containers.ran(containers.podman("rm", "--force", "--time=0", "--ignore", "rotator"))
+
+
+def test_following_the_guide_leads_to_a_daemon_that_rotates(
+    program: Program, follower: Follower, own_vault: VaultServer, no_container_left: None
+) -> None:
+    program("unshare")
+    given = iter(
+        block for block in blocks("install-container.md") if "docker compose" not in block
+    )  # what is of the try-out is given in test_compose.py
+    port = free_port()
+    with Sandbox(with_vault=False) as sandbox:
+        first_hour(follower.folder, own_vault, sandbox)
+        first = served(own_vault)
+        follower.do_all(given, until="> rotator-home/config.toml")
+        config = follower.folder / "rotator-home/config.toml"
+        text = config.read_text(encoding="utf-8")
+        config.write_text(text.replace(":9464", f":{port}"), encoding="utf-8")
+
+        follower.do_all(given, until="docker run --detach")
+        answers = follower.do_all(given, until="docker logs")
+        (block,) = answers
+        assert "billing-api" in answers[block]
+        assert '"event":"key.create"' in answers[block].replace(" ", "")
+        assert served(own_vault) != first
+        known = follower.do("docker exec rotator rotator status --json")
+        assert sha256(first.encode()).hexdigest() in known, "the first hour's key is not forgotten"
+        for path in ("/healthz", "/readyz", "/metrics"):
+            with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as answer:
+                assert answer.status == 200
+        follower.do_all(given, until="docker kill --signal HUP")
+        assert eventually(
+            lambda: "nothing has changed in" in follower.do("docker logs rotator"),
+            "the daemon heard the signal",
+        )
+        stop = next(given)
+        assert list(given) == []
+        (look,) = blocks("operations.md", "Remove rotator")
+        allow = advice(follower.do(f"{stop}{look.strip()} || true"))
+        (again,) = (each for each in stop.splitlines() if each.startswith("rotator()"))
+        told = follower.do(f"{again}\n{allow}\n{look}rotator uninstall --yes")
+        assert "billing-api" in told
+        follower.do(told.rpartition("type this:\n")[2])
+        assert "rotator" not in follower.do("vault policy list; vault secrets list")
+        assert served(own_vault), "the application's key stays"

@@ -1,0 +1,226 @@
+"""The Helm chart as helm renders it: valid, hardened, and in step with the rest of the project."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import kubernetes_validate
+import pytest
+import yaml
+
+from rotator.config import load
+from sandbox.server import Sandbox
+from tests.deployment import containers
+from tests.deployment.guides import blocks, first_hour
+from tests.support.paths import ROOT
+from tests.support.servers.vault_server import VaultServer, find_vault
+
+CHART = ROOT / "deploy/helm"
+OF_THE_OPERATOR = ("ServiceMonitor", "PrometheusRule")
+VERSIONS = ("1.27", "1.30", "1.34", "1.37")
+SWITCHES = {
+    "plain": (),
+    "job": ("schedule=*/15 * * * *",),
+    "secret": ("secret=rotator-secrets",),
+    "operator": ("serviceMonitor.enabled=true", "prometheusRule.enabled=true"),
+    "without a policy": ("networkPolicy.enabled=false",),
+}
+
+Helm = Callable[..., subprocess.CompletedProcess[str]]
+
+
+@pytest.fixture(scope="module")
+def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The configuration that the guide makes of the first hour's."""
+    folder, vault = tmp_path_factory.mktemp("guide"), find_vault()
+    assert vault, "run `make servers`"
+    with VaultServer(vault) as server, Sandbox(with_vault=False) as sandbox:
+        first_hour(folder, server, sandbox)
+    (block,) = (each for each in blocks("install-kubernetes.md") if "> cluster.toml" in each)
+    subprocess.run(["bash", "-c", block], check=True, cwd=folder)
+    return folder / "cluster.toml"
+
+
+@pytest.fixture
+def helm(kubectl: Path, config: Path, tmp_path: Path) -> Helm:
+    """Call helm with the chart, an image and the guide's configuration."""
+
+    def call(
+        verb: str, *settings: str, check: bool = True, file: Path = config
+    ) -> subprocess.CompletedProcess[str]:
+        given = [f"--set={each}" for each in ("image=registry.example.com/rotator:1", *settings)]
+        name = ["rotator"] if verb == "template" else []
+        words = [str(kubectl.with_name("helm")), verb, *name, str(CHART), *given]
+        how = "--values=" if file.suffix == ".yaml" else "--set-file=config="
+        return containers.ran(["env", f"HOME={tmp_path}", *words, f"{how}{file}"], check=check)
+
+    return call
+
+
+def rendered(helm: Helm, *settings: str) -> list[dict[str, Any]]:
+    return [each for each in yaml.safe_load_all(helm("template", *settings).stdout) if each]
+
+
+def one(documents: list[dict[str, Any]], kind: str) -> dict[str, Any]:
+    (found,) = (document for document in documents if document["kind"] == kind)
+    return found
+
+
+def pod_of(documents: list[dict[str, Any]]) -> dict[str, Any]:
+    """The pod template of the daemon or the job."""
+    for document in documents:
+        if document["kind"] == "CronJob":
+            document = document["spec"]["jobTemplate"]  # noqa: PLW2901 - the same, one level down
+        if "template" in document.get("spec", {}):
+            found = document["spec"]["template"]
+            assert isinstance(found, dict)
+            return found
+    raise AssertionError("nothing here makes pods")
+
+
+@pytest.mark.parametrize("switches", SWITCHES)
+def test_helm_finds_nothing_wrong_with_the_chart(helm: Helm, switches: str) -> None:
+    found = helm("lint", *SWITCHES[switches])
+    assert "0 chart(s) failed" in found.stdout
+    assert "[WARNING]" not in found.stdout
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("switches", SWITCHES)
+def test_what_helm_renders_is_valid(helm: Helm, switches: str, version: str) -> None:
+    documents = rendered(helm, *SWITCHES[switches])
+    judged = [each for each in documents if each["kind"] not in OF_THE_OPERATOR]
+    assert len(judged) >= 3
+    for document in judged:
+        kubernetes_validate.validate(document, version, strict=True)
+
+
+def test_the_guide_s_configuration_loads_and_fits_the_pod(helm: Helm, config: Path) -> None:
+    assert load(config).warnings == ()
+    text = config.read_text(encoding="utf-8")
+    documents = rendered(helm)
+    assert one(documents, "ConfigMap")["data"] == {"config.toml": text}
+    spec = pod_of(documents)["spec"]
+    (container,) = spec["containers"]
+    mounts = {each["name"]: each["mountPath"] for each in container["volumeMounts"]}
+    (token,) = spec["volumes"][1]["projected"]["sources"]
+    path = f"{mounts['vault-token']}/{token['serviceAccountToken']['path']}"
+    assert f'jwt = {{ file = "{path}" }}' in text
+    assert f':{container["ports"][0]["containerPort"]}"' in text
+
+
+@pytest.mark.parametrize(
+    ("settings", "told"),
+    [
+        (("image=",), "Name the image: --set image="),
+        (("replica=2",), "replica"),
+        (("pod.hostNetwork=true",), "hostNetwork"),
+        (("networkPolicy.ports={vault}",), "networkPolicy"),
+    ],
+)
+def test_a_mistake_in_the_values_is_named(helm: Helm, settings: tuple[str, ...], told: str) -> None:
+    done = helm("template", *settings, check=False)
+    assert done.returncode != 0
+    assert told in done.stderr
+
+
+def test_a_configuration_that_is_missing_or_has_no_web_server_is_refused(
+    helm: Helm, config: Path, tmp_path: Path
+) -> None:
+    missing = helm("template", check=False, file=Path(os.devnull))
+    assert "--set-file config=config.toml" in missing.stderr
+    text = config.read_text(encoding="utf-8")
+    without = tmp_path / "without.toml"
+    for change in (("[http]\nlisten", "# listen"), ('"0.0.', '"127.0.')):
+        without.write_text(text.replace(*change), encoding="utf-8")
+        assert "needs an [http] table" in helm("template", check=False, file=without).stderr
+    assert helm("template", *SWITCHES["job"], file=without).returncode == 0  # it has no probes
+
+
+def test_argo_cd_renders_the_same_from_a_file_of_values_that_has_the_configuration(
+    helm: Helm, config: Path
+) -> None:
+    guide = (ROOT / "docs/install-kubernetes.md").read_text(encoding="utf-8")
+    (command,) = re.findall(r"`(.+ >> values\.yaml)`", guide)
+    subprocess.run(["bash", "-c", command], check=True, cwd=config.parent)
+    values = config.with_name("values.yaml")
+    assert helm("template", file=values).stdout == helm("template").stdout
+    values.write_text("config: cluster.toml\n", encoding="utf-8")
+    told = helm("template", check=False, file=values).stderr
+    assert "config is the text of the file, not its name" in told
+
+
+def test_the_job_is_as_hardened_as_the_daemon(helm: Helm) -> None:
+    daemon, documents = pod_of(rendered(helm))["spec"], rendered(helm, *SWITCHES["job"])
+    job = pod_of(documents)["spec"]
+    assert "Deployment" not in {each["kind"] for each in documents}
+    assert job.pop("restartPolicy") == "Never"
+    assert job["containers"][0].pop("args") == ["run", "--once"]
+    for name in ("args", "ports", "livenessProbe", "readinessProbe"):
+        del daemon["containers"][0][name]
+    assert job == daemon
+
+
+@pytest.mark.parametrize("switches", SWITCHES)
+def test_what_concerns_the_pods_selects_them_and_no_others(helm: Helm, switches: str) -> None:
+    documents = rendered(helm, *SWITCHES[switches])
+    labels = pod_of(documents)["metadata"]["labels"]
+    assert labels == {"app.kubernetes.io/name": "rotator", "app.kubernetes.io/instance": "rotator"}
+    for document in documents:
+        spec = document.get("spec", {})
+        for selector in (spec.get("podSelector"), spec.get("selector")):
+            if selector is not None:
+                assert selector.get("matchLabels", selector) == labels
+
+
+def test_only_the_named_namespaces_reach_the_metrics(helm: Helm) -> None:
+    def admitted(*settings: str) -> list[str]:
+        found = set()
+        for rule in one(rendered(helm, *settings), "NetworkPolicy")["spec"].get("ingress", []):
+            for peer in rule["from"]:
+                (named,) = peer["namespaceSelector"]["matchExpressions"]
+                found.update(named["values"])
+        return sorted(found)
+
+    assert admitted() == ["monitoring"]
+    assert admitted("networkPolicy.namespaces={ops,prometheus}") == ["ops", "prometheus"]
+    assert admitted("networkPolicy.namespaces=null") == []
+
+
+def test_a_secret_that_exists_becomes_files(helm: Helm) -> None:
+    spec = pod_of(rendered(helm, "secret=mine"))["spec"]
+    assert spec["volumes"][-1]["secret"]["secretName"] == "mine"
+    mount = spec["containers"][0]["volumeMounts"][-1]
+    assert mount == {"name": "secret", "mountPath": "/run/secrets/rotator", "readOnly": True}
+
+
+def test_openshift_can_choose_the_user(helm: Helm) -> None:
+    pod = json.dumps(pod_of(rendered(helm, "user=auto")))
+    assert "runAsNonRoot" in pod
+    assert not any(each in pod for each in ("runAsUser", "runAsGroup", "fsGroup"))
+
+
+def test_the_values_of_an_older_release_keep_the_user(helm: Helm) -> None:
+    """`helm upgrade --reuse-values` gives the template nothing that is new."""
+    security = pod_of(rendered(helm, "user=null"))["spec"]["securityContext"]
+    assert {security[each] for each in ("runAsUser", "runAsGroup", "fsGroup")} == {10001}
+
+
+def test_more_of_a_pod_s_specification_can_be_given(helm: Helm) -> None:
+    spec = pod_of(rendered(helm, "pod.nodeSelector.disk=ssd"))["spec"]
+    assert spec["nodeSelector"] == {"disk": "ssd"}
+
+
+def test_the_rules_for_the_operator_are_those_that_promtool_tests(helm: Helm) -> None:
+    rules = yaml.safe_load((ROOT / "deploy/prometheus/rules.yaml").read_text())
+    assert one(rendered(helm, *SWITCHES["operator"]), "PrometheusRule")["spec"] == rules
+    address = "https://example.com/rotator/"
+    documents = rendered(helm, *SWITCHES["operator"], f"prometheusRule.runbook={address}")
+    text = json.dumps(one(documents, "PrometheusRule")["spec"])
+    assert text == json.dumps(rules).replace('"docs/runbook.md', f'"{address}docs/runbook.md')

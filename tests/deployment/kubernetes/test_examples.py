@@ -1,0 +1,59 @@
+"""The examples for operators, judged by an API server that knows the operators' resources.
+
+Their published definitions are not part of this project: they are looked for where ROTATOR_CRDS says,
+else beside the project.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.paths import ROOT
+from tests.support.servers.kubernetes_server import KubernetesServer
+
+DEFINITIONS = Path(os.environ.get("ROTATOR_CRDS", ROOT.parent / "shared/reference/crds"))
+EXAMPLES = sorted((ROOT / "examples/kubernetes").glob("*.yaml"))
+
+
+@pytest.fixture(scope="module")
+def operators(cluster: KubernetesServer) -> KubernetesServer:
+    """The cluster, after both operators' definitions were installed."""
+    if not DEFINITIONS.is_dir():
+        pytest.skip(f"no definitions of the operators at {DEFINITIONS}: name them by ROTATOR_CRDS")
+    cluster.kubectl("create", "-f", str(DEFINITIONS))
+    cluster.kubectl("wait", "--for=condition=Established", "crd", "--all", "--timeout=60s")
+    return cluster
+
+
+@pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.stem)
+def test_the_api_server_takes_each_object_and_the_pods_get_what_the_operator_writes(
+    operators: KubernetesServer, example: Path
+) -> None:
+    operators.kubectl("create", "namespace", example.stem)
+    words = ("--namespace", example.stem, "--validate=strict", "--output=json", "-f", str(example))
+    applied = operators.kubectl("apply", *words)
+    assert applied.stderr == ""
+    objects: dict[str, Any] = {each["kind"]: each for each in json.loads(applied.stdout)["items"]}
+
+    deployment = objects["Deployment"]
+    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    (used,) = (each["secretRef"]["name"] for each in container["envFrom"])
+    if external := objects.get("ExternalSecret"):
+        assert external["metadata"]["name"] == used
+        assert (
+            external["spec"]["secretStoreRef"]["name"] == objects["SecretStore"]["metadata"]["name"]
+        )
+        assert deployment["metadata"]["annotations"]["reloader.stakater.com/auto"] == "true"
+    else:
+        secret = objects["VaultStaticSecret"]["spec"]
+        assert secret["destination"]["name"] == used
+        assert secret["vaultAuthRef"] == objects["VaultAuth"]["metadata"]["name"]
+        connection = objects["VaultConnection"]["metadata"]["name"]
+        assert objects["VaultAuth"]["spec"]["vaultConnectionRef"] == connection
+        restarted = {"kind": "Deployment", "name": deployment["metadata"]["name"]}
+        assert secret["rolloutRestartTargets"] == [restarted]

@@ -1,0 +1,65 @@
+"""The example for a service of one's own: systemd gives it the key, and a timer restarts it for a new one."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import tomllib
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from tests.deployment.conftest import Program
+from tests.deployment.systemd.machine import Machine
+from tests.repo.test_examples import SERVICE, let_in, rotate_under, rotating, with_ours
+from tests.support.paths import ROOT
+from tests.support.servers.vault_server import VaultServer
+
+SAMPLE = re.compile(r"^```toml\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+
+
+def test_a_service_that_a_timer_restarts_never_fails(
+    program: Program, tmp_path: Path, real_vault: VaultServer, vault_binary: Path
+) -> None:
+    for name in ("systemd-nspawn", "nsenter"):
+        program(name)
+    sbin, home = tmp_path / "sbin", tmp_path / "home"
+    sbin.mkdir()
+    home.mkdir()
+    with rotating(home, real_vault) as stand:
+        changes = {"apps/billing": "apps/billing-api"}
+        (sbin / "billing-key").write_text(with_ours("systemd/billing-key", changes))
+        (sbin / "billing-key").chmod(0o755)
+        shutil.copy(vault_binary, sbin / "vault")
+        with Machine(tmp_path, {}, {sbin: "/usr/local/sbin"}, {}) as machine:
+            machine.run("mkdir", "-p", "/opt/billing/bin", "/etc/billing")
+            host = urlsplit(stand.sandbox.openrouter_url).netloc
+            serve = f"#!/usr/bin/python3\n{SERVICE}".replace("sys.argv[1]", f'"{host}"')
+            machine.write("/opt/billing/bin/serve", serve)
+            machine.run("chmod", "755", "/opt/billing/bin/serve")
+            let_in(real_vault, home)
+            for name in ("role-id", "secret-id"):
+                machine.write(f"/etc/billing/{name}", (home / name).read_text())
+            for name, ours in {
+                "billing.service": {},
+                "billing-key.service": {"https://vault.example.com:8200": real_vault.address},
+                "billing-key.timer": {"5min": "1s", "10s": "1ms"},
+                "billing-key.path": {},
+            }.items():
+                text = with_ours(f"systemd/{name}", ours)
+                machine.write(f"/etc/systemd/system/{name}", text)
+            machine.systemctl("daemon-reload")
+            machine.systemctl("start", "billing-key.timer", "billing.service")
+            rotate_under(stand, lambda: machine.journal("billing.service", 10_000))
+
+            # The same without the timer: the hook's command, as rotator's service would run it.
+            machine.systemctl("stop", "billing-key.timer")
+            machine.run("mkdir", "-p", "/var/lib/private/rotator")
+            machine.run("ln", "-s", "private/rotator", "/var/lib/rotator")
+            machine.systemctl("start", "billing-key.path")
+            page = (ROOT / "docs/consumers.md").read_text(encoding="utf-8")
+            ((hook,),) = (tomllib.loads(each)["hook"] for each in SAMPLE.findall(page))
+            rotate_under(
+                stand,
+                lambda: machine.journal("billing.service", 10_000),
+                lambda: machine.run(*hook["call"]),
+            )

@@ -1,0 +1,90 @@
+"""The first page: from an empty directory to a first key, by the commands that stand there.
+
+They are given in a network of their own, so that port 8200 is free; there, a simulated OpenRouter
+takes the place of the real one.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+from tests.deployment.conftest import Program
+from tests.deployment.guides import blocks
+from tests.support.paths import ROOT
+
+SCRIPT = """\
+set -euo pipefail
+ip link set lo up
+{start}
+(cd {root} && exec {python} -m sandbox --no-vault --openrouter-port 8081 --management-key try-out) > sandbox.log 2>&1 &
+# A reader is slower than this script, and types the management key.
+for port in 8081 8200; do until (: < /dev/tcp/127.0.0.1/$port) 2> /dev/null; do sleep 0.1; done; done
+export OPENROUTER_MANAGEMENT_KEY=try-out
+{configure}
+{rotate}
+vault kv get secret/apps/openrouter
+kill %1
+"""
+
+
+def test_the_first_page_leads_from_an_empty_directory_to_a_first_key(
+    program: Program, vault_binary: Path, tmp_path: Path
+) -> None:
+    program("unshare")
+    install, configure, rotate = blocks("index.md")[:3]
+    here = "rotator init --yes --base-url http://127.0.0.1:8081/api/v1 "
+    assert "rotator init " in configure
+    install, _, start = install.partition("\n")
+    tools, home = tmp_path / "tools", tmp_path / "home"
+    tools.mkdir()
+    home.mkdir()
+    (tools / "vault").symlink_to(vault_binary)
+    (tools / "uv").symlink_to(Path(sys.executable).with_name("uv"))
+    environment = {
+        **os.environ,
+        "PATH": f"{tools}:{os.environ['PATH']}",
+        "UV_TOOL_DIR": str(tmp_path / "installed"),
+        "UV_TOOL_BIN_DIR": str(tools),
+    }
+    subprocess.run(["bash", "-c", install], check=True, env=environment, cwd=ROOT)
+    script = SCRIPT.format(
+        root=ROOT,
+        python=sys.executable,
+        start=start,
+        configure=configure.replace("rotator init ", here, 1),
+        rotate=rotate,
+    )
+    told = _typed(script, home, {**environment, "HOME": str(home)})
+    assert "sk-or-v1-" in told  # what the service reads
+    assert "1 target: 1 ok" in told
+
+
+def test_it_can_be_tried_without_an_account(program: Program, tmp_path: Path) -> None:
+    program("unshare")
+    first, second = blocks("index.md", "Without an account")
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    serve = first.replace("make venv && ", "").replace("python -m sandbox ", "python -m sandbox & ")
+    ready = "until [ -f try-out/config.toml ]; do sleep 0.1; done"
+    told = _typed(f"set -euo pipefail\nip link set lo up\n{serve}\n{ready}\n{second}", tmp_path)
+    assert "billing-api" in told
+    assert "older key put back" in told  # `rotator history`
+
+
+def _typed(script: str, where: Path, environment: Mapping[str, str] | None = None) -> str:
+    """Return what commands print that are typed in a network of their own, where ports are free."""
+    done = subprocess.run(
+        ["unshare", "--net", "--pid", "--fork", "--kill-child", "bash", "-c", script],
+        cwd=where,
+        env=environment,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+        timeout=240,
+    )
+    assert done.returncode == 0, done.stdout
+    return done.stdout

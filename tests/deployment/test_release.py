@@ -1,0 +1,109 @@
+"""A release, as far as it can be made without its platform; and the workflows, by actionlint."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from zipfile import ZipFile
+
+import pytest
+import yaml
+
+from tests.deployment.conftest import Program
+from tests.deployment.containers import ran
+from tests.support.paths import ROOT
+from tests.support.servers.kubernetes_server import find_kubernetes
+
+IMAGE = f"ghcr.io/somebody/rotator:9.8.7@sha256:{'0' * 64}"
+ACTIONLINT = "github.com/rhysd/actionlint/cmd/actionlint@v1.7.12"
+COPY = 'git ls-files -coz --exclude-standard | tar -c --null -T - | tar -x -C "$0"'
+
+
+def test_actionlint_finds_nothing_in_the_workflows(program: Program) -> None:
+    workflows = sorted((ROOT / ".github/workflows").glob("*.yml"))
+    done = ran([program("go"), "run", ACTIONLINT, *map(str, workflows)], cwd=Path("/"))
+    assert (len(workflows), done.stdout) == (2, "")
+
+
+def test_each_action_is_pinned_to_a_commit() -> None:
+    for file in (ROOT / ".github/workflows").glob("*.yml"):
+        for job in yaml.safe_load(file.read_text(encoding="utf-8"))["jobs"].values():
+            for step in job.get("steps", []):
+                _, _, pinned = step.get("uses", f"@{'0' * 40}").partition("@")
+                assert len(pinned) == 40, step
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    """A repository of its own with the source as it is now, and something to release."""
+    folder = tmp_path / "checkout"
+    folder.mkdir()
+    ran(["sh", "-c", COPY, str(folder)])
+    changes = folder / "CHANGELOG.md"
+    section = "\n## [9.8.7] - unreleased\n\nSomething is new.\n"
+    if "] - unreleased\n" not in (text := changes.read_text(encoding="utf-8")):
+        changes.write_text(text.replace("\n## ", f"{section}\n## ", 1), encoding="utf-8")
+    git(folder, "init", "--quiet")
+    git(folder, "config", "user.name", "somebody")
+    git(folder, "config", "user.email", "somebody@example.com")
+    git(folder, "add", ".")
+    git(folder, "commit", "--quiet", "--message", "as it is")
+    return folder
+
+
+def git(folder: Path, *words: str) -> str:
+    return ran(["git", *words], cwd=folder).stdout
+
+
+def make(folder: Path, *words: str, **environment: str) -> subprocess.CompletedProcess[str]:
+    """Run make with the environment that the tests run in, which it must not install anew."""
+    return subprocess.run(
+        ["make", "--no-print-directory", f"VENV={sys.prefix}", "-o", f"{sys.prefix}/.installed", *words],
+        cwd=folder, env=os.environ | environment, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+
+
+def test_one_command_makes_a_version_and_records_what_it_offers(checkout: Path) -> None:
+    assert "Say which version" in make(checkout, "release").stderr
+    released = make(checkout, "release", "VERSION=9.8.7")
+    assert "git push origin HEAD v9.8.7" in released.stdout, released.stderr
+    assert git(checkout, "status", "--porcelain") == ""
+    assert git(checkout, "tag", "--points-at", "HEAD") == "v9.8.7\n"
+    record = json.loads(
+        git(checkout, "show", "v9.8.7:tests/compatibility/fixtures/release-9.8.7/api.json")
+    )
+    assert "--once" in record["commands"]["rotator run"]
+    assert "released already" in make(checkout, "release", "VERSION=9.8.7").stderr
+
+
+def test_the_tag_of_a_version_starts_what_is_published(checkout: Path) -> None:
+    programs = find_kubernetes()
+    if programs is None:
+        pytest.skip("no helm: run `make homes`, which builds it once")
+    found = {"PATH": f"{programs}:{os.environ['PATH']}", "GITHUB_REF_NAME": "v9.8.7"}
+    wrong = make(checkout, "dist", f"IMAGE={IMAGE}", **found)
+    assert "but rotator/__init__.py says" in wrong.stderr
+    released = make(checkout, "release", "VERSION=9.8.7")
+    assert released.returncode == 0, released.stderr
+
+    built = make(checkout, "dist", f"IMAGE={IMAGE}", **found)
+    assert built.returncode == 0, built.stderr
+    dist = checkout / "dist"
+    assert {path.name for path in dist.iterdir()} == {"python", "rotator-9.8.7.tgz", "notes.md"}
+    (wheel,) = dist.glob("python/*.whl")
+    with ZipFile(wheel) as file:
+        assert "openrouter_rotator-9.8.7.dist-info/METADATA" in file.namelist()
+    notes = (dist / "notes.md").read_text(encoding="utf-8")
+    assert "pipx install openrouter-rotator==9.8.7" in notes
+    assert f"CHART=oci://ghcr.io/somebody/rotator/charts/rotator IMAGE={IMAGE}" in notes
+    changes = (checkout / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## ")[1]
+    assert changes.startswith("[9.8.7]")
+    assert notes.rstrip().endswith(changes.partition("\n")[2].strip()), (
+        "only this version's section"
+    )
+    chart = ran([str(programs / "helm"), "show", "all", str(dist / "rotator-9.8.7.tgz")]).stdout
+    assert "version: 9.8.7" in chart
+    assert f"image: {IMAGE}" in chart

@@ -1,0 +1,71 @@
+"""The example of a shop, as its customers see it."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from playwright.sync_api import Browser, expect
+
+from rotator.adapters.clock import SystemClock
+from tests.e2e.browser.test_page import visiting
+from tests.integration.daemon.test_http import ended, running, table
+from tests.repo.test_sign_up import GROUP, PLANS, shop
+from tests.support.stand import CALM, Stand, eventually
+
+
+def test_a_customer_signs_up_asks_upgrades_and_cancels(
+    browser: Browser, stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stand.write(
+        [],
+        policy=CALM,
+        daemon='resync = "1h"\nwatch = "1s"',
+        more=table(more='allowances = { env = "ALLOWANCES_TOKEN" }') + GROUP + PLANS,
+    )
+    stand.environment["ALLOWANCES_TOKEN"] = "made-up"
+    stand.call("run", "--once")
+
+    with (
+        shop(
+            VAULT_ADDR=stand.sandbox.vault_url,
+            VAULT_TOKEN=stand.sandbox.vault_token,
+            OPENROUTER_URL=stand.sandbox.openrouter_url,
+            ALLOWANCES_TOKEN="made-up",
+        ) as (module, address),
+        visiting(browser, address) as visit,
+    ):
+        page = visit.page
+        page.get_by_label("Your company").fill("<s>Acme</s> & Sons")
+        page.get_by_role("button", name="Sign up").click()
+        expect(page.get_by_text("Your key is being prepared")).to_be_visible()
+        daemon, port = running(stand)
+        module.rotator.base_url = f"http://127.0.0.1:{port}"
+
+        page.get_by_label("Your question").wait_for(timeout=120_000)  # the page reloads by itself
+        assert page.locator("h1").inner_text() == "<s>Acme</s> & Sons"
+        page.get_by_label("Your question").fill("Is it <i>there</i>?")
+        page.get_by_role("button", name="Ask").click()
+        expect(page.locator("#answer")).to_have_text("This is the sandbox.")
+        expect(page.locator("blockquote")).to_have_text("Is it <i>there</i>?")
+
+        def shows(text: str) -> bool:
+            page.goto(address)
+            return text in page.locator("body").inner_text()
+
+        (key,) = stand.issued()
+        stand.sandbox.account.spend(key, 2.0)
+        eventually(lambda: shows("Left: $5.00"), "what is left")
+        page.get_by_role("button", name="Upgrade to pro").click()
+        expect(page.get_by_text("Your plan: pro.")).to_be_visible()
+        eventually(lambda: shows("Left: $48.00"), "what is left of the new plan")
+        page.get_by_role("button", name="Cancel at the end of the month").click()
+        expect(page.get_by_text("then free")).to_be_visible()
+        assert ended(daemon)[0] == 0
+
+        stand.call("run", "--once")
+        assert stand.issued()[key]["limit"] == 50, "it is paid until the end of the month"
+        monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+        stand.times.shift = timedelta(days=32)
+        stand.call("run", "--once")
+        assert stand.issued()[key]["limit"] == 7

@@ -1,0 +1,102 @@
+"""In an emergency, a file that fails for 3 seconds is left for a chain of its own."""
+
+from __future__ import annotations
+
+import io
+from pathlib import Path
+
+import pytest
+
+from rotator.adapters.audit import EmergencyAuditTrail, FileAuditTrail
+from rotator.adapters.audit.verify import Kind
+from rotator.core.memory.ledger import AuditHead
+from rotator.errors import AuditUnavailable
+from rotator.patience import EMERGENCY, Patience
+from tests.integration.adapters.audit.samples import (
+    TickingClock,
+    intent,
+    judge,
+    kinds,
+    notice,
+    outcome,
+)
+from tests.integration.adapters.audit.test_file import file_size_limit
+
+
+class Unread(io.BytesIO):
+    """A pipe that nobody reads any more."""
+
+    def write(self, data: object, /) -> int:
+        raise BrokenPipeError(32, "Broken pipe")
+
+
+class Emergency:
+    """An emergency's trail, what it wrote on standard error, and what it told."""
+
+    def __init__(self, path: Path, clock: TickingClock, lines: io.BytesIO | None = None) -> None:
+        self.lines = io.BytesIO() if lines is None else lines
+        self.told: list[AuditUnavailable] = []
+        self.trail = EmergencyAuditTrail(
+            path,
+            instance="prod",
+            clock=clock,
+            stream=self.lines,
+            tell=self.told.append,
+            patience=Patience(clock.monotonic, EMERGENCY),
+        )
+
+
+def test_it_switches_once_and_both_chains_verify(path: Path, clock: TickingClock) -> None:
+    it = Emergency(path, clock)
+    it.trail.append(notice())
+    head = it.trail.append(intent())
+    with file_size_limit(path.stat().st_size):
+        it.trail.append(outcome())
+        assert clock.elapsed == pytest.approx(3, abs=0.2)
+        it.trail.append(intent("c2/disable"))
+    it.trail.append(outcome("c2/disable"))  # there is room again, and its intent is not in the file
+    assert clock.elapsed == pytest.approx(3, abs=0.2)
+    assert len(it.told) == 1
+    assert it.trail.head() == AuditHead(
+        FileAuditTrail(path, instance="", clock=clock).head().trail, head
+    )
+    saved = judge(b"rotator: save these\n" + it.lines.getvalue(), recording=True)
+    assert (saved.problems, saved.lines, kinds(saved)) == ((), 3, [("a:2", Kind.EARLIER)])
+    file = judge(path.read_bytes(), heads=(head,))
+    assert (file.problems, file.lines) == ((), 2)
+
+
+def test_a_file_that_works_again_within_3_seconds_keeps_all(
+    path: Path, clock: TickingClock
+) -> None:
+    path.mkdir()
+    it = Emergency(path, clock)
+    sleep = clock.sleep
+
+    def mended(seconds: float) -> None:
+        sleep(seconds)
+        if clock.elapsed > 2 and path.is_dir():
+            path.rmdir()
+
+    clock.sleep = mended  # type: ignore[method-assign]
+    it.trail.append(notice())
+    assert (it.told, it.lines.getvalue()) == ([], b"")
+    assert judge(path.read_bytes()).lines == 1
+
+
+def test_a_file_that_cannot_be_opened_leaves_whole_lines(path: Path, clock: TickingClock) -> None:
+    path.mkdir()
+    it = Emergency(path, clock)
+    for event in (intent(), outcome()):
+        it.trail.append(event)
+    assert "Is a directory" in str(it.told[0])
+    assert judge(it.lines.getvalue(), recording=True).findings == ()
+
+
+def test_without_anybody_to_take_the_lines_nothing_may_change(
+    path: Path, clock: TickingClock
+) -> None:
+    path.mkdir()
+    it = Emergency(path, clock, Unread())
+    with pytest.raises(AuditUnavailable, match="on standard error"):
+        it.trail.append(intent())

@@ -1,0 +1,540 @@
+"""The trail in a file: durable, shared, renamed, torn, full."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import resource
+import socket
+import stat
+import subprocess
+import sys
+import textwrap
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from types import NoneType
+
+import pytest
+
+from rotator.adapters.audit import FileAuditTrail
+from rotator.adapters.audit.line import GENESIS, LONGEST, ChainEnd, digest, dump, new_chain
+from rotator.adapters.audit.verify import Kind
+from rotator.adapters.clock import SystemClock
+from rotator.core.memory.ledger import AuditHead
+from rotator.errors import AuditUnavailable
+from rotator.ports import AuditSink, UnsettledIntent
+from tests.integration.adapters.audit.samples import (
+    HISTORY,
+    START,
+    TickingClock,
+    intent,
+    judge,
+    judge_paths,
+    kinds,
+    notice,
+    records,
+    settled,
+    written,
+)
+from tests.support.stand import eventually
+
+
+def test_it_is_an_audit_sink(trail: FileAuditTrail) -> None:
+    sink: AuditSink = trail
+    head = sink.append(notice())
+    assert sink.head().digest == head
+    assert len(head) == 64
+
+
+def test_the_file_is_readable_by_its_owner_only(trail: FileAuditTrail, path: Path) -> None:
+    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+
+
+def test_a_line_is_on_the_disk_before_append_returns(
+    path: Path, clock: TickingClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The file's data at every append, and the directory's when the file is made."""
+    synced: list[tuple[str, int]] = []
+
+    def record(fd: int) -> None:
+        kind = "directory" if stat.S_ISDIR(os.fstat(fd).st_mode) else "file"
+        synced.append((kind, os.fstat(fd).st_size if kind == "file" else 0))
+
+    monkeypatch.setattr(os, "fsync", record)
+    trail = FileAuditTrail(path, instance="prod", clock=clock)
+    assert synced == [("directory", 0)]
+    for _ in range(2):
+        trail.append(notice())
+        assert synced[-1] == ("file", path.stat().st_size)
+    assert len(synced) == 3
+
+
+def test_another_process_goes_on_with_the_same_chain(path: Path, clock: TickingClock) -> None:
+    one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
+    for _ in range(3):
+        one.append(notice())
+        other.append(notice())
+    assert len({record["chain"] for record in records(path)}) == 1
+    assert judge_paths(path).findings == ()
+
+
+def test_processes_go_on_together_after_a_longer_line_of_the_first_release(
+    path: Path, clock: TickingClock
+) -> None:
+    """Its texts had up to 1,000 characters, each of which may need six bytes."""
+    line = written((notice("$"),)).replace(b"$", b"\\u6f22" * 1000)
+    assert len(line) > LONGEST
+    path.write_bytes(line)
+    daemon, command = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
+    daemon.unsettled()
+    command.append(notice())
+    daemon.append(notice())
+    assert judge(path.read_bytes()).findings == ()
+
+
+def test_threads_may_share_one_trail(trail: FileAuditTrail, path: Path) -> None:
+    with ThreadPoolExecutor(8) as pool:
+        heads = list(pool.map(lambda _: trail.append(notice()), range(80)))
+    assert len(set(heads)) == 80
+    report = judge(path.read_bytes(), heads=tuple(heads))
+    assert report.findings == ()
+    assert report.lines == 80
+
+
+@pytest.mark.parametrize("trouble", [None, OSError(5, "Input/output error")])
+def test_the_events_of_waiting_threads_go_to_the_disk_together(
+    trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch, trouble: OSError | None
+) -> None:
+    begun = threading.Event()
+    syncs: list[int] = []
+
+    def sync(fd: int) -> None:
+        syncs.append(fd)
+        if not begun.is_set():
+            begun.set()
+            eventually(lambda: len(trail._waiting) == 3, "the others wait")
+        elif trouble:
+            raise trouble
+
+    monkeypatch.setattr(os, "fsync", sync)
+    with ThreadPoolExecutor(4) as pool:
+        first = pool.submit(trail.append, notice())
+        assert begun.wait(60)
+        others = [pool.submit(trail.append, notice()) for _ in range(3)]
+    assert len(syncs) == (3 if trouble else 2)  # one more after the lines were taken back
+    assert {type(each.exception()) for each in others} == {
+        AuditUnavailable if trouble else NoneType
+    }
+    assert judge(path.read_bytes(), heads=(first.result(),)).lines == (1 if trouble else 4)
+
+
+def test_the_trail_is_named_by_host_and_path(trail: FileAuditTrail, path: Path) -> None:
+    name = f"{socket.gethostname()}:{path}"
+    assert trail.head() == AuditHead(name, GENESIS)
+    head = trail.append(notice())
+    assert trail.head() == AuditHead(name, head)
+
+
+# --- renaming ------------------------------------------------------------------------------------
+
+
+def test_a_renamed_file_is_noticed_and_the_new_one_names_its_head(
+    trail: FileAuditTrail, path: Path
+) -> None:
+    head = trail.append(notice())
+    old = path.with_suffix(".1")
+    path.rename(old)
+    trail.append(notice())
+    assert (records(path)[0]["prev"], records(path)[0]["seq"]) == (head, 1)
+    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    for order in ((old, path), (path, old)):
+        assert judge_paths(*order).findings == ()
+    assert kinds(judge_paths(path)) == [("a:1", Kind.EARLIER)]
+
+
+def test_a_process_that_begins_a_file_continues_the_newest_renamed_one(
+    path: Path, clock: TickingClock
+) -> None:
+    """With cron instead of a daemon, a month that somebody removes would not be missed else."""
+    files = []
+    for number in range(3):
+        trail = FileAuditTrail(path, instance="prod", clock=clock)
+        trail.append(notice())
+        trail.append(notice())
+        trail.close()
+        files.append(path.rename(path.with_name(f"{path.name}-{number}")))
+    assert judge_paths(*files).findings == ()
+    assert kinds(judge_paths(files[0], files[2])) == [("b:1", Kind.GAP)]
+
+
+def test_processes_that_share_a_renamed_file_share_the_new_one(
+    path: Path, clock: TickingClock
+) -> None:
+    """Also what one of them wrote after another had looked is named by the new file."""
+    one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
+    one.append(notice())
+    head = other.append(notice())
+    path.rename(path.with_suffix(".1"))
+    one.append(notice())
+    other.append(notice())
+    assert records(path)[0]["prev"] == head
+    assert [record["seq"] for record in records(path)] == [1, 2]
+    assert judge_paths(path, path.with_suffix(".1")).findings == ()
+
+
+def test_a_new_file_is_not_taken_for_the_old_one_even_if_size_and_time_are_the_same(
+    path: Path, clock: TickingClock
+) -> None:
+    one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
+    one.append(notice())
+    old = path.with_suffix(".1")
+    path.rename(old)
+    other.append(notice())
+    assert path.stat().st_size == old.stat().st_size
+    os.utime(path, ns=(0, old.stat().st_mtime_ns))
+    one.append(notice())
+    assert [record["seq"] for record in records(path)] == [1, 2]
+    assert judge_paths(old, path).findings == ()
+
+
+def test_a_closed_trail_is_opened_again(trail: FileAuditTrail, path: Path) -> None:
+    trail.append(notice())
+    trail.close()
+    trail.append(notice())
+    assert [record["seq"] for record in records(path)] == [1, 2]
+
+
+def test_a_file_that_was_emptied_in_place_goes_on_after_its_old_head(
+    trail: FileAuditTrail, path: Path
+) -> None:
+    head = trail.append(notice())
+    copy = path.with_suffix(".1")
+    copy.write_bytes(path.read_bytes())
+    os.truncate(path, 0)
+    trail.append(notice())
+    assert records(path)[0]["prev"] == head
+    assert judge_paths(copy, path).findings == ()
+
+
+def test_a_renamed_file_with_a_torn_end_is_linked_by_its_last_whole_line(
+    trail: FileAuditTrail, path: Path, clock: TickingClock
+) -> None:
+    head = trail.append(notice())
+    FileAuditTrail(path, instance="prod", clock=clock).append(notice())
+    old = path.with_suffix(".1")
+    path.rename(old)
+    os.truncate(old, old.stat().st_size - 10)
+    trail.append(notice())
+    assert records(path)[0]["prev"] == head
+    assert judge_paths(old, path).findings == ()
+
+
+def without_line(path: Path, number: int) -> bytes:
+    """The file without one of its lines, the others chained anew, as a forger would write it."""
+    place, lines = new_chain(), b""
+    for record in [each for each in records(path) if each["seq"] != number]:
+        line = dump({**record, "seq": place.seq + 1, "prev": place.head})
+        place = ChainEnd(record["chain"], place.seq + 1, digest(line))
+        lines += line + b"\n"
+    return lines
+
+
+@pytest.mark.parametrize("how", ["in place", "renamed", "continued", "cut"])
+def test_a_file_that_was_forged_is_not_carried_on(
+    how: str, trail: FileAuditTrail, path: Path, clock: TickingClock
+) -> None:
+    for event in (notice("one"), notice("two"), notice("three")):
+        head = trail.append(event)
+    forged = without_line(path, 3 if how == "cut" else 2)
+    if how == "renamed":
+        path.unlink()
+    path.write_bytes(forged)
+    if how == "continued":
+        FileAuditTrail(path, instance="prod", clock=clock).append(notice("of another process"))
+    trail.unsettled()
+    trail.append(notice("four"))
+    assert records(path)[-1]["prev"] == head, "the line that is no longer there"
+    assert Kind.TAMPERED in {each.kind for each in judge_paths(path).problems}
+
+
+# --- a sink that cannot write --------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("make", ["directory", "fifo", "device", "no directory", "link to itself"])
+def test_what_cannot_be_a_trail_is_refused_at_the_start(
+    make: str, tmp_path: Path, clock: TickingClock
+) -> None:
+    path = tmp_path / "audit.jsonl"
+    if make == "directory":
+        path.mkdir()
+    elif make == "fifo":
+        os.mkfifo(path)
+    elif make == "device":
+        path = Path("/dev/null")
+    elif make == "no directory":
+        path = tmp_path / "absent" / "audit.jsonl"
+    else:
+        path.symlink_to(path)
+    with pytest.raises(AuditUnavailable, match=str(path)) as caught:
+        FileAuditTrail(path, instance="prod", clock=clock)
+    assert caught.value.__cause__ is None
+    assert "\n" not in str(caught.value)
+
+
+def test_a_directory_that_vanished_stops_changes_until_it_is_back(tmp_path: Path) -> None:
+    folder = tmp_path / "log"
+    folder.mkdir()
+    path = folder / "audit.jsonl"
+    trail = FileAuditTrail(path, instance="prod", clock=TickingClock())
+    head = trail.append(notice())
+    folder.rename(tmp_path / "moved")
+    with pytest.raises(AuditUnavailable, match="No such file"):
+        trail.append(notice())
+    folder.mkdir()
+    trail.append(notice())
+    assert records(path)[0]["prev"] == head
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b'instance = "prod"\n',
+        b"root",
+        b"\0" * 100_000,
+        b"x" * LONGEST * 2,
+        written() + b"x" * LONGEST * 2,
+        written() + b"a line that somebody wrote\n" * 200,
+    ],
+)
+def test_a_file_of_something_else_is_left_alone(
+    path: Path, clock: TickingClock, content: bytes
+) -> None:
+    path.write_bytes(content)
+    trail = FileAuditTrail(path, instance="prod", clock=clock)
+    with pytest.raises(AuditUnavailable, match="not an audit trail"):
+        trail.append(notice())
+    assert path.read_bytes() == content
+
+
+def test_a_lock_that_another_process_keeps_stops_changes_and_is_told_once(
+    path: Path, clock: TickingClock
+) -> None:
+    trail = FileAuditTrail(path, instance="prod", clock=clock)
+    for number in (1, 2):
+        told = []
+        with path.open("rb") as other:
+            fcntl.flock(other, fcntl.LOCK_EX)
+            for _ in range(2):
+                with pytest.raises(AuditUnavailable, match="held its lock for 10 s") as caught:
+                    trail.append(notice())
+                told.append(caught.value.told)
+        assert told == [False, True]
+        trail.append(notice())
+        assert judge_paths(path).lines == number
+    assert clock.elapsed >= 40
+
+
+class Waiting(TickingClock):
+    """A clock whose sleepers wake when the test says so."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.asleep, self.wake = threading.Event(), threading.Event()
+
+    def sleep(self, seconds: float) -> None:
+        self.asleep.set()
+        self.wake.wait(60)
+        super().sleep(seconds)
+
+
+def test_threads_wait_for_one_lock_together_and_not_one_after_the_other(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = Waiting()
+    trail = FileAuditTrail(path, instance="prod", clock=clock)
+    with path.open("rb") as other, ThreadPoolExecutor(1) as pool:
+        fcntl.flock(other, fcntl.LOCK_EX)
+        first = pool.submit(trail.append, notice())
+        assert clock.asleep.wait(60)
+        monkeypatch.setattr(trail, "_patience", 0.01)
+        for step in (lambda: trail.append(notice()), trail.unsettled):
+            with pytest.raises(AuditUnavailable, match="other threads"):
+                step()
+        trail.close()
+        fcntl.flock(other, fcntl.LOCK_UN)
+        clock.wake.set()
+        assert first.result(60) == trail.head().digest
+    assert judge_paths(path).lines == 1
+
+
+@contextmanager
+def file_size_limit(size: int) -> Iterator[None]:
+    """No file may grow past this, as on a full disk; the last write before it is a short one."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+
+
+def test_a_write_that_does_not_fit_is_taken_back_and_stops_the_change(
+    trail: FileAuditTrail, path: Path
+) -> None:
+    head = trail.append(notice())
+    before = path.read_bytes()
+    for room in (0, 1, 100):
+        with (
+            file_size_limit(len(before) + room),
+            pytest.raises(AuditUnavailable, match="File too large"),
+        ):
+            trail.append(notice())
+        assert path.read_bytes() == before
+        assert trail.head().digest == head
+    trail.append(notice())
+    report = judge(path.read_bytes(), heads=(head,))
+    assert (report.findings, report.lines) == ((), 2)
+
+
+def test_a_write_that_cannot_be_taken_back_is_removed_by_the_next(
+    trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trail.append(notice())
+    size = path.stat().st_size
+
+    def refuse(fd: int, length: int) -> None:
+        raise OSError(5, "Input/output error")
+
+    with monkeypatch.context() as patched, file_size_limit(size + 50):
+        patched.setattr(os, "ftruncate", refuse)
+        with pytest.raises(AuditUnavailable):
+            trail.append(notice())
+    assert path.stat().st_size == size + 50
+    assert kinds(judge_paths(path)) == [("a:2", Kind.TORN)]
+    trail.append(notice())
+    assert (judge_paths(path).findings, judge_paths(path).lines) == ((), 2)
+
+
+def test_a_disk_that_fails_to_sync_stops_the_change_and_the_line_is_taken_back(
+    trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trail.append(notice())
+    before = path.read_bytes()
+
+    def fail(fd: int) -> None:
+        raise OSError(5, "Input/output error")
+
+    with monkeypatch.context() as patched:
+        patched.setattr(os, "fsync", fail)
+        with pytest.raises(AuditUnavailable, match="Input/output error"):
+            trail.append(notice())
+    assert path.read_bytes() == before
+    trail.append(notice())
+    assert judge_paths(path).findings == ()
+
+
+# --- intents without an outcome ------------------------------------------------------------------
+
+
+def test_the_intents_without_an_outcome_are_found_whoever_wrote_them(
+    path: Path, clock: TickingClock
+) -> None:
+    path.write_bytes(written((*HISTORY, intent("c4/disable"), intent("c5/disable"))))
+    trail = FileAuditTrail(path, instance="prod", clock=clock)
+    trail.append(intent("c6/delete", None))
+    trail.append(settled("c4/disable"))
+    found = trail.unsettled()
+    assert [each.op for each in found] == ["c5/disable", "c6/delete"]
+    assert found[0] == UnsettledIntent(
+        op="c5/disable",
+        target="billing-api",
+        key_hash="1f" * 32,
+        at=found[0].at,
+    )
+    assert found[0].at > START
+    assert found[0].at.tzinfo is not None
+    trail.append(notice())
+
+
+def test_lines_that_are_no_events_do_not_hide_the_intents_around_them(
+    path: Path, clock: TickingClock
+) -> None:
+    bad = written((intent("c/disable"),)).replace(b"2026-08", b"2026-99")
+    data = written((intent("a/disable"),)) + b'junk\n{"op":[]}\n' + bad
+    path.write_bytes(data + written((intent("b/disable"),)) + b'{"torn')
+    trail = FileAuditTrail(path, instance="prod", clock=clock)
+    assert [each.op for each in trail.unsettled()] == ["a/disable", "b/disable"]
+
+
+def test_only_the_end_of_a_very_long_file_is_searched(
+    path: Path, clock: TickingClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trail = FileAuditTrail(path, instance="prod", clock=clock)
+    trail.append(intent("old/disable"))
+    cut = path.stat().st_size
+    trail.append(intent("new/disable"))
+    new = path.stat().st_size - cut
+    for limit, found in ((new, ["new/disable"]), (new - 1, []), (new + 1, ["new/disable"])):
+        monkeypatch.setattr("rotator.adapters.audit.trail._SEARCHED", limit)
+        assert [each.op for each in trail.unsettled()] == found
+
+
+# --- crashes -------------------------------------------------------------------------------------
+
+WRITER = textwrap.dedent("""
+    import sys
+    from rotator.adapters.audit import FileAuditTrail
+    from rotator.adapters.clock import SystemClock
+    from tests.integration.adapters.audit.samples import notice
+    trail = FileAuditTrail(sys.argv[1], instance="prod", clock=SystemClock())
+    print("ready", flush=True)
+    while True:
+        print(trail.append(notice("x" * 900)), flush=True)
+""")
+
+
+def test_two_processes_that_are_killed_while_they_write_leave_a_trail_that_verifies(
+    path: Path,
+) -> None:
+    """Every head that was reported as durable is found again."""
+    promised: set[str] = set()
+
+    def life(lines: int) -> None:
+        with subprocess.Popen(
+            [sys.executable, "-c", WRITER, path], stdout=subprocess.PIPE, text=True
+        ) as process:
+            assert process.stdout is not None
+            assert process.stdout.readline() == "ready\n"
+            heads = [process.stdout.readline().strip() for _ in range(lines)]
+            process.kill()
+            heads += process.stdout.read().split()
+        promised.update(head for head in heads if len(head) == 64)
+
+    for generation in range(6):
+        pair = [threading.Thread(target=life, args=(3 + generation + i,)) for i in range(2)]
+        for thread in pair:
+            thread.start()
+        for thread in pair:
+            thread.join()
+    FileAuditTrail(path, instance="prod", clock=SystemClock()).append(notice())
+    report = judge(path.read_bytes(), heads=tuple(promised))
+    assert report.findings == ()
+    assert len(promised) >= 6 * 7
+    assert report.lines > len(promised)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_root_gives_a_new_file_to_the_owner_of_its_folder_but_nothing_elsewhere(
+    tmp_path: Path,
+) -> None:
+    folder, elsewhere = tmp_path / "log", tmp_path / "of-root"
+    folder.mkdir()
+    os.chown(folder, 12345, 12345)
+    (folder / "link").symlink_to(elsewhere)
+    for path in (folder / "audit.jsonl", folder / "link"):
+        FileAuditTrail(path, instance="test", clock=SystemClock()).close()
+    assert (folder / "audit.jsonl").stat().st_uid == 12345
+    assert elsewhere.stat().st_uid == 0

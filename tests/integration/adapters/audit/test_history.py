@@ -1,0 +1,267 @@
+"""Lines of the audit trail as few sentences."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+
+from rotator.adapters.audit.history import joined, tell
+from rotator.core.memory.history import Entry
+from rotator.core.memory.ledger import Ledger
+from rotator.events import (
+    Event,
+    KeyCreate,
+    KeyDisable,
+    KeyLimitSet,
+    KeyVerify,
+    LedgerChange,
+    OperatorCommand,
+    Phase,
+    Result,
+    SecretPublish,
+    SecretWithdraw,
+    StepSettled,
+    TargetAttention,
+)
+from tests.compatibility.stored_state import fixtures_of
+from tests.integration.adapters.audit.samples import NEW, OLD, SAMPLES, START, lines_of, written
+from tests.unit.core.builders import ledger, retiring
+
+DONE: dict[str, Any] = {"phase": Phase.OUTCOME, "result": Result.DONE}
+NEWER = "b1" * 32
+
+
+def told(*events: Event, books: Ledger | None = None, minutes: int = 0) -> list[Entry]:
+    records = [json.loads(line) for line in lines_of(written(events, minutes=minutes))]
+    return joined(tell(records), {"billing-api": books} if books is not None else {})
+
+
+def sentences(*events: Event, books: Ledger | None = None) -> list[str]:
+    return [each.sentence for each in told(*events, books=books)]
+
+
+def rotation(
+    op: str, key: str = NEW, reason: str = "every", name: str = "billing-api"
+) -> list[Event]:
+    """All lines of a rotation, each with its intent."""
+    who: dict[str, Any] = {**DONE, "target": name, "reason": reason, "key_hash": key}
+    about: dict[str, Any] = {"path": "secret/apps/billing", "field": "KEY", "base_version": 3}
+    steps: Iterable[Event] = (
+        LedgerChange(op=f"{op}/claim", change="claim", base_version=1, **who),
+        KeyCreate(op=f"{op}/mint", key_name="a name", **who),
+        KeyVerify(op=f"{op}/verify", **who),
+        SecretPublish(op=f"{op}/publish", version=4, **about, **who),
+        LedgerChange(op=f"{op}/promote", change="promote", base_version=2, **who),
+    )
+    return [
+        each for step in steps for each in (replace(step, phase=Phase.INTENT, result=None), step)
+    ]
+
+
+def command(word: str, detail: str = "") -> OperatorCommand:
+    who = {"target": "billing-api", "command": word, "by": "ana@ops-1", "detail": detail}
+    return OperatorCommand(op=f"{word}/{word}", **who, **DONE)  # type: ignore[arg-type]
+
+
+def failed(op: str, error: str = "openrouter: create key: HTTP 503", **more: Any) -> KeyCreate:
+    about = {"phase": Phase.OUTCOME, "result": Result.FAILED, "error": error, **more}
+    who = {"target": "billing-api", "reason": "every", "key_name": "a name"}
+    return KeyCreate(op=f"{op}/mint", **(who | about))
+
+
+def test_what_rotator_removes_for_an_ended_customer_nobody_else_did() -> None:
+    about: dict[str, Any] = {"target": "billing-api", "key_hash": None}
+    removed = SecretWithdraw(
+        op="a1/withdraw", reason="ended", path="secret/a", base_version=1, **about, **DONE
+    )
+    seen = LedgerChange(
+        op="a2/value_seen", change="value_seen", reason="withdrawn", base_version=2, **about, **DONE
+    )
+    assert sentences(removed, seen) == ["the key was removed from the secret"]
+    assert sentences(seen) == ["the key was removed from the secret"]
+
+
+def test_a_whole_rotation_is_one_sentence_with_both_keys() -> None:
+    (first, second) = told(*rotation("a1", OLD, "first_key"), *rotation("a2"))
+    assert first.sentence == f"first key: {OLD[:12]}"
+    assert second.sentence == f"replaced on schedule: {OLD[:12]} -> {NEW[:12]}"
+    assert (second.key, second.old_key, second.reason) == (NEW, OLD, "every")
+
+
+@pytest.mark.parametrize(
+    ("reason", "sentence"),
+    [
+        ("cron", f"replaced on schedule: {NEW[:12]}"),
+        ("requested", f"replaced on request: {NEW[:12]}"),
+        ("compromised", f"replaced after a leak: {NEW[:12]}"),
+        ("expired", f"replaced: {NEW[:12]}. The served key has expired"),
+        ("rolled_back", f"older key put back: {NEW[:12]}"),
+        ("of_a_newer_version", f"replaced: {NEW[:12]}"),
+    ],
+)
+def test_a_rotation_says_why(reason: str, sentence: str) -> None:
+    assert sentences(*rotation("a1", reason=reason)) == [sentence]
+
+
+def test_who_asked_for_a_key_is_a_part_of_its_sentence() -> None:
+    assert sentences(command("rotate"), *rotation("a1", reason="requested")) == [
+        f"replaced for ana@ops-1: {NEW[:12]}"
+    ]
+    assert sentences(command("rotate"), *rotation("a1")) == [
+        "ana@ops-1 asked for a new key",
+        f"replaced on schedule: {NEW[:12]}",
+    ]
+
+
+def test_a_ledger_names_the_key_that_was_replaced_before_the_first_line() -> None:
+    old = retiring(OLD, since=START)
+    assert sentences(*rotation("a1"), books=ledger(retiring=(old,))) == [
+        f"replaced on schedule: {OLD[:12]} -> {NEW[:12]}"
+    ]
+
+
+def test_a_disabled_key_has_its_last_use_from_the_ledger() -> None:
+    used = START - timedelta(hours=5)
+    books = ledger(retiring=(retiring(OLD, last_used_at=used),))
+    off = KeyDisable(op="b1/disable", target="billing-api", reason="drained", key_hash=OLD, **DONE)
+    (entry,) = told(off, books=books)
+    assert (entry.sentence, entry.last_used_at) == (f"key {OLD[:12]} disabled", used)
+    (late,) = sentences(replace(off, reason="deadline"))
+    assert late == (
+        f"key {OLD[:12]} disabled. The old key is still used, but the policy's deadline has passed"
+    )
+
+
+def test_commands_are_told_in_the_words_of_who_gave_them() -> None:
+    assert sentences(command("hold", "migration"), command("release"), command("leaked")) == [
+        "ana@ops-1 put it on hold: migration",
+        "ana@ops-1 released it",
+        "ana@ops-1 typed `rotator leaked`",
+    ]
+
+
+def test_repeated_failures_are_one_entry_with_a_count_until_a_key_is_served() -> None:
+    again = [failed(f"f{number}") for number in range(3)]
+    first, served, later = told(*again, *rotation("a1"), failed("f9"))
+    cause = "the key could not be replaced: openrouter: create key: HTTP 503"
+    assert (first.sentence, first.times) == (cause, 3)
+    assert first.at == START
+    assert first.until == START + timedelta(seconds=2)
+    assert served.what == "served"
+    assert (later.sentence, later.times, later.until) == (cause, 1, None)
+
+
+def test_a_step_that_failed_and_was_repeated_is_no_failure() -> None:
+    assert sentences(failed("a1"), *rotation("a1")) == [f"replaced on schedule: {NEW[:12]}"]
+
+
+def test_what_rotator_itself_held_back_is_no_failure() -> None:
+    assert sentences(failed("a1", "read_stale")) == []
+    race = "vault: write: check-and-set parameter did not match the current version"
+    claim = LedgerChange(
+        phase=Phase.OUTCOME,
+        op="a1/claim",
+        target="billing-api",
+        change="claim",
+        base_version=1,
+        result=Result.REFUSED,
+        error=race,
+    )
+    assert sentences(claim) == []
+    (away,) = sentences(replace(claim, result=Result.FAILED, error="vault: write: HTTP 503"))
+    assert away == "a change could not begin: vault: write: HTTP 503"
+
+
+def test_what_another_process_found_out_later_counts() -> None:
+    begun = rotation("a1")[:7]  # it died after the intent to publish
+
+    def found(result: Result) -> StepSettled:
+        about = {"target": "billing-api", "reason": "every", "key_hash": NEW}
+        return StepSettled(phase=Phase.OUTCOME, op="a1/publish", result=result, **about)
+
+    assert sentences(*begun) == [], "nobody knows yet"
+    assert sentences(*begun, found(Result.FOUND)) == [f"replaced on schedule: {NEW[:12]}"]
+    (lost,) = sentences(*begun, found(Result.NOT_FOUND))
+    assert lost == "the key could not be replaced: the process died or hung"
+
+
+def test_an_old_value_that_somebody_wrote_back_is_told_and_other_fields_are_not() -> None:
+    about: dict[str, Any] = {"target": "billing-api", "change": "value_seen", "base_version": 4}
+    back = LedgerChange(op="d1/value_seen", reason="put_back", **about, **DONE)
+    moved = LedgerChange(op="d2/value_seen", reason="value_moved", **about, **DONE)
+    assert sentences(back, moved) == ["an older key was written back into the secret"]
+
+
+def test_what_needs_a_person_is_told_once_by_its_meaning() -> None:
+    need = TargetAttention(
+        phase=Phase.OUTCOME,
+        op="e1/attention",
+        target="billing-api",
+        reason="blocked",
+        result=Result.FOUND,
+        detail="A long sentence with what to type.",
+    )
+    (entry,) = told(need, replace(need, op="e2/attention"))
+    meaning = "An old key is still used after the policy's deadline."
+    assert entry.sentence == meaning
+    assert entry.times == 2
+
+
+def test_a_changed_limit_has_its_amount() -> None:
+    limit = KeyLimitSet(
+        op="40ce/limit",
+        target="customers/acme",
+        key_hash=OLD,
+        limit=12.5,
+        limit_reset="monthly",
+        include_byok_in_limit=False,
+        **DONE,
+    )
+    (entry,) = told(limit)
+    assert (entry.target, entry.sentence) == ("customers/acme", "limit changed to $12.5 monthly")
+
+
+def test_intents_and_bookkeeping_are_no_entries() -> None:
+    intents = [each for each in SAMPLES if each.phase is Phase.INTENT]
+    assert told(*intents) == []
+    names = {"resync", "process.reload", "audit.sealed"}
+    assert told(*(each for each in SAMPLES if each.name in names)) == []
+
+
+def test_a_gap_is_explained_by_the_daemon() -> None:
+    names = {"process.start", "process.stop"}
+    assert sentences(*(each for each in SAMPLES if each.name in names)) == [
+        "`rotator run` started",
+        "`rotator run` stopped",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("release", "name", "expected"),
+    [
+        (
+            1,
+            "in-grace",
+            ["first key: f9b6e1f0227c", "replaced for root@vm: f9b6e1f0227c -> 505fa552ae8e"],
+        ),
+        (2, "customers/acme", ["first key: ffad751d012b"]),
+        (
+            2,
+            "billing-api",
+            ["first key: cfb1f70aab42", "replaced for root@vm: cfb1f70aab42 -> 124127a58030"],
+        ),
+    ],
+)
+def test_trails_of_earlier_releases_are_told(release: int, name: str, expected: list[str]) -> None:
+    lines = (fixtures_of(release) / "audit.jsonl").read_text().splitlines()
+    entries = joined(tell(map(json.loads, lines)), {})
+    assert [each.sentence for each in entries if each.target == name] == expected
+    assert all(
+        each.at.tzinfo is not None and each.at > datetime(2026, 1, 1, tzinfo=UTC)
+        for each in entries
+    )

@@ -1,0 +1,114 @@
+"""How an event becomes a line: one form, nothing from outside loose in it, no plaintext."""
+
+from __future__ import annotations
+
+import json
+import math
+from dataclasses import replace
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from rotator.adapters.audit import FileAuditTrail
+from rotator.adapters.audit.line import LONGEST, ChainEnd, digest, dump, encode, parse
+from rotator.errors import AuditUnavailable
+from rotator.events import Event, TargetAttention
+from tests.integration.adapters.audit.samples import CREATE, START, intent, notice
+
+PLACE = ChainEnd("4be1c0de4be1c0de", 6, "ab" * 32)
+
+
+def line(event: Event) -> bytes:
+    return encode(event, PLACE, at=START, instance="prod")[0]
+
+
+def test_a_line_has_its_keys_in_a_fixed_order_and_no_spaces() -> None:
+    found, place = encode(CREATE, PLACE, at=START, instance="prod")
+    assert found.decode() == (
+        '{"ts":"2026-08-24T03:00:00.000000Z","chain":"4be1c0de4be1c0de","seq":7,'
+        f'"prev":"{"ab" * 32}","event":"key.create","phase":"intent","op":"7c1e/mint",'
+        '"instance":"prod","target":"billing-api","reason":"due","key_hash":null,'
+        '"key_name":"rotator prod 5d0f billing-api 7c1e","limit":12.5,"limit_reset":"monthly",'
+        '"expires_at":"2026-10-23T03:00:00.000000Z","workspace_id":null,"result":null,"error":null}'
+    )
+    assert place == ChainEnd("4be1c0de4be1c0de", 7, digest(found))
+
+
+def test_instants_are_written_in_utc() -> None:
+    at = datetime(2026, 1, 1, 1, tzinfo=timezone(timedelta(hours=2)))
+    expires = json.loads(line(replace(CREATE, expires_at=at)))["expires_at"]
+    assert expires == "2025-12-31T23:00:00.000000Z"
+
+
+@given(st.text(), st.text())
+def test_no_text_from_outside_can_end_a_line_or_move_a_cursor(detail: str, error: str) -> None:
+    written = line(replace(notice(detail), error=error))
+    assert all(0x20 <= byte < 0x7F for byte in written)
+    record = parse(written)
+    assert record is not None
+    assert dump(record) == written
+
+
+@given(st.text(max_size=4), st.text(max_size=4), st.integers(1, 5000))
+def test_a_line_always_fits_into_a_pipe_as_a_whole(detail: str, error: str, times: int) -> None:
+    event = replace(notice(detail * times), error=error * times, target="\N{GRINNING FACE}" * 128)
+    written = line(event)
+    assert len(written) <= LONGEST
+    assert parse(written) is not None
+
+
+def test_a_long_text_is_cut_and_the_others_stay_whole() -> None:
+    record = json.loads(line(replace(notice("x" * 5000), key_hash="1f" * 32)))
+    assert record["detail"].endswith("x\N{HORIZONTAL ELLIPSIS}")
+    assert record["key_hash"] == "1f" * 32
+
+
+@pytest.mark.parametrize(
+    "plaintext",
+    [
+        "sk-or-v1-" + "5e" * 32,
+        "hvs.CAESIJ8-example_token-0123456789abcdef",
+        "s.Zx81QmNvb3kGp0aRt5LwYc2d",
+        "Bearer abcDEF123456",
+    ],
+)
+@pytest.mark.parametrize("before", ["", "\n", *("x" * size for size in range(3000, 3100, 9))])
+def test_a_plaintext_does_not_get_in_even_by_accident(plaintext: str, before: str) -> None:
+    event = replace(notice(f"{before} {plaintext}"), error=plaintext, op=plaintext)
+    written = line(event)
+    assert plaintext[9:].encode() not in written
+    assert parse(written) is not None
+
+
+def test_hashes_stay_readable() -> None:
+    assert b"1f" * 32 in line(intent())
+
+
+@pytest.mark.parametrize(
+    "bad",
+    [
+        replace(CREATE, limit=math.nan),
+        replace(CREATE, limit=math.inf),
+        replace(CREATE, expires_at=datetime(2026, 1, 1)),  # noqa: DTZ001
+        TargetAttention(**{f: getattr(notice(), f) for f in ("phase", "op")}, detail=b"bytes"),  # type: ignore[arg-type]
+    ],
+)
+def test_an_event_that_the_trail_cannot_hold_stops_its_change_and_leaves_the_file_alone(
+    bad: Event, trail: FileAuditTrail, path: Path
+) -> None:
+    trail.append(notice())
+    before = path.read_bytes()
+    with pytest.raises(AuditUnavailable, match="cannot write"):
+        trail.append(bad)
+    assert path.read_bytes() == before
+
+
+@pytest.mark.parametrize(
+    "junk",
+    [b"", b"{}", b"null", b"[]", b"\x00\x00", b'{"seq":1}', b"\xff", b"[" * 100_000, b"1" * 9999],
+)
+def test_what_is_not_an_event_is_recognised_as_such(junk: bytes) -> None:
+    assert parse(junk) is None

@@ -1,0 +1,84 @@
+"""Reading a trail back from some time on."""
+
+from __future__ import annotations
+
+import gzip
+from datetime import datetime, timedelta
+from pathlib import Path
+
+from rotator.adapters.audit.past import Past, past
+from rotator.events import Event, KeyDisable
+from tests.integration.adapters.audit.samples import START, outcome, written
+
+MANY = 3000
+"""Events, one a minute: some 1.2 MB."""
+
+
+def events(count: int = MANY, first: int = 0) -> tuple[Event, ...]:
+    return tuple(outcome(f"c{first + number}/disable") for number in range(count))
+
+
+def ops(found: Past, **choice: float) -> list[str]:
+    return [each["op"] for each in found.outcomes(**choice)]  # type: ignore[arg-type]
+
+
+def at(number: int) -> datetime:
+    """When an event was written."""
+    return START + number * timedelta(minutes=1, seconds=1)
+
+
+def test_it_gives_exactly_the_lines_since_then(path: Path) -> None:
+    path.write_bytes(written(events(), minutes=1))
+    for number in (0, 1, 700, 1501, MANY - 1):
+        assert ops(past(path, at(number))) == [f"c{each}/disable" for each in range(number, MANY)]
+    assert ops(past(path, at(MANY))) == []
+    assert ops(past(path, START - timedelta(days=1)))[0] == "c0/disable"
+
+
+def test_a_file_is_searched_not_read(path: Path) -> None:
+    data = written(events(), minutes=1)
+    # If the whole file were read, these lines would be found: their time is in the future.
+    damaged = data[:300_000].replace(b'"ts":"2026', b'"ts":"2099') + data[300_000:]
+    path.write_bytes(damaged)
+    assert ops(past(path, at(MANY - 10))) == [f"c{each}/disable" for each in range(MANY - 10, MANY)]
+
+
+def test_renamed_and_packed_files_are_read_in_their_order(path: Path) -> None:
+    whole = written(events(30), minutes=1).splitlines(keepends=True)
+    oldest, older, newest = whole[:10], whole[10:20], whole[20:]
+    path.with_name("audit.jsonl.2.gz").write_bytes(gzip.compress(b"".join(oldest)))
+    path.with_name("audit.jsonl-20260824").write_bytes(b"".join(older))
+    path.with_name("audit.jsonl.copy").write_bytes(b"".join(older))
+    path.with_name("audit.jsonl.notes").write_text("no event\n")
+    path.write_bytes(b"".join(newest))
+    found = past(path, at(5))
+    assert ops(found) == [f"c{each}/disable" for each in range(5, 30)]
+    assert (found.begins, found.whole, found.unread) == (at(0), True, {})
+    assert len(past(path, at(25)).files) == 1
+    assert ops(found, most=1) == [], "a part of a line is none"
+    assert ops(found, most=len(newest[0]) * 3.5) == [f"c{each}/disable" for each in (27, 28, 29)]
+
+
+def test_torn_and_strange_lines_are_passed_over(path: Path) -> None:
+    lines = written(events(3)).splitlines(keepends=True)
+    path.write_bytes(lines[0] + b"a log line\n" + lines[1] + lines[2][:80])
+    assert ops(past(path, START)) == ["c0/disable", "c1/disable"]
+
+
+def test_only_some_targets_and_no_bookkeeping(path: Path) -> None:
+    other = KeyDisable(phase=outcome().phase, op="x/disable", target="x", result=outcome().result)
+    path.write_bytes(written((outcome(), other)))
+    assert [each["target"] for each in past(path, START).outcomes({"x"})] == ["x"]
+
+
+def test_files_that_cannot_be_read_are_named(path: Path) -> None:
+    assert past(path, START).unread == {}, "there is none"
+    path.mkdir()
+    assert past(path, START).unread == {str(path): "Is a directory"}
+    path.rmdir()
+    path.write_bytes(written(events(3)))
+    packed = path.with_name("audit.jsonl.1.gz")
+    packed.write_bytes(b"not packed")
+    found = past(path, START)
+    assert len(ops(found)) == 3
+    assert list(found.unread) == [str(packed)]

@@ -1,0 +1,54 @@
+"""The events, their JSON Schema, their documentation and the verification say the same."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import replace
+
+import jsonschema
+import pytest
+
+from rotator.adapters.audit.line import ChainEnd, encode, field_names, parse
+from rotator.adapters.audit.schema import complaint
+from rotator.events import CATALOGUE, Event, Phase, Result
+from tests.integration.adapters.audit.samples import SAMPLES, START, judge
+from tests.support.paths import ROOT
+
+DOCS = ROOT / "docs"
+PAGE = (DOCS / "audit.md").read_text(encoding="utf-8")
+EXAMPLES = "".join(re.findall(r"^```jsonl\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
+
+VALIDATOR = jsonschema.Draft202012Validator(
+    json.loads((DOCS / "audit-event.schema.json").read_text(encoding="utf-8"))
+)
+
+
+def test_the_samples_show_every_event() -> None:
+    assert tuple(type(each) for each in SAMPLES) == CATALOGUE
+
+
+@pytest.mark.parametrize("event", SAMPLES, ids=lambda each: each.name)
+def test_every_event_in_every_phase_and_result_satisfies_schema_and_verification(
+    event: Event,
+) -> None:
+    for each in (event, *(replace(event, phase=Phase.OUTCOME, result=each) for each in Result)):
+        line, _ = encode(each, ChainEnd("4be1c0de", 0, "0" * 64), at=START, instance="prod")
+        record = parse(line)
+        assert record is not None
+        VALIDATOR.validate(record)
+        assert complaint(line, record) is None
+
+
+def test_the_page_explains_every_result() -> None:
+    for result in Result:
+        assert f"`{result}`" in PAGE
+
+
+def test_the_examples_of_the_page_are_one_trail_that_verifies() -> None:
+    """An example that was not renewed after an event has changed is noticed."""
+    assert judge(EXAMPLES.encode()).findings == ()
+    shown = {each["event"]: each for each in map(json.loads, EXAMPLES.splitlines())}
+    for event in CATALOGUE:
+        if event.name in shown:
+            assert tuple(shown[event.name]) == field_names(event)

@@ -1,0 +1,155 @@
+"""The trail on standard output."""
+
+from __future__ import annotations
+
+import fcntl
+import io
+import os
+import subprocess
+import sys
+
+import pytest
+
+from rotator.adapters.audit import StreamAuditTrail
+from rotator.adapters.audit.line import GENESIS
+from rotator.adapters.audit.verify import Kind
+from rotator.adapters.clock import SystemClock
+from rotator.errors import AuditUnavailable
+from rotator.pipes import PIECE
+from rotator.ports import AuditSink
+from tests.integration.adapters.audit.samples import (
+    HISTORY,
+    TickingClock,
+    intent,
+    judge,
+    kinds,
+    lines_of,
+    notice,
+    written,
+)
+
+
+class Limited(io.BytesIO):
+    """Takes so many bytes, and then nothing more."""
+
+    room = 0
+
+    def write(self, data: bytes, /) -> int:  # type: ignore[override]
+        taken = super().write(data[: self.room])
+        self.room -= taken
+        return taken
+
+
+def test_each_process_writes_a_chain_of_its_own() -> None:
+    one, other = written(HISTORY, "a" * 16), written(HISTORY, "b" * 16)
+    logged = b'{"timestamp":"2026-08-24T03:00:00.000Z","level":"info","event":"started"}\n'
+    mixed = b"".join(
+        part
+        for pair in zip(lines_of(one), lines_of(other), strict=True)
+        for part in (*pair, logged)
+    )
+    assert judge(mixed, recording=True).findings == ()
+    assert judge(mixed).problems
+    lines = lines_of(mixed)
+    for gone in range(len(lines) - 3):
+        rest = judge(b"".join(lines[:gone] + lines[gone + 1 :]), recording=True)
+        if lines[gone] == logged:
+            assert rest.findings == ()
+        elif gone < 2:  # the log may have been begun in the middle
+            assert kinds(rest)[0][1] is Kind.EARLIER
+        else:
+            assert kinds(rest)[0][1] is Kind.TAMPERED
+
+
+def test_it_is_an_audit_sink_that_remembers_nothing() -> None:
+    trail = StreamAuditTrail(io.BytesIO(), instance="prod", clock=TickingClock())
+    sink: AuditSink = trail
+    assert sink.head().digest == GENESIS
+    assert sink.append(intent()) == sink.head().digest
+    assert sink.unsettled() == ()
+
+
+@pytest.mark.parametrize("missing", [1, 2, 100, 10_000])
+def test_a_line_that_went_out_in_part_does_not_spoil_the_next(missing: int) -> None:
+    """An event that lacks only its newline is out."""
+    stream = Limited()
+    trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
+    size = len(written((notice(),)))
+    for _ in range(3):
+        stream.room = size + 1  # a newline may come first
+        trail.append(notice())
+        stream.room = max(0, size - missing)
+        if missing == 1:
+            trail.append(notice())
+        else:
+            with pytest.raises(AuditUnavailable, match="standard output"):
+                trail.append(notice())
+    report = judge(stream.getvalue(), heads=(trail.head().digest,), recording=True)
+    assert (report.findings, report.lines) == ((), 6 if missing == 1 else 3)
+
+
+def test_a_closed_pipe_stops_changes() -> None:
+    reader, writer = os.pipe()
+    with os.fdopen(writer, "wb") as stream:
+        trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
+        trail.append(notice())
+        os.close(reader)
+        with pytest.raises(AuditUnavailable, match="Broken pipe"):
+            trail.append(notice())
+
+
+def test_a_reader_who_takes_nothing_stops_changes_until_he_reads_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("rotator.adapters.audit.trail.PATIENCE", 0.05)
+    reader, writer = os.pipe()
+    fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIECE)
+    with os.fdopen(writer, "wb") as stream:
+        trail = StreamAuditTrail(stream, instance="prod", clock=SystemClock())
+        trail.append(notice())
+        with pytest.raises(AuditUnavailable, match="its reader takes nothing"):
+            trail.append(notice())
+        read = os.read(reader, PIECE)
+        head = trail.append(notice())
+        read += os.read(reader, PIECE)
+    os.close(reader)
+    report = judge(read, heads=(head,), recording=True)
+    assert (report.findings, report.lines) == ((), 2)
+
+
+def test_a_closed_stream_stops_changes() -> None:
+    stream = io.BytesIO()
+    trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
+    stream.close()
+    with pytest.raises(AuditUnavailable, match="closed"):
+        trail.append(notice())
+
+
+def test_standard_output_carries_the_trail_and_nothing_is_left_in_its_buffer() -> None:
+    code = (
+        "import sys; from rotator.adapters.audit import StreamAuditTrail\n"
+        "from rotator.adapters.clock import SystemClock\n"
+        "from tests.integration.adapters.audit.samples import notice\n"
+        "trail = StreamAuditTrail(sys.stdout.buffer, instance='prod', clock=SystemClock())\n"
+        "trail.append(notice()); trail.append(notice()); import os; os._exit(0)"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
+    report = judge(done.stdout, recording=True)
+    assert (report.findings, report.lines) == ((), 2)
+
+
+def test_the_lines_of_processes_that_share_a_pipe_never_mix() -> None:
+    code = (
+        "import sys; from rotator.adapters.audit import StreamAuditTrail\n"
+        "from rotator.adapters.clock import SystemClock\n"
+        "from tests.integration.adapters.audit.samples import notice\n"
+        "trail = StreamAuditTrail(sys.stdout.buffer, instance='prod', clock=SystemClock())\n"
+        "for size in range(400): trail.append(notice('x' * size * 11))"
+    )
+    reader, writer = os.pipe()
+    at_once = [subprocess.Popen([sys.executable, "-c", code], stdout=writer) for _ in range(4)]
+    os.close(writer)
+    with os.fdopen(reader, "rb") as pipe:
+        report = judge(pipe.read(), recording=True)
+    assert [each.wait() for each in at_once] == [0] * 4
+    assert (report.findings, report.lines) == ((), 1600)

@@ -1,0 +1,402 @@
+"""Whatever is done to a trail, the verdict finds the place, and takes no crash for tampering."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import os
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from rotator.adapters.audit import FileAuditTrail
+from rotator.adapters.audit.line import GENESIS, ChainEnd, digest, encode
+from rotator.adapters.audit.verify import Kind, read_lines, verify
+from rotator.events import CATALOGUE, Event, Result
+from tests.integration.adapters.audit.samples import (
+    HISTORY,
+    START,
+    TickingClock,
+    append_after,
+    intent,
+    judge,
+    judge_paths,
+    kinds,
+    lines_of,
+    notice,
+    outcome,
+    seal,
+    settled,
+    written,
+)
+
+VALID = written()
+LINES = lines_of(VALID)
+HEAD = digest(LINES[-1].rstrip(b"\n"))
+
+
+# --- one file ------------------------------------------------------------------------------------
+
+
+def test_a_valid_trail_is_found_in_order() -> None:
+    report = judge(VALID, heads=(HEAD,))
+    assert (report.findings, report.lines) == ((), len(HISTORY))
+
+
+def test_a_line_of_any_length_is_one_that_is_no_event(path: Path) -> None:
+    path.write_bytes(VALID)
+    os.truncate(path, len(VALID) + 50_000_000)
+    with path.open("ab") as file:
+        file.write(b"\n" + VALID)
+    lines = list(read_lines(path))
+    assert len(lines) == 2 * len(LINES) + 1
+    assert max(map(len, lines)) == 64 * 1024
+    found = verify([("a", lines)]).findings[0]
+    assert (found.line, found.detail) == (len(LINES) + 1, "this is not an event")
+
+
+def test_a_trail_cut_at_any_byte_is_torn_and_never_tampered_and_the_next_append_mends_it(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    ends = [at for at in range(len(VALID)) if VALID[at] == ord("\n")]
+    for cut in {*range(0, len(VALID), 41), *(end + near for end in ends for near in (-1, 0, 1, 2))}:
+        data = VALID[:cut]
+        whole = data.count(b"\n")
+        report = judge(data)
+        assert report.problems == (), cut
+        torn = [each.line for each in report.findings if each.kind is Kind.TORN]
+        assert torn in ([], [whole + 1]), cut
+
+        after, head = append_after(path, data, notice())
+        mended = judge(after, heads=(head,))
+        assert (mended.problems, mended.lines) == ((), whole + 1), cut
+        assert after.startswith(b"".join(LINES[:whole])), cut
+
+
+@given(offset=st.integers(0, len(VALID) - 1), byte=st.integers(0, 255))
+def test_a_changed_byte_is_found_in_its_line_or_the_one_after(offset: int, byte: int) -> None:
+    data = bytearray(VALID)
+    data[offset] = byte
+    problems = judge(bytes(data), heads=(HEAD,)).problems
+    if bytes(data) == VALID:
+        assert problems == ()
+        return
+    line = VALID.count(b"\n", 0, offset) + 1
+    places = {each.line for each in problems if each.kind is not Kind.CUT}
+    # A change in the last line, or of the newline above it, shows by the head alone.
+    at_the_end = offset >= len(VALID) - len(LINES[-1]) - 1
+    assert places & {line, line + 1} or (at_the_end and problems)
+
+
+@given(st.data())
+def test_a_line_that_was_removed_is_tampering(data: st.DataObject) -> None:
+    index = data.draw(st.integers(0, len(LINES) - 2))
+    first = judge(b"".join(LINES[:index] + LINES[index + 1 :])).problems[0]
+    assert (first.line, first.kind) == (index + 1, Kind.TAMPERED)
+
+
+@given(st.data())
+def test_a_line_that_was_inserted_is_tampering(data: st.DataObject) -> None:
+    """Whether it is a copy, a line of another trail, a chain's first line or no event at all."""
+    index = data.draw(st.integers(0, len(LINES) - 1))
+    other = lines_of(written((notice("forged"),) * 9, chain="f" * 16))
+    line = data.draw(st.sampled_from([*LINES, *other, b"{}\n", b"\n", b"x\n"]))
+    first = judge(b"".join([*LINES[:index], line, *LINES[index:]])).problems[0]
+    assert first.kind is Kind.TAMPERED
+    assert index + 1 <= first.line <= index + 2
+
+
+@given(st.permutations(range(len(LINES))))
+def test_lines_in_another_order_are_tampering(order: list[int]) -> None:
+    problems = judge(b"".join(LINES[index] for index in order)).problems
+    if order == sorted(order):
+        assert problems == ()
+        return
+    moved = next(place for place, index in enumerate(order) if place != index)
+    assert (problems[0].kind, problems[0].line) == (Kind.TAMPERED, moved + 1)
+
+
+@pytest.mark.parametrize("kept", range(len(LINES)))
+def test_lines_cut_off_at_the_end_are_missed_if_the_head_is_known(kept: int) -> None:
+    data = b"".join(LINES[:kept])
+    assert judge(data).problems == ()
+    assert [each.kind for each in judge(data, heads=(HEAD,)).problems] == [Kind.CUT]
+
+
+def test_every_line_is_as_good_a_head_as_the_last_one() -> None:
+    heads = tuple(digest(line.rstrip(b"\n")) for line in LINES)
+    assert judge(VALID, heads=(GENESIS, *heads)).findings == ()
+    assert kinds(judge(VALID, heads=(*heads, "ab" * 32))) == [("a:0", Kind.CUT)]
+    assert kinds(judge(heads=heads[:1])) == [(":0", Kind.CUT)]
+
+
+# --- a line that a crash cut short and the first release sealed -----------------------------------
+
+
+def sealed(torn: bytes, above: bytes | None = None) -> bytes:
+    """A trail with a seal and one more event, below the lines that it seals or others."""
+    *before, closing, last = lines_of(written((*HISTORY, seal(torn), notice())))
+    return b"".join((*before, torn + b"\n" if above is None else above, closing, last))
+
+
+CUT_SHORT = LINES[1][:118]
+SEALED = sealed(CUT_SHORT)
+TORN_LINE = len(HISTORY) + 1
+
+
+@pytest.mark.parametrize(
+    "torn",
+    [CUT_SHORT, b"", b"\0" * 90, CUT_SHORT + b"\n" + LINES[2][:70], b"\n\n"],
+    ids=["cut", "empty", "zeros", "twice", "newlines"],
+)
+def test_a_line_that_the_first_release_sealed_is_torn_and_not_tampered(torn: bytes) -> None:
+    report = judge(sealed(torn))
+    assert kinds(report) == [(f"a:{TORN_LINE}", Kind.TORN)]
+    assert report.lines == len(HISTORY) + 2
+
+
+def test_a_whole_event_that_only_lacked_its_newline_may_be_sealed() -> None:
+    assert judge(sealed(LINES[-1][:-1], above=b"")).findings == ()
+
+
+def test_every_byte_of_a_sealed_line_and_its_seal_is_protected() -> None:
+    last = lines_of(SEALED)[-1]
+    for offset in range(len(b"".join(LINES)), len(SEALED) - len(last)):
+        data = bytearray(SEALED)
+        data[offset] ^= 1
+        assert judge(bytes(data), heads=(digest(last[:-1]),)).problems, offset
+
+
+@pytest.mark.parametrize(
+    "above",
+    [
+        b"",
+        CUT_SHORT + b"x\n",
+        CUT_SHORT + b"\nx\n",
+        b"x\n" + CUT_SHORT + b"\n",
+        CUT_SHORT + b"\n" + CUT_SHORT + b"\n",
+        LINES[2],
+    ],
+    ids=["removed", "longer", "inserted below", "inserted above", "twice", "another event"],
+)
+def test_a_seal_covers_only_what_it_sealed(above: bytes) -> None:
+    problems = judge(sealed(CUT_SHORT, above)).problems
+    assert {each.kind for each in problems} == {Kind.TAMPERED}
+    assert TORN_LINE <= problems[0].line <= TORN_LINE + 1
+
+
+@pytest.mark.parametrize("line", range(len(LINES)))
+def test_an_event_that_was_cut_short_under_a_forged_seal_is_missed(line: int) -> None:
+    """In the middle the next line misses it, at the end the heads that Vault remembers."""
+    events = (*HISTORY[:line], seal(CUT_SHORT))
+    *before, forged = lines_of(written(events))
+    data = b"".join((*before, CUT_SHORT + b"\n", forged, *LINES[line + 1 :]))
+    (first, *_) = judge(data, heads=(HEAD,)).problems
+    assert first.kind is (Kind.CUT if line == len(LINES) - 1 else Kind.TAMPERED)
+
+
+# --- several files -------------------------------------------------------------------------------
+
+
+def rotated(folder: Path, *parts: tuple[Event, ...], forget: bool = False) -> list[Path]:
+    """Files of one trail, oldest first, as renaming leaves them."""
+    path = folder / "audit.jsonl"
+    clock = TickingClock()
+    trail = FileAuditTrail(path, instance="prod", clock=clock)
+    for number, events in enumerate(parts):
+        for event in events:
+            trail.append(event)
+        path.rename(folder / f"audit.{number}")
+        if forget:
+            trail.close()
+            trail = FileAuditTrail(path, instance="prod", clock=clock)
+    return [folder / f"audit.{number}" for number in range(len(parts))]
+
+
+def test_files_are_linked_in_whatever_order_they_are_given(tmp_path: Path) -> None:
+    files = rotated(tmp_path, (notice(),) * 2, (notice(),), (notice(),) * 3)
+    for order in ((0, 1, 2), (2, 0, 1), (2, 1, 0)):
+        assert judge_paths(*(files[index] for index in order)).findings == ()
+    assert judge(b"".join(each.read_bytes() for each in files)).findings == ()
+    assert judge(b"".join(each.read_bytes() for each in reversed(files))).problems
+
+
+def test_a_missing_file_is_a_gap_but_the_oldest_may_be_gone(tmp_path: Path) -> None:
+    first, second, third = rotated(tmp_path, (notice(),), (notice(),), (notice(),))
+    assert kinds(judge_paths(third, second)) == [("b:1", Kind.EARLIER)]
+    assert kinds(judge_paths(third, first)) == [("a:1", Kind.GAP)]
+
+
+def test_a_cut_end_of_an_older_file_shows_in_the_next(tmp_path: Path) -> None:
+    first, second = rotated(tmp_path, (notice(),) * 3, (notice(),))
+    first.write_bytes(b"".join(lines_of(first.read_bytes())[:-1]))
+    assert kinds(judge_paths(first, second)) == [("b:1", Kind.GAP)]
+
+
+def test_a_process_that_did_not_see_the_old_file_begins_anew(tmp_path: Path) -> None:
+    files = rotated(tmp_path, (notice(),), (notice(),), forget=True)
+    assert judge_paths(*files).findings == ()
+
+
+def test_a_second_file_that_goes_on_from_the_same_line_is_noticed(tmp_path: Path) -> None:
+    path = tmp_path / "audit.jsonl"
+    true, forged = (FileAuditTrail(path, instance="prod", clock=TickingClock()) for _ in range(2))
+    true.append(notice())
+    for number, trail in enumerate((true, forged)):
+        path.rename(tmp_path / f"audit.{number}")
+        trail.append(notice())
+    path.rename(tmp_path / "audit.2")
+    (tmp_path / "audit.1").rename(path)  # `forged` never saw it
+    report = judge_paths(tmp_path / "audit.0", path, tmp_path / "audit.2")
+    assert "goes on from the same line" in report.problems[0].detail
+
+
+def test_a_copy_of_a_file_is_noticed() -> None:
+    assert kinds(judge(VALID, VALID)) == [("b:1", Kind.TAMPERED)]
+
+
+def test_packed_files_are_read_too(tmp_path: Path) -> None:
+    packed = tmp_path / "audit.jsonl.1.gz"
+    packed.write_bytes(gzip.compress(VALID))
+    plain = tmp_path / "audit.jsonl"
+    plain.write_bytes(written((replace(notice(), op="x"),), "d" * 16))
+    report = verify([(str(path), read_lines(path)) for path in (plain, packed)])
+    assert (report.findings, report.lines) == ((), len(HISTORY) + 1)
+
+
+# --- intents and outcomes ------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("events", "found"),
+    [
+        ((intent(),), [("a:1", Kind.OPEN)]),
+        ((intent(), outcome(), intent()), [("a:3", Kind.OPEN)]),
+        ((intent(), outcome(), intent(), outcome()), []),
+        ((intent(), notice(), notice()), [("a:1", Kind.OPEN)]),
+        ((intent(), notice(), notice(), notice()), [("a:1", Kind.UNPAIRED)]),
+        ((intent(), notice(), notice(), notice(), settled()), []),
+        ((intent(), outcome(result=Result.UNKNOWN), settled(result=Result.FOUND), settled()), []),
+        ((notice(), outcome()), [("a:2", Kind.UNPAIRED)]),
+        ((outcome(), intent(), outcome()), [("a:1", Kind.UNPAIRED)]),
+        ((notice(), settled("elsewhere/mint")), []),
+    ],
+)
+def test_a_change_has_an_intent_and_then_an_outcome(
+    events: tuple[Event, ...], found: list[tuple[str, Kind]]
+) -> None:
+    assert kinds(judge(written(events, minutes=20))) == found
+
+
+def test_the_outcome_may_be_in_another_file(tmp_path: Path) -> None:
+    files = rotated(tmp_path, (notice(), intent()), (outcome(), notice()))
+    for order in (files, files[::-1]):
+        assert judge_paths(*order).findings == ()
+    assert kinds(judge_paths(files[0])) == [("a:2", Kind.OPEN)]
+    assert kinds(judge_paths(files[1])) == [("a:1", Kind.EARLIER)]
+
+
+def test_another_process_may_settle_a_change_in_a_trail_of_its_own() -> None:
+    one = written((notice(), notice(), intent("c1/x")), "a" * 16)
+    other = written((notice(), settled("c1/x")), "b" * 16)
+    for order in ((one, other), (other, one)):
+        assert judge(*order, recording=True).findings == ()
+
+
+def test_what_a_process_left_open_on_standard_output_is_never_a_problem() -> None:
+    assert kinds(judge(written((intent(), notice()), minutes=61), recording=True)) == [
+        ("a:1", Kind.OPEN)
+    ]
+
+
+# --- events --------------------------------------------------------------------------------------
+
+
+def chained(payload: bytes) -> bytes:
+    """Three lines whose chain is right, whatever else is wrong with the second one."""
+    first, place = encode(
+        notice(), ChainEnd("4be1c0de4be1c0de", 0, GENESIS), at=START, instance="prod"
+    )
+    line = payload.replace(b"$PREV", place.head.encode())
+    last, _ = encode(notice(), ChainEnd(place.chain, 2, digest(line)), at=START, instance="prod")
+    return b"\n".join((first, line, last, b""))
+
+
+PAYLOAD, _ = encode(intent(), ChainEnd("4be1c0de4be1c0de", 1, "$PREV"), at=START, instance="prod")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "said"),
+    [
+        (b"key.disable", b"key.forge", "there is no event 'key.forge'"),
+        (b"key.disable", b"\\u001b[2J\\n", "there is no event"),
+        (b'"reason":"quiet",', b"", "'reason': Field required"),
+        (b'"error":null', b'"error":null,"more\\u001b":1', "Extra inputs are not permitted"),
+        (b'"phase":"intent"', b'"phase":"maybe"', "'phase'"),
+        (b'"result":null', b'"result":"done"', "an intent has neither"),
+        (b'"error":null', b'"error":"x"', "an intent has neither"),
+        (b'"phase":"intent"', b'"phase":"outcome"', "an outcome has a result"),
+        (b'"target":"billing-api"', b'"target":7', "'target'"),
+        (b'"seq":', b'"seq": ', "in another form"),
+        (b'"reason":"quiet"', b'"reason":"a","reason":"quiet"', "in another form"),
+        (b'"result":null,"error":null', b'"error":null,"result":null', "in another form"),
+    ],
+)
+def test_a_line_that_rotator_does_not_write_is_named(old: bytes, new: bytes, said: str) -> None:
+    assert judge(chained(PAYLOAD)).problems == ()
+    (problem,) = judge(chained(PAYLOAD.replace(old, new))).problems
+    assert (problem.kind, problem.line) == (Kind.INVALID, 2)
+    assert said in problem.detail
+    assert str(problem).isprintable()
+
+
+anything: st.SearchStrategy[object] = (
+    st.none() | st.booleans() | st.integers() | st.floats() | st.text() | st.just([{}])
+)
+
+
+@given(
+    st.lists(
+        st.binary(max_size=20)
+        | st.fixed_dictionaries(
+            {
+                "ts": st.text() | st.just("2026-08-24T03:00:00Z"),
+                "chain": st.sampled_from("ab"),
+                "seq": st.integers(-1, 3),
+                "prev": st.sampled_from([GENESIS, "", "x"]),
+                "event": st.sampled_from([event.name for event in CATALOGUE]) | st.text(max_size=5),
+            },
+            optional=dict.fromkeys(("phase", "op", "result", "target", "detail"), anything),
+        ).map(lambda record: json.dumps(record).encode()),
+        max_size=5,
+    ),
+    st.booleans(),
+)
+def test_no_file_content_breaks_the_verification(lines: list[bytes], recording: bool) -> None:
+    report = judge(b"\n".join(lines), heads=("ab" * 32,), recording=recording)
+    assert report.problems
+    assert all(str(each).isascii() and str(each).isprintable() for each in report.findings)
+    json.dumps(report.to_json(), allow_nan=False)
+
+
+def test_a_file_that_is_not_a_trail_does_not_pass_for_a_torn_one() -> None:
+    assert judge(b'instance = "prod"\n').problems
+
+
+def test_findings_are_in_the_order_of_files_and_lines() -> None:
+    bad = VALID.replace(b"quiet", b"other", 1)
+    other = written((notice(),) * 2, "c" * 16) + b"junk\n"
+    report = judge(bad, other, heads=("ab" * 32,))
+    assert kinds(report) == [("a:3", Kind.TAMPERED), ("b:0", Kind.CUT), ("b:3", Kind.TAMPERED)]
+    document = report.to_json()
+    assert document["problems"][0] == {
+        "file": "a",
+        "line": 3,
+        "kind": "tampered",
+        "detail": "this line or the one before it was changed",
+    }
+    assert document == json.loads(json.dumps(document))

@@ -1,0 +1,314 @@
+"""How services are reached: silent addresses, proxies with a password, an authority of one's own."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import threading
+import time
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from datetime import timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
+
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.hooks import Hook
+from rotator.adapters.notify import Notifier
+from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
+from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
+from rotator.adapters.vault.login import TokenLogin
+from rotator.core.account.keys import NewKey
+from rotator.core.target import HookEvent
+from rotator.errors import ConfigurationError, Transient
+from rotator.network import connect
+from rotator.secret import Secret, SecretFields
+from tests.support.loopback import CERTIFICATE, Loopback, head, read_message
+
+CLOCK = SystemClock()
+SILENT, AWAKE = "127.0.0.2", "127.0.0.1"
+HEALTH = b'{"initialized": true, "sealed": false, "standby": false, "version": "1", "data": []}'
+
+
+class Everything(BaseHTTPRequestHandler):
+    """OpenRouter, Vault, and who takes hooks and messages."""
+
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(HEALTH)))
+        self.end_headers()
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.wfile.write(HEALTH)
+
+    do_POST = do_GET  # noqa: N815 - the library's name
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_where_nothing_listens_on_this_machine_it_may_be_the_container(host: str) -> None:
+    with socket.create_server((AWAKE, 0)) as listener:
+        port = listener.getsockname()[1]
+    settings = VaultSettings(f"http://{host}:{port}", timeout=timedelta(seconds=9))
+    client = VaultClient(settings, TokenLogin(lambda: Secret("hvs.token")), CLOCK)
+    with pytest.raises(Transient, match="in a container, it is the container itself"):
+        client.check()
+
+
+def silent(host: str, port: int) -> ExitStack:
+    """Listen, but answer no connection: the queue is full."""
+    kept = ExitStack()
+    listener = kept.enter_context(socket.socket())
+    listener.bind((host, port))
+    listener.listen(0)
+    for _ in range(4):
+        waiting = kept.enter_context(socket.socket())
+        waiting.setblocking(False)
+        waiting.connect_ex(listener.getsockname())
+    return kept
+
+
+@pytest.fixture
+def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
+    """The port of a server at one address of `two.test`, whose other address is silent."""
+    look_up = socket.getaddrinfo
+
+    def two(host: str, *args: object, **kwargs: object) -> list[object]:
+        places = (SILENT, AWAKE) if host == "two.test" else (host,)
+        return [each for place in places for each in look_up(place, *args, **kwargs)]  # type: ignore[arg-type]
+
+    monkeypatch.setattr(socket, "getaddrinfo", two)
+    server = HTTPServer((AWAKE, 0), Everything)
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+    thread.start()
+    with silent(SILENT, server.server_port):
+        yield server.server_port
+    server.shutdown()
+    thread.join()
+    server.server_close()
+
+
+def openrouter(port: int) -> None:
+    settings = OpenRouterSettings(f"http://two.test:{port}", timeout=timedelta(seconds=9))
+    issuer = OpenRouterIssuer(settings, lambda: Secret("key"), CLOCK)
+    assert issuer.list_workspaces() == {}
+    issuer.close()
+
+
+def vault(port: int) -> None:
+    settings = VaultSettings(f"http://two.test:{port}", timeout=timedelta(seconds=9))
+    client = VaultClient(settings, TokenLogin(lambda: Secret("token")), CLOCK)
+    assert client.check().version == "1"
+    client.close()
+
+
+def hook(port: int) -> None:
+    Hook(HookEvent.PUBLISHED, ("*",), 9, f"http://two.test:{port}/", clock=CLOCK).run({})
+
+
+def message(port: int) -> None:
+    assert Notifier(lambda: [Secret(f"json://two.test:{port}/")]).send("title", "text") == ""
+
+
+@pytest.mark.parametrize("call", [openrouter, vault, hook, message])
+def test_a_silent_address_holds_up_the_next_one_for_a_moment_only(
+    port: int, call: Callable[[int], None]
+) -> None:
+    call(port)  # imports, too
+    began = time.monotonic()
+    call(port)
+    assert 0.25 < time.monotonic() - began < 2
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "kind"),
+    [
+        (AWAKE, SILENT, TimeoutError),
+        (SILENT, AWAKE, TimeoutError),
+        (AWAKE, AWAKE, ConnectionRefusedError),
+    ],
+)
+def test_without_any_answer_the_wait_ends_with_the_time_out(
+    monkeypatch: pytest.MonkeyPatch, first: str, second: str, kind: type[OSError]
+) -> None:
+    with socket.socket() as taken:
+        taken.bind((AWAKE, 0))  # and listens not, so that it refuses
+        port = taken.getsockname()[1]
+        found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (at, port)) for at in (first, second)]
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+        with silent(SILENT, port):
+            began = time.monotonic()
+            with pytest.raises(kind):
+                connect(("two.test", port), 0.5)
+            assert time.monotonic() - began < 2
+
+
+def create(url: str, proxy: str | None) -> None:
+    settings = OpenRouterSettings(url, timeout=timedelta(seconds=0.5), proxy=lambda: proxy)
+    issuer = OpenRouterIssuer(settings, lambda: Secret("key"), CLOCK)
+    try:
+        issuer.create(NewKey(name="a"))
+    finally:
+        issuer.close()
+
+
+def write(url: str, proxy: str | None) -> None:
+    settings = VaultSettings(url, timeout=timedelta(seconds=0.5), proxy=lambda: proxy)
+    client = VaultClient(settings, TokenLogin(lambda: Secret("token")), CLOCK)
+    client.learn("secret")
+    try:
+        VaultSecretStore(client).write("secret/a", SecretFields({"k": "v"}), 0)
+    finally:
+        client.close()
+
+
+@pytest.mark.parametrize("change", [create, write])
+@pytest.mark.parametrize("by_proxy", [False, True])
+def test_a_change_was_not_sent_if_no_connection_was_made(
+    change: Callable[[str, str | None], None], by_proxy: bool
+) -> None:
+    with socket.create_server((AWAKE, 0)) as listener:  # takes connections, and says nothing
+        mute = f"{AWAKE}:{listener.getsockname()[1]}"
+        proxy = f"http://{mute}" if by_proxy else None
+        url = "https://nowhere.test" if by_proxy else f"https://{mute}"
+        told = f"{url}{f' through {proxy}' if proxy else ''} did not answer within 0.5 s"
+        with pytest.raises(Transient, match=told):
+            change(url, proxy)
+
+
+class Proxy(Loopback):
+    """Wants a password, and passes all connections on to one server."""
+
+    def __init__(self, target: tuple[str, int]) -> None:
+        super().__init__()
+        self.target = target
+
+    def serve(self, connection: socket.socket) -> None:
+        with connection:
+            message = read_message(connection)
+            assert message is not None
+            assert message.method == "CONNECT"
+            word = b64encode(b"me:p@ss").decode()
+            if message.headers.get("proxy-authorization") != f"Basic {word}":
+                connection.sendall(head(407, {"Proxy-Authenticate": "Basic"}))
+                return
+            connection.sendall(head(200, {}))
+            with socket.create_connection(self.target) as far:
+                back = threading.Thread(target=copy, args=(far, connection))
+                back.start()
+                copy(connection, far)
+                back.join()
+
+
+def copy(source: socket.socket, sink: socket.socket) -> None:
+    with suppress(OSError):
+        while data := source.recv(65536):
+            sink.sendall(data)
+        sink.shutdown(socket.SHUT_WR)
+
+
+@pytest.fixture(autouse=True)
+def as_usual(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hide that the environment names other authorities for messages."""
+    for name in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
+        monkeypatch.delenv(name, raising=False)
+
+
+@pytest.fixture
+def safe() -> Iterator[HTTPServer]:
+    """The same services over TLS, with a certificate that only its own authority signed."""
+    server = ThreadingHTTPServer((AWAKE, 0), Everything)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(CERTIFICATE)
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+    thread.start()
+    yield server
+    server.shutdown()
+    thread.join()
+    server.server_close()
+
+
+@pytest.mark.parametrize("service", ["openrouter", "vault"])
+def test_a_new_password_of_a_proxy_is_used_at_once(safe: HTTPServer, service: str) -> None:
+    url, login = f"https://{AWAKE}:{safe.server_port}", ["me:old"]
+
+    def look_up() -> str:
+        if not login:
+            raise ConfigurationError(("the file is being replaced",))
+        return f"http://{login[0]}@{proxy.host_and_port}"
+
+    with Proxy((AWAKE, safe.server_port)) as proxy:
+        issuer = OpenRouterIssuer(
+            OpenRouterSettings(url, proxy=look_up, ca_cert=CERTIFICATE),
+            lambda: Secret("key"),
+            CLOCK,
+        )
+        settings = VaultSettings(url, proxy=look_up, ca_cert=CERTIFICATE)
+        client = VaultClient(settings, TokenLogin(lambda: Secret("token")), CLOCK)
+        ask = issuer.list_workspaces if service == "openrouter" else client.check
+        with pytest.raises(Transient, match="407"):
+            ask()
+        login[0] = "me:p%40ss"
+        ask()
+        login.clear()
+        ask()
+        issuer.close()
+        client.close()
+
+
+def ask_openrouter(url: str, proxy: str) -> None:
+    settings = OpenRouterSettings(url, proxy=lambda: proxy, ca_cert=CERTIFICATE)
+    issuer = OpenRouterIssuer(settings, lambda: Secret("key"), CLOCK)
+    issuer.list_workspaces()
+    issuer.close()
+
+
+def ask_vault(url: str, proxy: str) -> None:
+    settings = VaultSettings(url, proxy=lambda: proxy, ca_cert=CERTIFICATE)
+    client = VaultClient(settings, TokenLogin(lambda: Secret("token")), CLOCK)
+    client.check()
+    client.close()
+
+
+def tell(url: str, proxy: str) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("HTTPS_PROXY", proxy)
+        patch.setenv("NO_PROXY", "")
+        patch.setenv("SSL_CERT_FILE", str(CERTIFICATE))  # as if this machine trusted it
+        Notifier(lambda: [Secret(f"jsons{url.removeprefix('https')}/")]).send("title", "text")
+
+
+@pytest.mark.parametrize("ask", [ask_openrouter, ask_vault, tell])
+def test_a_proxy_gets_its_password_and_a_missing_one_is_named(
+    safe: HTTPServer, ask: Callable[[str, str], None]
+) -> None:
+    url = f"https://{AWAKE}:{safe.server_port}"
+    with Proxy((AWAKE, safe.server_port)) as proxy:
+        ask(url, f"http://me:p%40ss@{proxy.host_and_port}")
+        with pytest.raises(Transient, match="the proxy answers 407, so it wants a user") as caught:
+            ask(url, f"http://me:wrong@{proxy.host_and_port}")
+    assert "wrong" not in str(caught.value)
+
+
+@pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
+def test_hooks_and_messages_trust_whom_the_other_services_trust(
+    safe: HTTPServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url = f"https://{AWAKE}:{safe.server_port}/"
+    hook = Hook(HookEvent.PUBLISHED, ("*",), 9, url, clock=CLOCK)
+    with pytest.raises(Transient, match="certificate is not accepted"):
+        hook.run({})
+    notifier = Notifier(lambda: [Secret(f"jsons://{AWAKE}:{safe.server_port}/word")])
+    with pytest.raises(Transient, match="certificate is not accepted") as caught:
+        notifier.send("title", "text")
+    assert "word" not in str(caught.value)
+    monkeypatch.setenv("SSL_CERT_FILE", str(CERTIFICATE))
+    hook.run({})
+    assert notifier.send("title", "text") == ""
+    monkeypatch.delenv("SSL_CERT_FILE")
+    unchecked = [Secret(f"jsons://{AWAKE}:{safe.server_port}/?verify=no")]
+    assert Notifier(lambda: unchecked).send("title", "text") == ""

@@ -1,0 +1,75 @@
+"""What a server says of itself, and what a sealed one refuses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import hvac
+import pytest
+
+from rotator.adapters.vault import VaultHealth, VaultSecretStore
+from rotator.adapters.vault.login import TokenLogin
+from rotator.errors import OutcomeUnknown, Transient
+from rotator.secret import Secret, SecretFields
+from tests.integration.adapters.vault.conftest import Connect
+from tests.integration.adapters.vault.raw_vault import RawVault, answer, errors, page
+from tests.support.loopback import Reply, hang_up
+from tests.support.servers.vault_server import VaultServer
+
+
+def health(status: int, **rest: Any) -> Reply:
+    document = {"initialized": True, "sealed": False, "standby": False, "version": "1.21.0"}
+    return answer(status, {**document, **rest})
+
+
+@pytest.mark.parametrize(
+    ("reply", "expected"),
+    [
+        (health(200), VaultHealth(sealed=False, standby=False, version="1.21.0")),
+        (health(200, standby=True), VaultHealth(sealed=False, standby=True, version="1.21.0")),
+        (health(200, sealed=True), VaultHealth(sealed=True, standby=False, version="1.21.0")),
+        (health(200, version="1\x1b[0m"), VaultHealth(False, False, "1 [0m")),
+    ],
+)
+def test_a_servers_state_is_read_without_a_token(
+    vault: RawVault, connect: Connect, reply: Reply, expected: VaultHealth
+) -> None:
+    vault.respond = lambda asked: reply
+    assert connect(vault.address).check() == expected
+    (asked,) = vault.asked
+    assert asked.path == "sys/health"
+    assert "sealedcode=200" in asked.target
+    assert "x-vault-token" not in asked.headers
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [page(200), page(503), hang_up(), errors(500), answer(200, {}), health(501, initialized=False)],
+)
+def test_what_is_no_working_vault_is_transient(
+    vault: RawVault, connect: Connect, reply: Reply
+) -> None:
+    vault.respond = lambda asked: reply
+    with pytest.raises(Transient):
+        connect(vault.address).check()
+
+
+def test_the_real_vault_sealed_does_nothing_and_says_so(
+    real_vault: VaultServer, root: hvac.Client, connect: Connect
+) -> None:
+    client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
+    store = VaultSecretStore(client)
+    assert store.read("secret/sealed").version == 0
+    root.sys.seal()
+    try:
+        assert client.check().sealed
+        with pytest.raises(OutcomeUnknown, match="Vault is sealed") as caught:
+            store.write("secret/sealed", SecretFields({"a": "1"}), cas=0)
+        assert caught.value.status == 503
+        with pytest.raises(Transient, match="Vault is sealed"):
+            store.read("secret/sealed")
+    finally:
+        real_vault.stop()
+        real_vault.start()
+    assert not client.check().sealed
+    assert store.read("secret/sealed").version == 0

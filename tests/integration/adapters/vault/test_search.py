@@ -1,0 +1,179 @@
+"""The search through KV engines, with a token that may not see everything."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import NamedTuple
+
+import hvac
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.vault import VaultSearch, VaultSettings
+from rotator.errors import Transient, Unauthorised
+from rotator.ports import SecretVersion
+from rotator.secret import Secret
+from rotator.wiring.bare import vault_with
+from sandbox.faults import Fault, FaultKind
+from sandbox.server import Sandbox
+from tests.support.servers.vault_server import VaultServer
+
+
+def go_on() -> bool:
+    return False
+
+
+class Somebody(NamedTuple):
+    """A search with few rights, and the prefix of its secrets."""
+
+    search: VaultSearch
+    prefix: str
+
+
+SECRETS = ("apps/a", "apps/b", "apps/b/below", "apps/deep/er/c", "closed/x", "hidden/y", "top")
+RIGHTS = {
+    "secret/metadata/PREFIX": {"list"},
+    "secret/metadata/PREFIX/apps/*": {"list"},
+    "secret/metadata/PREFIX/hidden": {"list"},
+    "secret/data/PREFIX/apps/*": {"read"},
+    "secret/data/PREFIX/closed/*": {"read"},
+    "secret/data/PREFIX/top": {"read"},
+}
+
+
+@contextmanager
+def searching(address: str, token: str) -> Iterator[VaultSearch]:
+    with closing(vault_with(Secret(token), VaultSettings(address=address))) as client:
+        yield VaultSearch(client, SystemClock())
+
+
+@pytest.fixture(params=["real", "sandbox"])
+def somebody(request: pytest.FixtureRequest) -> Iterator[Somebody]:
+    prefix = uuid.uuid4().hex
+    rights = {path.replace("PREFIX", prefix): each for path, each in RIGHTS.items()}
+    if request.param == "sandbox":
+        with Sandbox() as sandbox:
+            for path in SECRETS:
+                sandbox.vault.write(f"{prefix}/{path}", {"KEY": path})
+            sandbox.vault.add_policy("few", rights)
+            token = sandbox.vault.add_token(("few",))
+            with searching(sandbox.vault_url, token) as search:
+                yield Somebody(search, prefix)
+        return
+    server: VaultServer = request.getfixturevalue("real_vault")
+    hands = hvac.Client(url=server.address, token=server.root_token)
+    for path in SECRETS:
+        hands.secrets.kv.v2.create_or_update_secret(f"{prefix}/{path}", {"KEY": path})
+    lines = [
+        f'path "{path}" {{ capabilities = ["{next(iter(each))}"] }}'
+        for path, each in rights.items()
+    ]
+    hands.sys.create_or_update_policy(prefix, "\n".join(lines))
+    token = hands.auth.token.create(policies=[prefix], ttl="1h")["auth"]["client_token"]
+    with searching(server.address, token) as search:
+        yield Somebody(search, prefix)
+    hands.adapter.close()
+
+
+def test_it_finds_what_the_token_may_read_and_names_the_rest(somebody: Somebody) -> None:
+    search, prefix = somebody
+    assert search.engines()["secret"] == "kv-v2"
+    listing = search.find([f"secret/{prefix}"], go_on)
+    inside = [each.removeprefix(f"secret/{prefix}/") for each in listing.secrets]
+    assert inside == ["apps/a", "apps/b", "apps/b/below", "apps/deep/er/c", "top"]
+    assert listing.closed == (f"secret/{prefix}/closed/",)
+    assert set(listing.refused) == {f"secret/{prefix}", f"secret/{prefix}/hidden/y"}
+    read = dict(search.read(listing.secrets, go_on))
+    for path, found in read.items():
+        assert isinstance(found, SecretVersion)
+        assert found.fields is not None
+        assert found.fields.reveal() == {"KEY": path.removeprefix(f"secret/{prefix}/")}
+
+
+def test_a_path_that_may_not_be_listed_is_a_secret(somebody: Somebody) -> None:
+    search, prefix = somebody
+    search.engines()
+    listing = search.find([f"secret/{prefix}/closed/x", f"secret/{prefix}/apps/b"], go_on)
+    assert listing.secrets == tuple(
+        f"secret/{prefix}/{each}" for each in ("apps/b", "apps/b/below", "closed/x")
+    )
+
+
+def test_only_kv_engines_of_version_two_are_read(real_vault: VaultServer) -> None:
+    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    old, nested = uuid.uuid4().hex, f"team/{uuid.uuid4().hex}"
+    hands.sys.enable_secrets_engine("kv", old, options={"version": "1"})
+    hands.sys.enable_secrets_engine("kv", nested, options={"version": "2"})
+    hands.sys.enable_secrets_engine("transit", f"{old}-transit")
+    hands.secrets.kv.v2.create_or_update_secret("a/b", {"KEY": "x"}, mount_point=nested)
+    with searching(real_vault.address, real_vault.root_token) as search:
+        kinds = search.engines()
+        assert (kinds[old], kinds[nested], kinds[f"{old}-transit"]) == ("kv-v1", "kv-v2", "transit")
+        listing = search.find([nested], go_on)
+        assert listing.secrets == (f"{nested}/a/b",)
+        ((_, found),) = search.read(listing.secrets, go_on)
+        assert isinstance(found, SecretVersion)
+        assert found.version == 1
+    for mount in (old, nested, f"{old}-transit"):
+        hands.sys.disable_secrets_engine(mount)
+    hands.adapter.close()
+
+
+class Hasty(SystemClock):
+    """A clock on which no time passes while somebody waits."""
+
+    def __init__(self) -> None:
+        self.slept = 0.0
+
+    def monotonic(self) -> float:
+        return self.slept
+
+    def sleep(self, seconds: float) -> None:
+        self.slept += max(0.0, seconds)
+
+
+@pytest.fixture
+def hasty() -> Iterator[tuple[Sandbox, VaultSearch, Hasty]]:
+    clock = Hasty()
+    with Sandbox() as sandbox:
+        for number in range(300):
+            sandbox.vault.write(f"apps/{number:03}", {"KEY": "x"})
+        client = vault_with(Secret(sandbox.vault_token), VaultSettings(address=sandbox.vault_url))
+        with closing(client):
+            search = VaultSearch(client, clock)
+            search.engines()
+            yield sandbox, search, clock
+
+
+def test_it_keeps_to_its_rate(hasty: tuple[Sandbox, VaultSearch, Hasty]) -> None:
+    _, search, clock = hasty
+    listing = search.find(["secret"], go_on)
+    assert len(list(search.read(listing.secrets, go_on))) == 300
+    assert clock.slept == pytest.approx(1.5, abs=0.1)
+
+
+def test_one_damaged_secret_does_not_end_it_but_a_sealed_vault_does(
+    hasty: tuple[Sandbox, VaultSearch, Hasty],
+) -> None:
+    sandbox, search, _ = hasty
+    listing = search.find(["secret"], go_on)
+    kind = FaultKind.ERROR
+    sandbox.faults.add(Fault(kind=kind, api="vault", path="*/apps/007", status=500, count=None))
+    read = dict(search.read(listing.secrets, go_on))
+    assert [path for path, found in read.items() if isinstance(found, Transient)] == [
+        "secret/apps/007"
+    ]
+    sandbox.faults.clear()
+    sandbox.vault.sealed = True
+    with pytest.raises(Transient, match="sealed"):
+        list(search.read(listing.secrets, go_on))
+
+
+def test_a_token_that_ends_meanwhile_ends_it(hasty: tuple[Sandbox, VaultSearch, Hasty]) -> None:
+    sandbox, search, _ = hasty
+    listing = search.find(["secret"], go_on)
+    sandbox.vault.revoke(sandbox.vault_token)
+    with pytest.raises(Unauthorised):
+        list(search.read(listing.secrets, go_on))

@@ -1,0 +1,155 @@
+"""`check` is red exactly if an application is refused for a reason that nobody declared."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from sandbox.faults import Fault, FaultKind
+from sandbox.openrouter import Budget
+from tests.integration.daemon.test_members import GROUP, PLANS
+from tests.support.stand import CALM, DUE, Stand, eventually
+
+
+@pytest.fixture
+def served(stand: Stand) -> Stand:
+    """Two targets with a key each, and no daemon."""
+    stand.write(["billing", "search"])
+    assert stand.call("run", "--once").exit_code == 0
+    return stand
+
+
+def told(stand: Stand, *words: str, code: int) -> str:
+    """What `check` says of keys, on one line."""
+    result = stand.call("check", *words)
+    assert result.exit_code == code, result.output
+    return " ".join(result.stdout.partition("served keys: ")[2].split())
+
+
+def test_all_is_well_if_every_application_has_a_key(served: Stand) -> None:
+    assert told(served, code=0) == "2 targets with a working key"
+
+
+def test_a_target_that_fails_is_named_although_its_key_works(served: Stand) -> None:
+    served.write(["billing"], policy=DUE)
+    served.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, method="POST", path="*/keys", status=402, count=None)
+    )
+    assert eventually(lambda: served.call("run", "--once").exit_code == 1, "the key is due")
+    assert "billing: OpenRouter refused to create a key." in told(served, code=0)
+
+
+def test_a_served_key_that_is_gone_counts_more_than_the_failure_to_replace_it(
+    served: Stand,
+) -> None:
+    served.call("hold", "search", "--why", "lunch")
+    for name in ("billing", "search"):
+        served.sandbox.account.set_deleted(served.served(name))
+    served.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, method="POST", path="*/keys", status=402, count=None)
+    )
+    found = served.document("run", "--once", code=1)["targets"]
+    assert [each["state"] for each in found] == ["refused", "refused"]
+    assert [each["findings"][-1]["reason"] for each in found] == ["gone", "gone"]
+
+
+def test_a_deleted_secret_is_told_at_once(served: Stand) -> None:
+    served.sandbox.vault.delete("apps/billing")
+    assert "billing: The secret is deleted, so applications get no key" in told(served, code=3)
+    assert served.document("status", code=3)["targets"][0]["state"] == "refused"
+
+
+def test_an_application_without_a_key_is_refused_although_its_target_is_on_hold(
+    served: Stand,
+) -> None:
+    served.call("hold", "billing", "--why", "lunch")
+    served.sandbox.vault.delete("apps/billing")
+    assert served.call("run", "--once").exit_code == 3
+    (billing, _) = served.document("status", code=3)["targets"]
+    assert (billing["state"], billing["served"]) == ("refused", None)
+    assert "`rotator rotate billing`" in told(served, code=3)
+
+
+def test_a_changed_secret_is_read_and_judged_by_what_it_holds(served: Stand) -> None:
+    old = served.value("billing")
+    assert served.call("rotate", "--compromised", "billing").exit_code == 0
+    served.put(old, "billing")
+    assert "billing: The served key is compromised" in told(served, code=3)
+    served.put(served.make_key(), "billing")
+    assert told(served, code=0) == "2 targets with a working key"
+
+
+def test_a_value_that_is_no_key_of_the_account_fails_as_in_status(served: Stand) -> None:
+    served.put("changeme", "billing")
+    assert "billing: The field holds a value that is not a key" in told(served, code=3)
+    assert served.call("run", "--once").exit_code == served.call("status").exit_code == 3
+
+
+def test_a_budget_that_no_listing_shows_is_found_by_asking_a_key(served: Stand) -> None:
+    account = served.sandbox.account
+    account.budgets = [Budget("workspace", str(account.default_workspace), 5.0)]
+    assert told(served, code=0) == "2 targets with a working key"
+    account.spend(served.served("search"), 6.0)
+    assert "the budget of $5 (workspace) is spent" in told(served, code=3)
+
+
+def test_one_refusal_proves_little_and_two_are_no_accident(served: Stand) -> None:
+    """The account demands that keys end. No listing shows whom that refuses."""
+    served.sandbox.account.max_lifetime = timedelta(days=90)
+    assert "OpenRouter refuses keys that the account shows enabled" in told(served, code=0)
+    assert "the account's rules" in told(served, "billing", "search", code=3)
+
+
+def test_a_key_that_vault_will_delete_by_itself_is_a_warning(served: Stand) -> None:
+    served.sandbox.vault.delete_version_after["apps/billing"] = timedelta(hours=1)
+    served.call("rotate", "billing")
+    assert "Vault deletes the key of billing by itself" in told(served, code=0)
+
+
+def test_clocks_that_are_apart_are_told(served: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "clocks: this machine's, Vault's and OpenRouter's agree" in served.call("check").stdout
+    later = datetime.now(UTC) + timedelta(hours=2)
+    monkeypatch.setattr("rotator.adapters.clock.SystemClock.now", lambda _: later)
+    told = re.search(
+        r"clocks: Vault's is \S+ behind, OpenRouter's is \S+ behind", served.call("check").stdout
+    )
+    assert told is not None
+
+
+def test_it_says_when_the_days_key_changes_run_out(served: Stand) -> None:
+    assert "ok    key changes: " in served.call("check").stdout
+    today = datetime.now(UTC).date().isoformat()
+    served.sandbox.vault.write("rotator/writes", {"day": today, "count": 8_000})
+    assert "warn  key changes: 8,000 of 10,000" in served.call("check").stdout
+    assert "8,000 of the 10,000 key changes" in served.call("status").stdout
+
+
+def test_a_named_customer_is_answered_with_what_refuses_it(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    assert stand.call("member", "add", "acme", "--plan", "free").exit_code == 0
+    assert "customers/acme: its key is on, with $5.00 left" in told(stand, "customers/acme", code=0)
+    (key,) = stand.issued()
+    stand.sandbox.account.spend(key, 6.0)
+    spent = told(stand, "customers/acme", code=0)
+    assert "customers/acme has spent $6.00 of $5.00: refused until" in spent
+    assert "`rotator member set customers/acme --limit USD --until DAY`" in spent
+    assert stand.call("member", "suspend", "acme").exit_code == 0
+    off = told(stand, "customers/acme", code=0)
+    assert "customers/acme is suspended, so all its keys are off" in off
+    assert "`rotator member resume customers/acme` enables them" in off
+
+
+def test_a_management_key_in_an_applications_secret_is_urgent(stand: Stand) -> None:
+    stand.put(f"KEY={stand.sandbox.management_key}\n")
+    assert stand.call("run", "--once").exit_code == 3
+    for words in (("status",), ("check",)):
+        shown = stand.call(*words)
+        assert shown.exit_code == 3
+        assert "is a management key: everybody who reads it" in " ".join(shown.output.split())
+    told = " ".join(stand.call("status", "billing-api").output.split())
+    assert "`rotator rotate billing-api --overwrite-foreign`. Then delete it at https://" in told
+    assert stand.call("rotate", "billing-api", "--overwrite-foreign").exit_code == 0
+    assert stand.value().startswith("KEY=sk-or-v1-")
+    assert stand.call("status").exit_code == 0

@@ -1,0 +1,103 @@
+"""What `status` and `check` say of the things that keys are attached to."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from sandbox.faults import Fault, FaultKind
+from sandbox.openrouter import LISTS
+from tests.support.stand import Stand
+
+
+def test_status_says_what_a_key_is_attached_to_and_check_which_list_is_full(stand: Stand) -> None:
+    account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
+    stand.write(["app"])
+    assert stand.call("rotate", "app").exit_code == 0
+    served = account.list_keys(owner, {})["data"][0]["hash"]
+    guardrail, provider_key = account.add_guardrail(served), account.add_list("/byok", served)
+    assert stand.call("rotate", "app").exit_code == 0
+    told = stand.call("status", "app").output
+    assert guardrail in told
+    assert provider_key in told
+
+    undone = {LISTS["/byok"]: [served]}
+    account.change_list("/byok", owner, provider_key, undone)
+    told = " ".join(stand.call("check").output.split())
+    assert "may lack its guardrail or its place on a list" in told
+
+    others = [account.create_key(owner, {"name": "x"})["data"]["hash"] for _ in range(100)]
+    full = account.add_list("/byok", *others)
+    account.log_selected_keys(account.add_workspace("Research", "research"))
+    told = " ".join(stand.call("check").output.split())
+    assert f"{full} is full" in told
+    assert "workspace Research logs input and output of selected keys only" in told
+    account.withheld.update(LISTS)
+    for command in ("check", "status"):
+        assert "lacks a right" in " ".join(stand.call(command).output.split())
+
+
+def test_plan_says_what_the_next_key_gets_and_what_it_cannot_see(stand: Stand) -> None:
+    account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
+    made = account.create_key(owner, {"name": "by hand"})
+    stand.put(made["key"], "app")
+    guardrail = account.add_guardrail(made["data"]["hash"])
+    provider_key = account.add_list("/byok", made["data"]["hash"])
+    stand.write(["app", "without"])
+    told = f"app: the next key gets the guardrail {guardrail}, the provider key {provider_key}"
+    places = [
+        {"kind": "guardrail", "id": guardrail},
+        {"kind": "provider_key", "id": provider_key},
+    ]
+    for _ in ("new to rotator", "known"):
+        assert told in " ".join(stand.call("plan").output.split())
+        document = stand.document("plan")
+        assert {each["name"]: each["next_has"] for each in document["targets"]} == {
+            "app": places,
+            "without": [],
+        }
+        stand.call("rotate", "app")
+
+    account.withheld.add("/byok")
+    document = stand.document("plan")
+    assert "lacks a right" in document["attached_error"]
+    assert document["targets"][1]["next_has"] == places, "no key is made without the provider key"
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/guardrails/*", count=None))
+    document = stand.document("plan")
+    assert "not known" in document["attached_error"]
+
+
+def test_status_says_what_a_key_lacks_after_a_leak_until_it_has_that(stand: Stand) -> None:
+    account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
+    stand.write(["app"])
+    stand.call("rotate", "app")
+    guardrail = account.add_guardrail(account.list_keys(owner, {})["data"][0]["hash"])
+    stand.call("rotate", "app")
+    broken = Fault(kind=FaultKind.ERROR, path="*/guardrails/*", count=None)
+    stand.sandbox.faults.add(broken)
+    stand.call("rotate", "app", "--compromised", "--yes")
+    assert f"maybe not yet to the guardrail {guardrail}" in stand.call("status", "app").output
+    assert "may lack its guardrail" in " ".join(stand.call("check").output.split())
+    stand.sandbox.faults.clear()
+    stand.call("run", "--once")
+    told = stand.call("status", "app").output
+    assert f"  to the guardrail {guardrail}" in told
+    assert "keeps trying" not in told
+
+
+def test_check_reads_each_list_once(stand: Stand) -> None:
+    stand.write(["app"], timeout="60s", claim_timeout="4m")  # a call that times out is repeated
+    assert stand.call("rotate", "app").exit_code == 0
+    stand.sandbox.calls.reset()
+    stand.call("check", "app")
+    read = Counter(each.path for each in stand.sandbox.calls.last() if each.api != "vault")
+    assert {read[f"/api/v1{path}"] for path in LISTS} == {1}
+
+
+def test_rotate_makes_no_second_key_for_a_guardrail_that_does_not_exist(stand: Stand) -> None:
+    wrong = "2c5b0b8e-7d3c-4f0e-9a51-6d1f5a0c7e42"
+    stand.write(["app"])
+    stand.path.write_text(f'{stand.path.read_text()}key = {{ guardrail = "{wrong}" }}\n')
+    result = stand.call("rotate", "app")
+    assert result.exit_code == 1
+    assert wrong in result.output
+    assert len(stand.issued()) == 1

@@ -1,0 +1,108 @@
+"""The audit file takes no more lines: an emergency goes on, and everything else waits."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.integration.cli.test_leaked import works
+from tests.integration.daemon.test_members import GROUP
+from tests.support.stand import FIELD, Stand
+
+FULL = """\
+import resource, sys
+sys.dont_write_bytecode = True  # Python would leave a cut file
+from rotator.cli.root import start
+resource.setrlimit(resource.RLIMIT_FSIZE, ({size}, resource.RLIM_INFINITY))
+start()
+"""
+
+
+OF_ROOT = """\
+import os
+from rotator.cli.root import start
+real = os.open
+def refused(path, *rest, **more):
+    if str(path).endswith("audit.jsonl"):
+        raise PermissionError(13, "Permission denied")
+    return real(path, *rest, **more)
+os.open = refused
+start()
+"""
+"""What the service's account meets once `sudo` has made the file. Root itself would meet no refusal."""
+
+
+def on_a_full_disk(stand: Stand, *words: str, given: str = "") -> subprocess.CompletedProcess[str]:
+    """Run a command that can make no file larger than the audit trail is now."""
+    process = stand.start(*words, python=FULL.format(size=stand.audit.stat().st_size))
+    out, err = process.communicate(given, timeout=240)
+    return subprocess.CompletedProcess(words, process.returncode, out, err)
+
+
+@pytest.mark.parametrize(
+    "command", ["leaked --yes", "rotate billing-api --compromised", "member suspend acme"]
+)
+def test_an_emergency_leaves_lines_to_save(stand: Stand, tmp_path: Path, command: str) -> None:
+    stand.write(more=GROUP)
+    stand.call("member", "add", "acme")
+    stand.call("run", "--once")
+    found = stand.value()
+    if "acme" in command:
+        found = stand.sandbox.vault.read("keys/acme")["data"][FIELD]
+    before = stand.audit.read_bytes()
+    ran = on_a_full_disk(stand, *command.split(), given=found)
+    assert ran.returncode == 3, ran.stderr
+    assert "Save the lines that follow" in ran.stderr
+    assert "File too large" in ran.stderr
+    assert not works(stand, found)
+    assert stand.audit.read_bytes() == before
+    saved = tmp_path / "saved.log"
+    saved.write_text(ran.stderr)
+    for words in (("--recording", str(saved)), ("--ledgers", str(stand.audit))):
+        verified = stand.call("audit", "verify", *words)
+        assert verified.exit_code == 0, verified.output
+    assert '"event":"key.disable"' in ran.stderr
+
+
+def test_everything_else_waits(stand: Stand) -> None:
+    stand.write(more=GROUP)
+    stand.call("member", "add", "acme")
+    stand.call("run", "--once")
+    before = stand.state()
+    for command in ("rotate billing-api", "member end acme"):
+        ran = on_a_full_disk(stand, *command.split())
+        assert ran.returncode == 1, ran.stderr
+        assert "nothing was changed" in ran.stderr
+    assert stand.state() == before
+
+
+def test_a_trail_of_root_s_stops_no_emergency_and_is_named(stand: Stand) -> None:
+    stand.call("run", "--once")
+    found = stand.value()
+    process = stand.start("rotate", "billing-api", python=OF_ROOT)
+    _, err = process.communicate(timeout=240)
+    assert process.returncode == 1
+    assert "audit.jsonl: Permission denied" in err.splitlines()[0]
+    process = stand.start("leaked", "--yes", python=OF_ROOT)
+    _, err = process.communicate(found, timeout=240)
+    assert process.returncode == 3, err
+    assert "Save the lines that follow" in err
+    assert not works(stand, found)
+    assert works(stand, stand.value())
+    assert stand.call("rotate", "billing-api").exit_code == 0
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_check_tells_root_that_the_service_cannot_write_the_trail(stand: Stand) -> None:
+    folder = stand.folder / "log"
+    folder.mkdir()
+    stand.write(audit=str(folder / "audit.jsonl"))
+    stand.call("run", "--once")
+    assert "belongs to root" not in stand.call("check").output
+    os.chown(folder, 12345, 12345)
+    result = stand.call("check")
+    assert result.exit_code == 0, result.output
+    assert f"chown --reference={folder} {folder / 'audit.jsonl'}" in result.output.replace("\n", "")

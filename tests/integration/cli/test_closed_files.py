@@ -1,0 +1,39 @@
+"""Files that rotator's user may not read, as after mounting one's own directory into a container."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.stand import Stand
+
+
+@pytest.mark.parametrize("name", ["rotator.toml", "management-key"])
+def test_who_may_not_read_a_file_learns_whose_it_is_and_what_to_type(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    key, closed, really = stand.folder / "management-key", stand.folder / name, os.open
+    key.write_text(stand.sandbox.management_key)
+    stand.write(management_key=f'{{ file = "{key}" }}')
+
+    def open_(path: Any, *args: Any, **kwargs: Any) -> int:
+        if path == closed:
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+        return really(path, *args, **kwargs)
+
+    monkeypatch.setattr(os, "open", open_)
+    monkeypatch.setattr(os, "access", lambda path, *_, **__: Path(os.fsdecode(path)) != closed)
+    monkeypatch.setattr(os, "geteuid", lambda: 10001)
+    for words in (("check",), ("run", "--once")):
+        result = stand.call(*words)
+        told = " ".join(result.output.split())
+        assert result.exit_code, told
+        assert f"{closed}: cannot be read: Permission denied for user 10001" in told
+        assert f"it belongs to user {closed.stat().st_uid}" in told
+        assert f"`chown 10001 {closed}`" in told
+        assert "Invalid value" not in told
+        assert "put the secret there" not in told

@@ -1,0 +1,132 @@
+"""Commands beside daemons: without one, beside one, beside two, and beside one that hangs."""
+
+from __future__ import annotations
+
+import fcntl
+import re
+import signal
+import subprocess
+from collections.abc import Iterator
+
+import pytest
+
+from sandbox.faults import Fault, FaultKind
+from tests.support.stand import CALM, Stand, eventually
+
+pytestmark = pytest.mark.long
+
+NAMES = ("billing-api", "search")
+
+STORY: tuple[tuple[tuple[str, ...], int, str], ...] = (
+    (
+        ("hold", "billing-api", "--why", "lunch"),
+        0,
+        "billing-api is on hold: lunch (`rotator release billing-api` ends it)",
+    ),
+    (("rotate", "billing-api"), 0, "billing-api: OLD -> NEW (version N)"),
+    (("release", "billing-api"), 0, "billing-api is released"),
+    (("rollback", "billing-api"), 0, "billing-api: OLD -> NEW (version N)"),
+    (("retire", "billing-api"), 0, "billing-api: OLD is disabled"),
+    (("retire", "billing-api"), 0, "billing-api has no old key that still works"),
+    (("adopt", "billing-api"), 0, "billing-api: OLD was made by rotator (version N)"),
+    (("rollback", "search"), 1, ""),
+    (("rotate", "--all"), 0, "billing-api: OLD -> NEW (version N)\nsearch: OLD -> NEW (version N)"),
+)
+"""What is typed, the exit code, and what is printed."""
+
+
+def anonymous(text: str) -> str:
+    """The text without what differs from one life to the next."""
+    text = re.sub(r"[0-9a-f]{12} -> [0-9a-f]{12}", "OLD -> NEW", text)
+    text = re.sub(r"[0-9a-f]{12}", "OLD", text)
+    lines = re.sub(r"version \d+", "version N", text).strip().splitlines()
+    return "\n".join(sorted(lines))
+
+
+def daemon(stand: Stand) -> subprocess.Popen[str]:
+    """A daemon that has looked at everything once."""
+    process = stand.start("run")
+    assert process.stderr is not None
+    for line in process.stderr:
+        if '"event":"resync"' in line:
+            return process
+    raise AssertionError("the daemon ended")
+
+
+def hang(stand: Stand, process: subprocess.Popen[str]) -> None:
+    """Stop a process, but not while it holds the lock of the audit file."""
+
+    def stopped() -> bool:
+        process.send_signal(signal.SIGSTOP)
+        with stand.audit.open("rb") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError:
+                process.send_signal(signal.SIGCONT)
+                return False
+        return True
+
+    eventually(stopped, "a stop without the lock")
+
+
+@pytest.fixture(params=["alone", "beside one", "beside two", "beside one that hangs"])
+def beside(request: pytest.FixtureRequest, stand: Stand) -> Iterator[Stand]:
+    """Two targets that serve a key, and the daemons of the parameter."""
+    stand.write(NAMES, policy=CALM, timeout="10s", claim_timeout="40s")
+    stand.call("run", "--once")
+    count = {"alone": 0, "beside two": 2}.get(request.param, 1)
+    daemons = [daemon(stand) for _ in range(count)]
+    if request.param == "beside one that hangs":
+        hang(stand, daemons[0])
+    yield stand
+    for each in daemons:
+        each.send_signal(signal.SIGCONT)
+        each.terminate()
+        each.communicate()
+
+
+def test_commands_print_and_return_the_same_whatever_runs_beside_them(beside: Stand) -> None:
+    told = []
+    for words, _, _ in STORY:
+        result = beside.run(*words)
+        told.append((words, result.returncode, anonymous(result.stdout)))
+    assert told == list(STORY)
+
+
+def test_a_leaked_key_is_refused_though_the_daemon_hangs_with_the_target_in_hand(
+    stand: Stand,
+) -> None:
+    stand.write(policy=CALM, timeout="60s", claim_timeout="10m")
+    stand.call("run", "--once")
+    leaked = stand.served()
+    create = stand.sandbox.faults.add(
+        Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=600.0)
+    )
+    hung = daemon(stand)
+    hung.send_signal(signal.SIGUSR1)
+    eventually(lambda: stand.sandbox.faults.hits(create), "the daemon is creating a key")
+    hang(stand, hung)
+    result = stand.run("rotate", "billing-api", "--compromised")
+    assert result.returncode == 0, result.stderr
+    assert stand.issued()[leaked]["disabled"]
+    assert f"1 old key disabled: {leaked[:12]}" in result.stdout
+    hung.kill()
+
+
+def test_a_leaked_key_does_not_wait_for_the_hundred_first_keys_of_a_busy_daemon(
+    stand: Stand,
+) -> None:
+    stand.write(policy=CALM)
+    stand.call("run", "--once")
+    leaked = stand.served()
+    names = [f"customer-{number}" for number in range(100)]
+    stand.write(["billing-api", *names], policy=CALM)
+    slow = stand.path.read_text().replace("writes_per_minute = 6000", "writes_per_minute = 60")
+    stand.path.write_text(slow)
+    busy = stand.start("run")
+    eventually(lambda: len(stand.issued()) > 1, "the daemon has begun")
+    result = stand.run("rotate", "billing-api", "--compromised")
+    assert result.returncode == 0, result.stderr
+    assert stand.issued()[leaked]["disabled"]
+    assert len(stand.issued()) < len(names) / 2, "it waited for the daemon"
+    busy.kill()

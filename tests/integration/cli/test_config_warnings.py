@@ -1,0 +1,32 @@
+"""Advice about the configuration: people read it where they ask for it, and cron mails none."""
+
+from __future__ import annotations
+
+import re
+
+from tests.integration.daemon.test_members import GROUP, patch
+from tests.support.paths import ROOT
+from tests.support.stand import Stand
+
+GUIDE = ROOT / "docs" / "install-systemd.md"
+
+
+def test_the_line_for_cron_mails_nothing_while_all_is_well(stand: Stand) -> None:
+    stand.write(more=GROUP)  # has no max_limit
+    patch(stand, acme={})
+    (line,) = re.findall(r"config\.toml (.* run --once) > /dev/null", GUIDE.read_text("utf-8"))
+    for _ in range(2):
+        done = stand.run(*line.split())
+        assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_status_check_and_the_daemon_tell_it(stand: Stand) -> None:
+    stand.write(more=GROUP)
+    assert "1 piece of advice about the configuration" in stand.call("status").stdout
+    checked = stand.call("check", "--offline")
+    assert (checked.exit_code, "max_limit: is not set" in checked.stdout) == (0, True)
+    daemon = stand.start("run")
+    assert daemon.stderr is not None
+    assert any("max_limit: is not set" in line for line in daemon.stderr)
+    stand.write(more=f"{GROUP}max_limit = 50\n")
+    assert "advice" not in stand.call("status").stdout

@@ -1,0 +1,171 @@
+"""Somebody restores or copies production's Vault, and uses the same management key."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from copy import deepcopy
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from sandbox.server import Sandbox
+from tests.support.stand import QUICK, Stand
+
+NAMES = ("billing", "search", "chat")
+DAY = timedelta(days=1)
+
+
+class Places:
+    """Production, and a copy of its Vault on the same account."""
+
+    def __init__(self, folder: Path, production: Stand, copy: Sandbox) -> None:
+        self.production = production
+        production.write(NAMES, QUICK)
+        assert production.call("run", "--once").exit_code == 0
+        production.times.shift += DAY
+        copy.vault.secrets = deepcopy(production.sandbox.vault.secrets)
+        self.staging = Stand(folder, copy, production.times)
+        self.staging.environment["STAND_MANAGEMENT_KEY"] = production.sandbox.management_key
+        self.configure_staging()
+
+    def configure_staging(self, instance: str = "test", copy_of: str | None = None) -> None:
+        staging = self.staging
+        staging.write(NAMES, QUICK, openrouter=self.production.sandbox.openrouter_url)
+        text = staging.path.read_text().replace('instance = "test"', f'instance = "{instance}"')
+        if copy_of is not None:
+            text = text.replace("[vault]\n", f'[vault]\ncopy_of = "{copy_of}"\n')
+        staging.path.write_text(text)
+
+    def run(self, times: int = 1) -> None:
+        """Let both run for some hours."""
+        for _ in range(times):
+            self.production.times.shift += timedelta(hours=1)
+            for stand in (self.production, self.staging):
+                stand.call("run", "--once")
+
+    def works(self, key_hash: str) -> bool:
+        return self.production.sandbox.account.works(key_hash)
+
+
+@pytest.fixture
+def places(stand: Stand, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Places]:
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+    folder = tmp_path / "staging"
+    folder.mkdir()
+    with Sandbox(now=stand.times) as copy:
+        places = Places(folder, stand, copy)
+        yield places
+        places.staging.close()
+
+
+def test_both_keep_their_keys_and_one_answer_on_the_copy_is_enough(places: Places) -> None:
+    production, staging = places.production, places.staging
+    old = {name: production.served(name) for name in NAMES}
+    assert production.call("rotate", "--all").exit_code == 0
+    assert staging.call("rotate", "--all").exit_code == 0
+    places.run(times=4)
+    served = {name: (production.served(name), staging.served(name)) for name in NAMES}
+    for name in NAMES:
+        assert all(map(places.works, (*served[name], old[name]))), name
+    for stand in (production, staging):
+        for command in ("status", "plan", "check"):
+            told = stand.call(command)
+            assert told.exit_code == 3, told.output
+            assert "`rotator adopt --all`" in told.output
+            assert 'copy_of = "test"' in told.output
+            assert told.output.count("adopt --all") == 1, "one answer, not one for each target"
+
+    places.configure_staging("staging", copy_of="test")
+    places.run(times=6)
+    for name in NAMES:
+        ours, theirs = production.served(name), staging.served(name)
+        assert ours == served[name][0]
+        assert theirs not in (served[name][1], ours)
+        assert places.works(ours)
+        assert places.works(theirs)
+        assert not places.works(old[name]), "old keys go again"
+        assert not places.works(served[name][1]), "production clears up what the copy left"
+    for stand in (production, staging):
+        told = stand.call("status")
+        assert told.exit_code == 0, told.output
+        assert stand.call("check").exit_code == 0
+
+
+def test_a_copy_with_a_name_of_its_own_changes_nothing_until_a_person_confirms_it(
+    places: Places,
+) -> None:
+    production, staging = places.production, places.staging
+    places.configure_staging("staging")
+    before = staging.state()
+    for words in (("run", "--once"), ("rotate", "--all"), ("retire", "billing")):
+        told = staging.call(*words)
+        assert told.exit_code == 3, told.output
+        assert 'copy_of = "test"' in told.output
+    assert staging.state() == before
+    assert staging.document("status", code=3)["question"]
+    places.configure_staging("staging", copy_of="test")
+    assert "(borrowed)" in staging.call("plan").output
+    places.run()
+    assert all(production.served(name) != staging.served(name) for name in NAMES)
+    assert all(places.works(production.served(name)) for name in NAMES)
+
+
+def test_a_copy_that_is_made_anew_every_night_needs_no_other_answer(places: Places) -> None:
+    production, staging = places.production, places.staging
+    places.configure_staging("staging", copy_of="test")
+    places.run()
+    yesterday = {name: staging.served(name) for name in NAMES}
+    staging.sandbox.vault.secrets = deepcopy(production.sandbox.vault.secrets)
+    production.times.shift += DAY
+    places.run(times=4)
+    for name in NAMES:
+        assert staging.served(name) not in (production.served(name), yesterday[name])
+        assert places.works(staging.served(name))
+        assert places.works(production.served(name))
+        assert not places.works(yesterday[name]), "nobody needs it any more"
+    assert staging.call("status").exit_code == production.call("status").exit_code == 0
+
+
+def test_after_a_restore_one_command_takes_over_what_the_backup_does_not_know(
+    places: Places,
+) -> None:
+    production = places.production
+    backup = deepcopy(production.sandbox.vault.secrets)
+    production.call("rotate", "--all")
+    newer = {name: production.served(name) for name in NAMES}
+    production.times.shift += timedelta(hours=1)
+    production.sandbox.vault.secrets = backup
+    assert production.call("run", "--once").exit_code == 3
+    assert "`rotator adopt --all`" in production.call("status").output
+    assert production.call("adopt", "--all").exit_code == 0
+    assert production.call("status").exit_code == 0
+    for _ in range(4):
+        production.times.shift += timedelta(hours=1)
+        assert production.call("run", "--once").exit_code == 0
+    for name in NAMES:
+        assert not places.works(newer[name])
+        assert places.works(production.served(name))
+
+
+def test_a_lost_state_is_no_new_installation(places: Places) -> None:
+    production = places.production
+    secrets = production.sandbox.vault.secrets
+    for path in [each for each in secrets if each.startswith("rotator/")]:
+        del secrets[path]
+    before, keys = production.served("billing"), set(production.issued())
+    for words in (("check",), ("plan",), ("run", "--once")):
+        told = production.call(*words)
+        assert told.exit_code == 3, told.output
+        assert "3 working keys" in told.output
+        assert "`rotator adopt --all`" in told.output
+    assert set(production.issued()) == keys
+    assert production.call("adopt", "--all").exit_code == 0
+    assert production.call("run", "--once").exit_code == 0
+    assert production.served("billing") == before
+    production.call("rotate", "billing")
+    for _ in range(4):
+        production.times.shift += timedelta(hours=1)
+        production.call("run", "--once")
+    assert not places.works(before), "it is known as an old key of this installation"

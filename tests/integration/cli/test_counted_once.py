@@ -1,0 +1,173 @@
+"""Money is counted once, and what was seen is not forgotten, whatever people do to keys."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.account import keys
+from rotator.core.money import limits, spending
+from rotator.engine import books
+from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.test_limits import OFTEN
+from tests.integration.daemon.test_members import GROUP, key_of
+from tests.support.stand import FIELD, Stand, eventually
+
+SHARED = ("billing-api", "payroll", "search")
+
+
+@pytest.fixture(autouse=True)
+def at_any_hour(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Around midnight figures are unsure, and not kept: these tests must not depend on that."""
+    for module in (keys, limits, spending, books):
+        monkeypatch.setattr(module, "SETTLING", timedelta())
+
+
+def acme_spends(stand: Stand, limit: str, spent: float) -> None:
+    """Let a customer spend something with a key that is deleted in the console after a listing."""
+    stand.write([], more=GROUP)
+    assert stand.call("member", "add", "acme", "--limit", limit).exit_code == 0
+    stand.call("run", "--once")
+    key = key_of(stand, "acme")
+    assert key is not None
+    stand.sandbox.account.spend(key["hash"], spent)
+    stand.call("run", "--once")
+    stand.sandbox.account.set_deleted(key["hash"])
+    stand.call("run", "--once")
+
+
+def test_what_a_deleted_key_had_spent_counts_against_the_limit_and_in_the_report(
+    stand: Stand,
+) -> None:
+    acme_spends(stand, "20/month", 18.0)
+    (acme,) = stand.document("spend", "customers/acme")["spending"]
+    assert (acme["spent"], acme["allowance"]["spent"]) == (18.0, 18.0)
+    assert acme["at_least"] is True
+    told = stand.call("spend", "customers/acme").stdout
+    assert "1 target spent at least $18.00 so far." in told
+    new = key_of(stand, "acme")
+    assert new is not None
+    stand.sandbox.account.spend(new["hash"], 2.5)
+    stand.call("run", "--once")
+    stopped = key_of(stand, "acme")
+    assert stopped is not None
+    assert (stopped["hash"], stopped["limit"]) == (new["hash"], 2.5)
+
+
+@pytest.mark.parametrize("deleted", ["while the daemon runs", "after it has stopped"])
+def test_what_only_the_daemon_had_seen_stays_in_the_report_if_somebody_deletes_the_key(
+    stand: Stand, deleted: str
+) -> None:
+    """The next resync is an hour away, and the key was made after the last one."""
+    stand.write(daemon=OFTEN)
+
+    def told() -> str:
+        return stand.call("spend").stdout.splitlines()[-1]
+
+    with running(stand) as daemon:
+        resynced(daemon)
+        key = stand.served()
+        stand.sandbox.account.spend(key, 7.0)
+
+        def seen() -> bool:
+            books = daemon.state.context and daemon.state.context.fleet.books
+            return bool(books and books.of("billing-api").credits.total == 7.0)
+
+        eventually(seen, "the daemon has seen what was spent")
+        if deleted == "while the daemon runs":
+            stand.sandbox.account.set_deleted(key)
+            eventually(lambda: "$7.00" in told(), "the report has it", 30)
+    stand.sandbox.account.set_deleted(key)
+    assert "1 target spent at least $7.00 so far." in told()
+
+
+def test_the_report_says_at_least_if_a_key_was_deleted_before_anybody_saw_what_it_spent(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(spending, "_CLOCKS", timedelta())
+    stand.call("run", "--once")
+    key = stand.served()
+    stand.sandbox.account.spend(key, 7.0)
+    stand.sandbox.account.set_deleted(key)
+    assert "1 target spent at least $0.00 so far." in stand.call("spend").stdout
+    stand.call("run", "--once")
+    assert "1 target spent at least $0.00 so far." in stand.call("spend").stdout
+    kept = str(stand.sandbox.vault.read("rotator/spend/keys")["data"])
+    assert key[:16] not in kept, "to a limit, what it spent is unknown, and not nothing"
+
+
+def test_a_limit_for_life_does_not_begin_anew_with_a_deleted_key(stand: Stand) -> None:
+    acme_spends(stand, "20/never", 18.0)
+    new = key_of(stand, "acme")
+    assert new is not None
+    assert new["limit"] == 2.0
+    assert stand.call("member", "set", "acme", "--limit", "50/never").exit_code == 0
+    more = key_of(stand, "acme")
+    assert more is not None
+    assert more["limit"] == 32.0, "what is bought later can be spent"
+
+
+@pytest.fixture
+def shared(stand: Stand) -> str:
+    """Three targets with one key, which has spent $71 of its $100."""
+    stand.write(SHARED)
+    value = stand.make_key("shared")
+    for name in SHARED:
+        stand.put(value, name)
+    key = stand.served()
+    body = {"limit": 100, "limit_reset": "monthly"}
+    bearer = f"Bearer {stand.sandbox.management_key}"
+    stand.sandbox.account.update_key(bearer, key, body)
+    stand.call("run", "--once")
+    stand.sandbox.account.spend(key, 71.0)
+    return key
+
+
+def test_a_shared_key_counts_once_also_after_some_have_left_it(stand: Stand, shared: str) -> None:
+    told = stand.call("spend").stdout
+    assert "3 targets spent $71.00 so far." in told
+    assert "payroll and search use the key of billing-api" in told
+    rotated = " ".join(stand.call("rotate", "payroll", "search").output.split())
+    for name in ("payroll", "search"):  # whichever is first still sees the other one
+        assert f"{name}: its limit of $100 monthly now holds for each of billing-api, " in rotated
+    stand.sandbox.account.spend(shared, 9.0)
+    stand.sandbox.account.spend(stand.served("search"), 2.0)
+    stand.call("run", "--once")
+    rows = {each["name"]: each["spent"] for each in stand.document("spend")["spending"]}
+    assert rows == {"billing-api": 80.0, "payroll": 0.0, "search": 2.0}
+
+
+def test_who_left_a_shared_key_is_not_refused_for_what_others_spend_on_it(stand: Stand) -> None:
+    names = ("billing-api", "search")
+    limit = 'key = { limit = 20.0, limit_reset = "monthly" }\n'
+    path = stand.write(names)
+    path.write_text(path.read_text().replace(f'field = "{FIELD}"\n', f'field = "{FIELD}"\n{limit}'))
+    value = stand.make_key("shared")
+    for name in names:
+        stand.put(value, name)
+    stand.call("run", "--once")
+    key = stand.served()
+    stand.sandbox.account.spend(key, 5.0)
+    stand.call("rotate", "search")
+    stand.sandbox.account.spend(key, 15.0)
+    stand.call("run", "--once")
+    own = stand.issued()[stand.served("search")]
+    assert own["limit"] == 20
+    (search,) = stand.document("spend", "search")["spending"]
+    assert search["allowance"]["spent"] == 5.0
+
+
+def test_what_a_key_spent_before_it_was_pasted_is_of_other_keys(stand: Stand) -> None:
+    stand.write()
+    value = stand.make_key("old demo")
+    old = next(h for h, key in stand.issued().items() if key["name"] == "old demo")
+    stand.sandbox.account.spend(old, 300.0)
+    stand.call("run", "--once")
+    stand.put(value)
+    stand.call("run", "--once")
+    stand.sandbox.account.spend(old, 1.5)
+    found = stand.document("spend")
+    assert [(each["name"], each["spent"]) for each in found["spending"]] == [("billing-api", 1.5)]
+    assert found["other_keys"] == {"spent": 300.0, "byok": 0.0}
+    assert "Other keys of the account spent $300.00." in stand.call("spend").stdout

@@ -1,0 +1,120 @@
+"""With the audit trail on standard output, a command writes into its daemon's log."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from rotator.cli.base.daemon_output import config_of_daemon, daemon_output
+from rotator.cli.root import DEFAULT_CONFIG
+from sandbox.vault import VaultError
+from tests.integration.adapters.audit.samples import judge
+from tests.support.stand import Stand, eventually
+
+ALONE = "audit events are on this command's own standard output"
+
+
+@pytest.fixture
+def stand(stand: Stand) -> Stand:
+    stand.write(audit="-")
+    return stand
+
+
+def events(output: str) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in output.splitlines() if line.startswith('{"ts"')]
+
+
+def started(output: str) -> list[str]:
+    """The commands that wrote into this output that they started."""
+    return [each["mode"] for each in events(output) if each["event"] == "process.start"]
+
+
+def serves(stand: Stand) -> bool:
+    try:
+        return bool(stand.value())
+    except VaultError:
+        return False
+
+
+def test_a_commands_events_are_in_the_log_of_its_daemon(stand: Stand) -> None:
+    daemon = stand.start("run")
+    eventually(lambda: serves(stand), "the first key")
+    elsewhere = stand.folder / "elsewhere.toml"
+    elsewhere.write_text(stand.path.read_text())
+
+    beside = stand.run("rotate", "billing-api", "--json")
+    held = stand.run("hold", "billing-api", "--why", "a test")
+    alone = stand.run("--config", str(elsewhere), "release", "billing-api")
+
+    daemon.terminate()
+    log, _ = daemon.communicate(timeout=240)
+    assert [each.returncode for each in (beside, held, alone)] == [0, 0, 0]
+    assert [len(each.stdout.splitlines()) for each in (beside, held)] == [1, 1]
+    assert set(map(type, map(json.loads, alone.stdout.splitlines()))) == {dict}
+    assert ALONE not in beside.stderr + held.stderr
+    assert ALONE in alone.stderr
+    assert started(log)[0] == "run"
+    assert {"rotate", "hold"} <= {each.get("command") for each in events(log)}
+    assert judge(log.encode(), recording=True).problems == ()
+
+
+@pytest.mark.parametrize(
+    ("command", "path"),
+    [
+        ("python rotator run", DEFAULT_CONFIG),
+        ("python /venv/bin/rotator --config a.toml --log-level debug run", "a.toml"),
+        ("python -m rotator --log-level=debug --config=a.toml run", "a.toml"),
+        ("python rotator run --config a.toml", "a.toml"),
+        ("python rotator run --once", None),
+        ("python rotator --config run rotate", None),
+        ("python rotator --config a.toml", None),
+        ("python rotator --config", None),
+        ("python supervisor.py rotator run", None),
+        ("rotator", None),
+        ("", None),
+    ],
+)
+def test_only_the_command_line_of_a_daemon_is_taken_for_one(command: str, path: str | None) -> None:
+    assert config_of_daemon(command.split(), {}) == path
+    variable = {"ROTATOR_CONFIG": "b.toml"}
+    expected = "b.toml" if path == DEFAULT_CONFIG else path
+    assert config_of_daemon(command.split(), variable) == expected
+
+
+def test_a_daemon_on_a_terminal_is_found_and_one_with_a_file_is_not(stand: Stand) -> None:
+    @contextmanager
+    def daemon(output: int) -> Iterator[None]:
+        entry = [str(Path(sys.executable).with_name("rotator")), "run"]
+        variables = {"PATH": os.environ["PATH"], "ROTATOR_CONFIG": "rotator.toml"}
+        with subprocess.Popen(
+            entry,
+            env=stand.environment | variables,
+            cwd=stand.folder,
+            stdout=output,
+            stderr=subprocess.DEVNULL,
+        ) as process:
+            try:
+                yield
+            finally:
+                process.terminate()
+
+    with (stand.folder / "log").open("wb") as file, daemon(file.fileno()):
+        eventually(lambda: serves(stand), "the first key")
+        assert daemon_output(stand.path) is None
+    terminal, end = pty.openpty()
+    # A process has no command line yet at the very moment of its start.
+    found = partial(daemon_output, stand.path)
+    with daemon(end), eventually(found, "a daemon on a terminal") as stream:
+        assert os.path.sameopenfile(stream.fileno(), end)
+    os.close(terminal)
+    os.close(end)

@@ -1,0 +1,146 @@
+"""An application's key has an end: days go by, and `run --once`, `status` and `check` are asked on each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import datetime, timedelta
+
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from tests.support.stand import Stand
+
+DAY = timedelta(days=1)
+
+Later = Callable[[timedelta], None]
+
+
+@pytest.fixture
+def later(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> Later:
+    """Moves all clocks on."""
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+
+    def moved(by: timedelta) -> None:
+        stand.times.shift += by
+
+    return moved
+
+
+def give(stand: Stand, life: timedelta) -> datetime:
+    """Let the application have a key that somebody made for a while. Return when it ends."""
+    ends = (stand.times() + life).replace(microsecond=0)
+    body = {"name": "by hand", "expires_at": f"{ends:%Y-%m-%dT%H:%M:%SZ}"}
+    stand.put(
+        stand.sandbox.account.create_key(f"Bearer {stand.sandbox.management_key}", body)["key"]
+    )
+    return ends
+
+
+def works(stand: Stand) -> bool:
+    return stand.sandbox.account.works(stand.served())
+
+
+@pytest.mark.parametrize("longest", [None, 2 * DAY], ids=["any account", "a maximum lifetime"])
+def test_a_target_keeps_an_application_supplied(
+    stand: Stand, later: Later, longest: timedelta | None
+) -> None:
+    stand.sandbox.account.max_lifetime = longest
+    give(stand, 2 * DAY)
+    for _ in range(20):
+        assert stand.call("run", "--once").exit_code == 0
+        assert works(stand)
+        assert stand.document("status")["targets"][0]["state"] == "ok"
+        later(DAY)
+    assert len(stand.issued()) <= 21
+
+
+def asked(stand: Stand, *, code: int, state: str) -> str:
+    """Ask how the target is, and return what `check` says of keys, on one line."""
+    assert stand.document("status", code=code)["targets"][0]["state"] == state
+    found = stand.call("check")
+    assert found.exit_code == code, found.output
+    return " ".join(found.stdout.partition("served keys: ")[2].split())
+
+
+def test_access_that_had_ended_before_stays_ended_and_is_reported(
+    stand: Stand, later: Later
+) -> None:
+    give(stand, DAY)
+    later(2 * DAY)
+    stand.call("run", "--once")
+    told = asked(stand, code=3, state="refused")
+    assert "billing-api: The served key had ended" in told
+    assert "`rotator rotate billing-api` makes a new one" in told
+    assert len(stand.issued()) == 1
+    assert stand.call("rotate", "billing-api").exit_code == 0
+    assert works(stand)
+    assert asked(stand, code=0, state="ok") == "one target with a working key"
+
+
+def test_check_says_that_a_key_ends_and_nobody_has_replaced_it(stand: Stand, later: Later) -> None:
+    ends = give(stand, 4 * DAY)
+    stand.call("run", "--once")
+    assert "ends on" not in stand.call("check").stdout
+    later(3.75 * DAY)
+    told = " ".join(stand.call("check").stdout.split())
+    assert (
+        f"billing-api: its key ends on {ends:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
+        in told
+    )
+
+
+def ending(stand: Stand, day: datetime | None) -> None:
+    """Let access end on a day, or go on."""
+    key = f'key = {{ ends = "{day:%Y-%m-%d}" }}' if day is not None else ""
+    stand.write()
+    stand.path.write_text(f"{stand.path.read_text()}{key}\n")
+
+
+@pytest.mark.parametrize("again", ["at once", "after the quarantine"])
+def test_access_ends_on_the_day_that_a_person_wrote_down(
+    stand: Stand, later: Later, again: str
+) -> None:
+    today = stand.times().replace(hour=0, minute=0, second=0, microsecond=0)
+    stand.call("run", "--once")
+    without_end = stand.served()
+    ending(stand, today + 3 * DAY)
+    assert "2026" in stand.call("status", "billing-api").stdout
+    assert stand.call("rotate", "billing-api").exit_code == 0
+    made = stand.served()
+    assert stand.issued()[made]["expires_at"] == f"{today + 3 * DAY:%Y-%m-%dT%H:%M:%SZ}"
+    later(today + 3 * DAY - stand.times() - timedelta(minutes=1))
+    assert stand.call("run", "--once").exit_code == 0
+    assert works(stand)
+
+    later(timedelta(minutes=2))
+    for _ in range(6):
+        assert stand.call("run", "--once").exit_code == 0
+        assert not any(map(stand.sandbox.account.works, (without_end, made)))
+        assert "1 ended" in asked(stand, code=0, state="ended")
+        if again == "at once":
+            break
+        later(DAY)
+    assert len(stand.issued()) == 2
+    assert "a later day into `ends`" in " ".join(stand.call("check", "billing-api").stdout.split())
+
+    ending(stand, None if again == "at once" else today + 30 * DAY)
+    assert stand.call("run", "--once").exit_code == 0
+    assert works(stand)
+    assert asked(stand, code=0, state="ok") == "one target with a working key"
+
+
+def test_check_names_access_that_release_3_was_to_let_end(stand: Stand, later: Later) -> None:
+    """Its ledger calls the key temporary. The next key has no such mark."""
+    ends = give(stand, 20 * DAY)
+    stand.call("run", "--once")
+    ledger = stand.sandbox.vault.read("rotator/targets/billing-api")["data"]
+    ledger["served"] |= {"lifetime_kept": True, "temporary": True}
+    stand.sandbox.vault.write("rotator/targets/billing-api", ledger)
+    told = asked(stand, code=0, state="ok")
+    assert f"billing-api: access goes on after {ends:%Y-%m-%d}, when its key ends" in told
+    assert f'`key = {{ ends = "{ends + DAY:%Y-%m-%d}" }}`' in told
+    later(13 * DAY)
+    assert stand.call("run", "--once").exit_code == 0
+    assert asked(stand, code=0, state="ok") == "one target with a working key"
+    later(13 * DAY)
+    assert works(stand)

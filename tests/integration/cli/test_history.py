@@ -1,0 +1,209 @@
+"""`history`: what happened to a target, from the trail or else from its ledger."""
+
+from __future__ import annotations
+
+import re
+import signal
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+
+from sandbox.faults import Fault, FaultKind
+from tests.support.stand import Stand, eventually
+
+GROUP = """
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/apps/customers/{member}"
+"""
+
+
+def told(stand: Stand, *words: str) -> list[str]:
+    """Run the installed command; return its sentences without their times."""
+    result = stand.run("history", *words)
+    assert result.returncode == 0, result.stderr
+    return [re.sub(r"^[ \d]\d \w{3} \d\d:\d\d  ", "", line) for line in result.stdout.splitlines()]
+
+
+@pytest.fixture
+def rotated(stand: Stand) -> Stand:
+    """Two targets, of which one was replaced and held."""
+    stand.write(["billing-api", "search"])
+    for words in (
+        ("run", "--once"),
+        ("rotate", "billing-api"),
+        ("hold", "billing-api", "--why", "migration"),
+        ("release", "billing-api"),
+    ):
+        assert stand.call(*words).exit_code == 0
+    return stand
+
+
+def test_it_tells_what_was_done_by_whom_with_the_keys_that_vault_served(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()[:12]
+    stand.call("rotate", "billing-api")
+    stand.call("hold", "billing-api", "--why", "migration")
+    stand.call("release", "billing-api")
+    stand.call("retire", "billing-api")
+    first, new, held, released, retired, off = told(stand, "billing-api")
+    assert first == f"first key: {old}"
+    assert re.fullmatch(rf"replaced for \S+@\S+: {old} -> {stand.served()[:12]}", new)
+    assert held.endswith(" put it on hold: migration")
+    assert released.endswith(" released it")
+    assert " retired old keys" in retired
+    assert off == f"key {old} disabled. An operator retired it"
+
+
+def test_without_a_name_each_line_has_its_target(rotated: Stand) -> None:
+    names = [line.partition(": ")[0] for line in told(rotated)]
+    assert sorted(names) == [*["billing-api"] * 4, "search"]
+
+
+def test_what_a_killed_process_left_is_told_once_it_is_known(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    slow = Fault(
+        kind=FaultKind.LATENCY, api="vault", method="POST", path="*/apps/*", seconds=60, effect=True
+    )
+    stand.sandbox.faults.add(slow)
+    killed = stand.start("rotate", "billing-api")
+    eventually(lambda: stand.served() != old, "the new key is served")
+    killed.send_signal(signal.SIGKILL)
+    killed.wait()
+    new = f"{old[:12]} -> {stand.served()[:12]}"
+    assert not any(new in line for line in told(stand, "billing-api"))
+    stand.times.shift = timedelta(minutes=1)  # its claim is over
+    assert stand.call("run", "--once").exit_code == 0
+    assert any(new in line for line in told(stand, "billing-api"))
+
+
+def test_it_changes_nothing_and_needs_no_openrouter(rotated: Stand) -> None:
+    trail, state = rotated.audit.read_bytes(), rotated.state()
+    rotated.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", status=503, count=None)
+    )
+    assert len(told(rotated, "billing-api")) == 4
+    assert (rotated.audit.read_bytes(), rotated.state()) == (trail, state)
+
+
+def test_without_vault_the_trail_tells(rotated: Stand) -> None:
+    expected = told(rotated, "billing-api")
+    rotated.sandbox.vault.sealed = True
+    result = rotated.call("history", "billing-api")
+    assert result.exit_code == 0
+    assert "sealed" in result.stderr
+    assert len(result.stdout.splitlines()) == len(expected)
+
+
+def test_without_a_trail_the_ledgers_tell_and_one_line_says_so(rotated: Stand) -> None:
+    new = rotated.served()[:12]
+    for trail, why in (("-", "on standard output"), (str(rotated.folder), "Is a directory")):
+        rotated.write(["billing-api", "search"], audit=trail)
+        result = rotated.call("history", "billing-api")
+        assert result.exit_code == 0, result.output
+        (note,) = result.stderr.splitlines()
+        assert why in note
+        assert "the ledgers in Vault, which remember less" in note
+        assert "rotator saw it for the first time" in result.stdout
+        assert "put it on hold: migration" in result.stdout
+        assert f" -> {new}" in result.stdout
+
+
+def test_without_a_trail_and_vault_it_fails(rotated: Stand) -> None:
+    rotated.write(audit=str(rotated.folder / "none.jsonl"))
+    rotated.sandbox.vault.sealed = True
+    result = rotated.call("history", "billing-api")
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "type this where rotator runs" in result.stderr
+
+
+def test_a_trail_that_begins_later_is_said_so(rotated: Stand) -> None:
+    assert rotated.call("history").stderr == "", "this one is whole"
+    lines = rotated.audit.read_bytes().splitlines(keepends=True)
+    rotated.audit.write_bytes(b"".join(lines[-12:]))
+    result = rotated.call("history", "billing-api")
+    assert "the audit trail here begins on " in result.stderr
+    assert "rotator saw it for the first time" in result.stdout
+
+
+def test_customers_are_told_by_their_whole_name(stand: Stand) -> None:
+    stand.write(more=GROUP)
+    assert stand.call("member", "add", "acme").exit_code == 0
+    lines = told(stand, "customers/acme")
+    assert any(line.startswith("first key: ") for line in lines)
+    result = stand.call("history", "customers/acne")
+    assert result.exit_code == 2
+    assert 'did you mean "customers/acme"?' in result.stderr
+    stand.sandbox.vault.sealed = True
+    assert stand.call("history", "customers/acme").exit_code == 0
+
+
+def test_an_unknown_name_is_refused_with_the_closest_one(rotated: Stand) -> None:
+    result = rotated.call("history", "biling-api")
+    assert result.exit_code == 2
+    assert 'did you mean "billing-api"?' in result.stderr
+
+
+def test_a_target_that_is_no_longer_configured_is_told(rotated: Stand) -> None:
+    rotated.write(["search"])
+    assert len(told(rotated, "billing-api")) == 4
+
+
+@pytest.mark.parametrize("since", ["yesterday", "7", "2999-01-01", "2026-13-01", ""])
+def test_a_time_that_is_none_is_refused(stand: Stand, since: str) -> None:
+    assert stand.call("history", "--since", since).exit_code == 2
+
+
+def test_since_takes_a_duration_or_a_date(rotated: Stand) -> None:
+    today = (datetime.now(UTC).astimezone()).date()
+    assert len(told(rotated, "--since", str(today - timedelta(days=1)))) == 5
+    assert len(told(rotated, "--since", "12h")) == 5
+    (nothing,) = told(rotated, "--since", "1ms")
+    assert nothing.startswith("Nothing is known to have happened since ")
+
+
+def test_times_are_local_for_people_and_utc_in_json(rotated: Stand) -> None:
+    (entry, *_) = rotated.document("history", "search")["entries"]
+    at = datetime.fromisoformat(entry["at"])
+    there = at + timedelta(hours=5, minutes=30)
+    result = rotated.run("history", "search", TZ="Asia/Kolkata")
+    assert result.stdout.startswith(f"{there.day:>2} {there:%b %H:%M}  first key: ")
+
+
+def test_text_from_outside_cannot_move_the_cursor(rotated: Stand) -> None:
+    lines = rotated.audit.read_text().replace("migration", "a\\u001b[2Jb")
+    rotated.audit.write_text(lines)
+    assert "put it on hold: a\\x1b[2Jb" in rotated.run("history").stdout
+
+
+def test_status_of_a_target_ends_with_the_last_five(rotated: Stand) -> None:
+    rotated.call("hold", "billing-api", "--why", "lunch")
+    rotated.call("release", "billing-api")
+    lines = rotated.run("status", "billing-api").stdout.splitlines()
+    assert lines[-5].startswith("  lately    ")
+    assert "replaced for" in lines[-5]
+    assert lines[-1].endswith(" released it")
+    assert "lately" not in rotated.run("status").stdout
+
+
+@pytest.mark.parametrize("trail", ["-", "missing/audit.jsonl", "."])
+def test_status_does_without_a_trail(rotated: Stand, trail: str) -> None:
+    rotated.write(["billing-api"], audit=trail if trail == "-" else str(rotated.folder / trail))
+    result = rotated.run("status", "billing-api")
+    assert (result.returncode, result.stderr) == (0, "")
+    assert "lately" not in result.stdout
+
+
+def test_the_document_has_every_field(rotated: Stand) -> None:
+    document: dict[str, Any] = rotated.document("history", "billing-api")
+    assert [each["what"] for each in document["entries"]] == [
+        "served",
+        "served",
+        "command",
+        "command",
+    ]
+    assert document["entries"][1]["key"] == rotated.served()
+    assert document["notes"] == []

@@ -1,0 +1,464 @@
+"""``rotator init``: from the keys that are in Vault to a configuration that works."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import random
+import re
+import select
+import signal
+import stat
+import subprocess
+import sys
+import uuid
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import hvac
+import pytest
+from click.testing import CliRunner, Result
+
+from rotator.cli.root import cli
+from rotator.cli.show.management_key import VARIABLE
+from rotator.config import load
+from rotator.core.account.marker import Marker
+from sandbox.server import Sandbox
+from tests.support.servers.vault_server import VaultServer
+from tests.support.stand import eventually, untouched_logs
+
+
+class Newcomer:
+    """Somebody with an account, a Vault and an empty directory."""
+
+    def __init__(self, folder: Path, sandbox: Sandbox, vault: str | None = None) -> None:
+        self.folder = folder
+        self.sandbox = sandbox
+        self.file = folder / "config.toml"
+        self.environment: dict[str, str | None] = {
+            "HOME": str(folder),
+            "VAULT_ADDR": vault or sandbox.vault_url,
+            "VAULT_TOKEN": sandbox.vault_token,
+            VARIABLE: sandbox.management_key,
+            "ROTATOR_CONFIG": None,
+            "VAULT_NAMESPACE": None,
+            "VAULT_CACERT": None,
+        }
+
+    def call(self, *words: str, **environment: str | None) -> Result:
+        """Run `rotator init`."""
+        return self.rotator(
+            "init", "--base-url", self.sandbox.openrouter_url, *words, **environment
+        )
+
+    def rotator(self, *words: str, **environment: str | None) -> Result:
+        with untouched_logs():
+            return CliRunner().invoke(
+                cli,
+                ["--config", str(self.file), *words],
+                env={**self.environment, **environment},
+                prog_name="rotator",
+            )
+
+    def start(self, command: str) -> subprocess.Popen[str]:
+        """Start a command line in the directory, through the real entry point."""
+        programs = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        environment = {name: each for name, each in self.environment.items() if each is not None}
+        return subprocess.Popen(
+            ["bash", "-c", command],
+            cwd=self.folder,
+            env={**environment, "PATH": programs},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            text=True,
+        )
+
+    def shell(self, command: str) -> str:
+        """Run a command line, and return what it printed."""
+        process = self.start(command)
+        said, _ = process.communicate(timeout=240)
+        assert process.returncode == 0, said
+        return said
+
+    def make_key(self, name: str = "by hand", **other: Any) -> str:
+        """Make a key as a person would, and return its plaintext."""
+        bearer = f"Bearer {self.sandbox.management_key}"
+        made: str = self.sandbox.account.create_key(bearer, {"name": name, **other})["key"]
+        return made
+
+    def everything(self) -> str:
+        """Return all that both services hold, as text to compare."""
+        secrets = {path: len(versions) for path, versions in self.sandbox.vault.secrets.items()}
+        return json.dumps([secrets, self.sandbox.account.all_keys()], default=str, sort_keys=True)
+
+
+@pytest.fixture
+def newcomer(tmp_path: Path) -> Iterator[Newcomer]:
+    with Sandbox(seed=7) as sandbox:
+        yield Newcomer(tmp_path, sandbox)
+
+
+def test_each_key_in_vault_becomes_a_target_and_nothing_is_changed(newcomer: Newcomer) -> None:
+    vault, key = newcomer.sandbox.vault, newcomer.make_key(limit=5.0)
+    vault.write("apps/billing", {"LLM_KEY": key, "PORT": "80", "DB": {"password": "x"}})
+    vault.write("apps/chat", {"OPENROUTER_API_KEY": newcomer.make_key()})
+    vault.write("apps/chat-copy", {"OPENROUTER_API_KEY": key})
+    vault.write("apps/header", {"AUTH": f"Bearer {newcomer.make_key()}"})
+    two = {name: newcomer.make_key() for name in ("chat", "batch")}
+    vault.write("apps/both", {"CONFIG": json.dumps(two)})
+    newcomer.make_key("in a notebook")
+    before = newcomer.everything()
+    result = newcomer.call()
+    assert result.exit_code == 0, result.output
+    assert newcomer.everything() == before
+    config = load(newcomer.file)
+    assert config.warnings == ()
+    assert [(each.name, str(each.secret)) for each in config.targets] == [
+        ("billing", "secret/apps/billing#LLM_KEY"),
+        ("chat", "secret/apps/chat#OPENROUTER_API_KEY"),
+        ("chat-copy", "secret/apps/chat-copy#OPENROUTER_API_KEY"),
+        ("header", "secret/apps/header#AUTH"),
+    ]
+    told = " ".join(result.stdout.split())
+    assert "3 of the 6 keys of your account are in Vault." in told
+    assert "2 of them have no spending limit;" in told
+    assert "billing, chat-copy have the same key: `rotator rotate chat-copy` gives" in told
+    assert "1 working key is in no current version" in told
+    assert "secret/apps/both, field CONFIG has several keys: no target." in told
+    assert "sk-or-" not in result.output + newcomer.file.read_text()
+    assert f'management_key = {{ env = "{VARIABLE}" }}' in newcomer.file.read_text()
+    assert [each.name for each in newcomer.folder.iterdir()] == ["config.toml"]
+
+
+def test_what_was_written_is_what_plan_and_run_use(newcomer: Newcomer) -> None:
+    newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
+    assert newcomer.call().exit_code == 0
+    for words in (("check", "--offline"), ("plan",), ("run", "--once"), ("status",), ("check",)):
+        result = newcomer.rotator(*words)
+        assert result.exit_code == 0, (words, result.output)
+    assert "ok" in newcomer.rotator("status").stdout
+
+
+def test_without_any_key_there_is_a_target_for_a_first_one(newcomer: Newcomer) -> None:
+    result = newcomer.call("--yes", "secret/apps/billing")
+    assert result.exit_code == 0, result.output
+    (target,) = load(newcomer.file).targets
+    assert (target.name, target.secret.path) == ("billing", "secret/apps/billing")
+    told = " ".join(result.stdout.split())
+    assert "own data will be in secret/rotator. If applications can write there" in told
+    assert "with systemd docs/install-systemd.md" in told
+    refused = newcomer.rotator("run", "--once")
+    assert refused.exit_code == 0, refused.output
+    assert "OPENROUTER_API_KEY" in newcomer.sandbox.vault.read("apps/billing")["data"]
+
+
+def test_a_first_key_does_not_go_into_a_folder(newcomer: Newcomer) -> None:
+    newcomer.sandbox.vault.write("apps/billing", {"PORT": "80"})
+    assert newcomer.call("--yes", "secret/apps").exit_code == 0
+    (target,) = load(newcomer.file).targets
+    assert (target.name, target.secret.path) == ("openrouter", "secret/apps/openrouter")
+
+
+@pytest.mark.parametrize("there", ["apps/billing", "data/apps/billing"])
+def test_a_path_copied_from_vaults_own_pages_is_the_one_that_is_meant(
+    newcomer: Newcomer, there: str
+) -> None:
+    """Those write `secret/data/apps`; somebody may also really have a folder `data`."""
+    newcomer.sandbox.vault.write(there, {"PORT": "80"})
+    assert newcomer.call("--yes", "secret/data/apps/").exit_code == 0
+    (target,) = load(newcomer.file).targets
+    assert target.secret.path == f"secret/{there.replace('billing', 'openrouter')}"
+
+
+def test_a_configuration_that_exists_is_left_as_it_is(newcomer: Newcomer) -> None:
+    newcomer.file.write_text("mine")
+    result = newcomer.call()
+    assert result.exit_code == 2
+    assert "exists already" in " ".join(result.output.split())
+    assert newcomer.file.read_text() == "mine"
+    assert newcomer.sandbox.calls.last() == []
+
+
+def test_without_a_terminal_it_names_each_variable_that_is_missing(newcomer: Newcomer) -> None:
+    result = newcomer.call(VAULT_ADDR=None, VAULT_TOKEN=None, OPENROUTER_MANAGEMENT_KEY=None)
+    assert result.exit_code == 2
+    assert "set VAULT_ADDR, VAULT_TOKEN, OPENROUTER_MANAGEMENT_KEY" in result.output
+    assert newcomer.sandbox.calls.last() == []
+
+
+@pytest.mark.parametrize("address", ["http://[::1", "127.0.0.1:8200", "vault"])
+def test_an_address_that_is_none_is_refused_before_anything_is_sent(
+    newcomer: Newcomer, address: str
+) -> None:
+    for result in (newcomer.call(VAULT_ADDR=address), newcomer.call("--base-url", address)):
+        assert result.exit_code == 2, result.exception
+        assert "must be https://HOST" in " ".join(result.output.split())
+    assert newcomer.sandbox.calls.last() == []
+
+
+def test_the_token_of_vault_login_will_do(newcomer: Newcomer) -> None:
+    login = newcomer.folder / ".vault-token"
+    login.write_text(newcomer.sandbox.vault_token)
+    newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
+    assert newcomer.call(VAULT_TOKEN=None).exit_code == 0
+    assert newcomer.sandbox.vault_token not in newcomer.file.read_text()
+    assert newcomer.rotator("plan", VAULT_TOKEN=None).exit_code == 0
+
+
+def test_quotes_around_variables_are_no_part_of_them(newcomer: Newcomer) -> None:
+    """`docker run --env-file` keeps them."""
+    newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
+    names = ("VAULT_ADDR", "VAULT_TOKEN", VARIABLE)
+    in_quotes: dict[str, str | None] = {name: f'"{newcomer.environment[name]}"' for name in names}
+    result = newcomer.call(**in_quotes, VAULT_NAMESPACE='""')
+    assert result.exit_code == 0, result.output
+    assert load(newcomer.file).vault.address == newcomer.sandbox.vault_url
+    assert newcomer.rotator("plan", **in_quotes).exit_code == 0
+
+
+def test_keys_of_another_rotator_get_no_target(newcomer: Newcomer) -> None:
+    other = newcomer.make_key(str(Marker("staging", "f" * 16, "search", "1" * 16)))
+    newcomer.sandbox.vault.write("apps/search", {"KEY": other})
+    newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
+    result = newcomer.call()
+    assert [each.name for each in load(newcomer.file).targets] == ["billing"]
+    assert "secret/apps/search, field KEY has a key of another rotator" in result.stdout
+
+
+def test_an_installation_that_is_there_goes_on(newcomer: Newcomer) -> None:
+    newcomer.sandbox.vault.write("apps/billing-api-2", {"KEY": newcomer.make_key()})
+    assert newcomer.call().exit_code == 0
+    text = (
+        newcomer.file.read_text()
+        .replace('"billing-api-2"', '"billing"')
+        .replace('"main"', '"prod"')
+    )
+    newcomer.file.write_text(text)
+    assert newcomer.rotator("run", "--once").exit_code == 0
+    assert newcomer.rotator("rotate", "billing").exit_code == 0
+    newcomer.file.unlink()
+    result = newcomer.call("secret/apps")
+    assert result.exit_code == 0, result.output
+    config = load(newcomer.file)
+    assert (config.instance, config.vault.state) == ("prod", "secret/rotator")
+    assert [each.name for each in config.targets] == ["billing"]
+    assert newcomer.rotator("status").exit_code == 0
+    assert "continues with it" in " ".join(result.stdout.split())
+
+
+def test_other_engines_and_folders_of_others_are_named_with_what_to_type(
+    newcomer: Newcomer,
+) -> None:
+    vault = newcomer.sandbox.vault
+    vault.write("apps/billing", {"KEY": newcomer.make_key()})
+    vault.write("hr/payroll", {"KEY": "x"})
+    rights = {
+        "secret/metadata/": {"list"},
+        "secret/metadata/apps/*": {"list"},
+        "secret/data/apps/*": {"read"},
+    }
+    vault.add_policy("few", rights)
+    result = newcomer.call(VAULT_TOKEN=vault.add_token(("few",)))
+    told = " ".join(result.stdout.split())
+    assert result.exit_code == 0, result.output
+    assert "type `rotator init secret/hr/NAME`" in told
+    assert "vault secrets enable -path=rotator kv-v2" in told
+    assert "Your token may not write secret/apps/billing" in told
+    refused = newcomer.call("database/creds", "--yes", **elsewhere(newcomer))
+    assert refused.exit_code == 2
+    assert "is in no engine that your token may use; there are secret/" in refused.output
+
+
+def test_rotators_own_data_is_never_where_a_target_is(newcomer: Newcomer) -> None:
+    newcomer.sandbox.vault.write("rotator", {"KEY": newcomer.make_key()})
+    assert newcomer.call().exit_code == 0
+    config = load(newcomer.file)
+    assert (config.vault.state, config.targets[0].secret.path) == (
+        "secret/rotator-2",
+        "secret/rotator",
+    )
+    assert newcomer.rotator("run", "--once").exit_code == 0
+
+
+def test_a_key_in_two_places_gets_one_of_its_own_by_the_command_that_is_shown(
+    newcomer: Newcomer,
+) -> None:
+    key = newcomer.make_key(limit=5.0)
+    newcomer.sandbox.vault.write("apps/billing", {"KEY": key})
+    newcomer.sandbox.vault.write("apps/chat", {"KEY": key})
+    (command,) = re.findall("`rotator (rotate .+?)`", newcomer.call().stdout)
+    assert newcomer.rotator("run", "--once").exit_code == 3
+    assert newcomer.rotator(*command.split()).exit_code == 0
+    result = newcomer.rotator("status")
+    assert result.exit_code == 0, result.output
+
+
+def elsewhere(newcomer: Newcomer) -> dict[str, str]:
+    """Have the next call write another file."""
+    newcomer.file = newcomer.folder / "other.toml"
+    return {}
+
+
+@pytest.mark.parametrize("how", ["vault is gone", "Ctrl-C"])
+def test_an_interrupted_search_keeps_what_it_found_and_can_go_on(
+    newcomer: Newcomer, how: str
+) -> None:
+    vault = newcomer.sandbox.vault
+    for number in range(600):
+        vault.write(f"apps/{number:03}", {"KEY": "x"})
+    for number in (0, 599):
+        vault.write(f"apps/{number:03}", {"KEY": newcomer.make_key()})
+    program = str(Path(sys.executable).with_name("rotator"))
+    words = [program, "--config", str(newcomer.file), "init", "--base-url"]
+    environment = {name: each for name, each in newcomer.environment.items() if each is not None}
+    process = subprocess.Popen(
+        [*words, newcomer.sandbox.openrouter_url],
+        env={"PATH": os.environ["PATH"], **environment},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
+    read = partial(newcomer.sandbox.calls.count, "vault", "GET", "/v1/secret/data/apps/*")
+    eventually(lambda: read() > 100, "it reads")
+    if how == "Ctrl-C":
+        process.send_signal(signal.SIGINT)
+    else:
+        vault.sealed = True
+    _, said = process.communicate(timeout=240)
+    assert process.returncode == 1, said
+    assert [each.name for each in load(newcomer.file).targets] == ["000"]
+    assert "goes on there" in " ".join(newcomer.file.read_text().split())
+    (more,) = re.findall("`rotator --config (.+) init (--from .+)` goes on", said)
+    vault.sealed = False
+    newcomer.file = Path(more[0])
+    result = newcomer.call(*more[1].split())
+    assert result.exit_code == 0, result.output
+    assert [each.name for each in load(newcomer.file).targets] == ["599"]
+    assert 600 <= read() < 800  # and a few tries while Vault was away
+
+
+def test_on_a_terminal_it_asks_for_what_is_missing(newcomer: Newcomer) -> None:
+    newcomer.sandbox.vault.write("apps/billing", {"KEY": "not a key"})
+    program = str(Path(sys.executable).with_name("rotator"))
+    words = [program, "--config", str(newcomer.file), "init", "--base-url"]
+    master, slave = pty.openpty()
+    process = subprocess.Popen(
+        [*words, newcomer.sandbox.openrouter_url],
+        env={"PATH": os.environ["PATH"], "HOME": str(newcomer.folder), "TERM": "xterm"},
+        stdin=slave,
+        stdout=slave,
+        stderr=slave,
+        start_new_session=True,
+    )
+    os.close(slave)
+    shown = ""
+    for question, answer in (
+        ("Vault's address", newcomer.sandbox.vault_url),
+        ("Your Vault token", newcomer.sandbox.vault_token),
+        ("The management key", newcomer.sandbox.management_key),
+        ("Which secret should get a first key? [secret/apps/openrouter]", ""),
+        ("rotator run", None),
+    ):
+        while question not in " ".join(shown.split()) or not shown.rstrip(" ").endswith(
+            (":", "\n")
+        ):
+            assert select.select([master], [], [], 30)[0], shown
+            shown += os.read(master, 65536).decode()
+        if answer is not None:
+            os.write(master, f"{answer}\n".encode())
+    with suppress(OSError):  # the other end is closed
+        while part := os.read(master, 65536):
+            shown += part.decode()
+    os.close(master)
+    assert process.wait(30) == 0, shown
+    assert newcomer.sandbox.vault_token not in shown
+    assert newcomer.sandbox.management_key not in shown
+    assert "export VAULT_TOKEN" in shown
+    assert [each.name for each in load(newcomer.file).targets] == ["openrouter"]
+    kept = newcomer.folder / ".config/rotator/management-key"
+    assert kept.read_text().strip() == newcomer.sandbox.management_key
+    assert stat.S_IMODE(kept.stat().st_mode) == 0o600
+    assert f'management_key = {{ file = "{kept}" }}' in newcomer.file.read_text()
+
+
+POLICY = """
+path "ONE/metadata/*" { capabilities = ["list", "read"] }
+path "ONE/data/*" { capabilities = ["create", "read", "update"] }
+path "ONE/data/hr/*" { capabilities = ["deny"] }
+path "TWO/metadata/*" { capabilities = ["list", "read"] }
+path "TWO/metadata/closed" { capabilities = ["deny"] }
+path "TWO/data/*" { capabilities = ["read", "update"] }
+"""
+
+
+@pytest.mark.long
+def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
+    tmp_path: Path, real_vault: VaultServer
+) -> None:
+    one, two = (f"{word}-{uuid.uuid4().hex[:8]}" for word in ("apps", "teams"))
+    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    draw = random.Random(3)
+    with Sandbox(seed=7, with_vault=False) as sandbox:
+        newcomer = Newcomer(tmp_path, sandbox, vault=real_vault.address)
+        paths = [
+            f"{draw.choice(('hr', 'closed', 'a', 'b/c', 'd'))}/{number}" for number in range(1000)
+        ]
+        hidden = {"hr": one, "closed": two}
+        places = [(two if number % 2 else one, path) for number, path in enumerate(paths)]
+        open_ = [each for each in places if hidden.get(each[1].split("/")[0]) != each[0]]
+        keys = {
+            place: (f'field {number}: "quoted"', newcomer.make_key(limit=5.0))
+            for number, place in enumerate(draw.sample(open_, 12))
+        }
+        for mount in (one, two):
+            hands.sys.enable_secrets_engine("kv", mount, options={"version": "2"})
+
+        def write(place: tuple[str, str]) -> None:
+            field, value = keys.get(place, ("PASSWORD", "x"))
+            hands.secrets.kv.v2.create_or_update_secret(
+                place[1], {"USER": "app", field: value}, mount_point=place[0]
+            )
+
+        eventually(lambda: _written(write, places[0]), "the engines are ready")
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(write, places))
+        hands.sys.create_or_update_policy(one, POLICY.replace("ONE", one).replace("TWO", two))
+        made = hands.auth.token.create(policies=[one], ttl="1h")
+        newcomer.environment["VAULT_TOKEN"] = made["auth"]["client_token"]
+        before = sandbox.account.all_keys()
+
+        first = newcomer.shell(f"rotator init --base-url {sandbox.openrouter_url}")
+        (setting,) = re.findall("^  (export ROTATOR_CONFIG=.+)$", first, re.MULTILINE)
+        plan = newcomer.shell(f"{setting}; rotator plan --all")
+        assert "12 targets: 12 ok" in plan
+        assert sandbox.account.all_keys() == before
+        config = load(newcomer.file)
+        assert {str(each.secret) for each in config.targets} == {
+            f"{mount}/{path}#{field}" for (mount, path), (field, _) in keys.items()
+        }
+        daemon = newcomer.start(f"{setting}; exec rotator run")
+        taken_over = partial(newcomer.shell, f"{setting}; rotator status --json")
+        try:
+            eventually(lambda: taken_over().count('"served":{"hash"') == 12, "it has every key")
+            newcomer.shell(f"{setting}; rotator rotate {config.targets[0].name}")
+        finally:
+            daemon.terminate()
+            daemon.communicate(timeout=240)
+        assert len(sandbox.account.all_keys()) == len(before) + 1
+    for mount in (one, two):
+        hands.sys.disable_secrets_engine(mount)
+    hands.adapter.close()
+
+
+def _written(write: Callable[[tuple[str, str]], None], place: tuple[str, str]) -> bool:
+    """Vault needs a moment for a new engine."""
+    try:
+        write(place)
+    except hvac.exceptions.InvalidRequest:
+        return False
+    return True

@@ -1,0 +1,169 @@
+"""The shapes of ``--json`` are those that docs/json-samples.json shows."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+from rotator.cli import exits
+from rotator.cli.root import cli
+from sandbox.faults import Fault, FaultKind
+from tests.compatibility import api_snapshot
+from tests.compatibility.stored_state import fixtures_of
+from tests.integration.daemon.test_members import GROUP
+from tests.support.paths import ROOT
+from tests.support.stand import DUE, Stand, eventually
+
+PAGE = ROOT / "docs" / "json.md"
+CHANGES = (ROOT / "CHANGELOG.md").read_text()
+SHOWN = api_snapshot.documents()
+FIRST_RELEASE = json.loads((fixtures_of("1") / "api.json").read_text())
+OLD_FIELDS = {
+    "leader", "targets[].request", "targets[].steps", "retired",
+    "first_broken", "problems[].where", "tears", "open", "files",
+    *(f"chains[].{it}" for it in ("first_line", "first_seq", "last_seq", "first_ts", "last_ts", "prev", "start")),
+}  # fmt: skip
+"""What only scripts for the first release need: no sample shows it."""
+OLD_WORDS = [
+    row.split(" | ")
+    for row in re.findall(
+        r"^\| `.*",
+        CHANGES.partition("\n### Names of the first release\n")[2].partition("\nAlert")[0],
+        re.MULTILINE,
+    )
+]
+
+
+def assert_same_shape(real: Any, shown: Any, place: str = "") -> None:
+    """The same fields everywhere but for old names, and where both have a value, of the same kind."""
+    if real is None or shown is None:
+        return
+    assert type(real) is type(shown), place
+    if isinstance(real, dict):
+        fields = {name: f"{place}.{name}".lstrip(".") for name in real}
+        assert [name for name in real if fields[name] not in OLD_FIELDS] == list(shown), place
+        for name in shown:
+            assert_same_shape(real[name], shown[name], fields[name])
+    elif isinstance(real, list) and shown:
+        for value in real:
+            assert_same_shape(value, shown[0], f"{place}[]")
+
+
+def test_every_command_that_takes_json_is_shown_and_no_other() -> None:
+    """What several commands of a group print in the same shape is shown once, under its name."""
+    found = (name for name, options in api_snapshot.commands(cli, "rotator") if "--json" in options)
+    names = [name.removeprefix("rotator ").replace("run", "run --once") for name in found]
+    shown = {name if name in SHOWN else name.rpartition(" ")[0] for name in names}
+    assert shown == set(SHOWN)
+
+
+def test_the_table_of_exit_codes_has_each() -> None:
+    codes = {code for code in vars(exits).values() if type(code) is int}
+    rows = re.findall(r"^\| (\d+) \|", PAGE.read_text(), re.MULTILINE)
+    assert {int(code) for code in rows} == codes
+
+
+def test_what_is_printed_has_the_shape_that_is_shown(stand: Stand) -> None:
+    stand.write(["billing-api", "foreign"], more=GROUP)
+    stand.put("not of this account", "foreign")
+    assert_same_shape(stand.document("run", "--once", code=3), SHOWN["run --once"])
+    assert_same_shape(stand.document("rotate", "billing-api"), SHOWN["rotate"])
+    assert_same_shape(stand.document("rotate", "foreign", code=3), SHOWN["rotate"])
+    stand.call("hold", "billing-api", "--why", "lunch")
+    status = stand.document("status", code=3)
+    assert_same_shape(status, SHOWN["status"])
+    assert [each["name"] for each in status["targets"]] == ["foreign", "billing-api"]
+    assert status["targets"][1]["retiring"]
+    assert status["targets"][1]["hold"]
+    assert status["targets"][0]["findings"]
+    assert_same_shape(stand.document("plan", code=3), SHOWN["plan"])
+    assert_same_shape(stand.document("history"), SHOWN["history"])
+    assert_same_shape(stand.document("keys"), SHOWN["keys"])
+    assert_same_shape(stand.document("spend"), SHOWN["spend"])
+    assert_same_shape(stand.document("check", code=3), SHOWN["check"])
+    assert_same_shape(stand.document("adopt", "billing-api"), SHOWN["adopt"])
+    assert_same_shape(stand.document("member", "add", "acme"), SHOWN["member"])
+    assert_same_shape(stand.document("member", "list"), SHOWN["member list"])
+    assert_same_shape(stand.document("adopt", "foreign", code=3), SHOWN["adopt"])
+    assert stand.document("vault-policy")["path"].keys() >= SHOWN["vault-policy"]["path"].keys()
+    assert_same_shape(stand.document("rollback", "billing-api"), SHOWN["rollback"])
+    assert_same_shape(stand.document("rollback", "foreign", code=3), SHOWN["rollback"])
+    assert_same_shape(stand.document("retire", "billing-api"), SHOWN["retire"])
+    assert_same_shape(stand.document("audit", "verify", str(stand.audit)), SHOWN["audit verify"])
+    lines = stand.audit.read_text().splitlines(keepends=True)
+    stand.audit.write_text("".join(lines[:3] + lines[4:]) + "torn")
+    broken = stand.document("audit", "verify", str(stand.audit), code=1)
+    assert_same_shape(broken, SHOWN["audit verify"])
+    assert broken["problems"]
+
+
+def test_a_target_that_is_unreachable_has_the_same_shape(stand: Stand) -> None:
+    stand.write(["billing-api", "denied"])
+    stand.call("run", "--once")
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path="*/apps/denied", status=503, count=None)
+    )
+    status = stand.document("status", code=1)
+    assert_same_shape(status, SHOWN["status"])
+    assert [each["state"] for each in status["targets"]] == ["unreachable", "ok"]
+    assert "injected fault" in status["targets"][0]["failure"]["detail"]
+    plan = stand.document("plan", code=1)
+    assert_same_shape(plan, SHOWN["plan"])
+    assert "injected fault" in plan["targets"][0]["error"]
+
+
+def test_where_vault_cannot_be_asked_at_all_there_is_no_document(stand: Stand) -> None:
+    stand.sandbox.vault.sealed = True
+    result = stand.call("status", "--json")
+    assert result.exit_code == 1
+    assert result.stdout == ""
+    assert "sealed" in result.stderr
+
+
+def test_a_due_target_shows_what_would_be_done(stand: Stand) -> None:
+    stand.call("run", "--once")
+    stand.write(policy=DUE)
+
+    def change() -> str | None:
+        found: str | None = stand.document("plan")["targets"][0]["change"]
+        return found
+
+    assert eventually(change, "it is due") == SHOWN["plan"]["targets"][0]["change"]
+
+
+def test_each_word_of_the_first_release_exists_or_is_in_the_table_of_old_ones() -> None:
+    old = {word for row in OLD_WORDS for word in re.findall(r"`(\w+)`", row[1])}
+    for kind, released in FIRST_RELEASE["words"].items():
+        assert set(released) - set(api_snapshot.words(*api_snapshot.WORDS[kind])) <= old, kind
+
+
+def test_the_word_that_took_the_place_of_an_old_one_exists() -> None:
+    words = {word for where in api_snapshot.WORDS.values() for word in api_snapshot.words(*where)}
+    for _, old, today in OLD_WORDS:
+        assert set(re.findall(r"`(\w+)`", today)) <= words, old
+
+
+def test_with_the_trail_on_standard_output_each_line_there_is_json(stand: Stand) -> None:
+    stand.write(audit="-")
+    told = []
+    for words in (
+        ("run", "--once"),
+        ("hold", "billing-api", "--why", "look"),
+        ("release", "billing-api"),
+        ("rotate", "billing-api"),
+        ("rollback", "billing-api"),
+        ("adopt", "billing-api"),
+        ("retire", "billing-api"),
+    ):
+        result = stand.run(*words)
+        assert result.returncode == 0, result.stderr
+        lines = [json.loads(line) for line in result.stdout.splitlines()]
+        assert {"process.start"} <= {line["event"] for line in lines}
+        told.append(result.stderr)
+    assert "billing-api: ok" in told[0]
+    assert "billing-api is on hold: look" in told[1]
+    assert " -> " in told[3]
+    result = stand.run("status", "billing-api")
+    assert result.stdout.startswith("billing-api: ok")
+    assert result.stderr == ""

@@ -1,0 +1,231 @@
+"""``rotator keys``: right to the cent, with nothing but the management key."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import random
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+from rotator.cli.root import cli
+from rotator.cli.show.management_key import VARIABLE
+from rotator.core.account.marker import Marker
+from sandbox.faults import Fault, FaultKind
+from sandbox.server import Sandbox
+from tests.support.stand import Stand, Times, untouched_logs
+
+
+def call(sandbox: Sandbox, *words: str) -> Result:
+    """Run the command with the management key in the environment, and no configuration."""
+    with untouched_logs():
+        return CliRunner().invoke(
+            cli,
+            ["keys", "--base-url", sandbox.openrouter_url, *words],
+            env={VARIABLE: sandbox.management_key, "ROTATOR_CONFIG": None},
+            prog_name="rotator",
+        )
+
+
+def make(sandbox: Sandbox, name: str, **other: Any) -> str:
+    """Make a key in the console, and return its hash."""
+    bearer = f"Bearer {sandbox.management_key}"
+    made = sandbox.account.create_key(bearer, {"name": name, **other})
+    return str(made["data"]["hash"])
+
+
+def test_the_inventory_of_a_large_account_is_right_to_the_cent() -> None:
+    draw = random.Random(1)
+    with Sandbox(seed=1) as sandbox:
+        account = sandbox.account
+        second = account.add_workspace("Research", "research")
+        for number in range(2500):
+            where = {"workspace_id": second} if number % 5 == 0 else {}
+            limit = {"limit": 20.0, "limit_reset": "monthly"} if number % 3 else {}
+            key = make(sandbox, f"key {number}", **where, **limit)
+            account.spend(key, draw.randrange(2500) / 100, byok=0.5)
+        result = call(sandbox, "--json")
+        calls = sandbox.calls.count("openrouter")
+        books = {key["hash"]: key for key in account.all_keys() if not key["management"]}
+    assert result.exit_code == 0, result.output
+    found = {key["hash"]: key for key in json.loads(result.stdout)["keys"]}
+    assert found.keys() == books.keys()
+    assert calls <= 2500 / 100 + 5
+    for key_hash, key in found.items():
+        book = books[key_hash]
+        assert key["spent_this_month"] == pytest.approx(book["usage_monthly"], abs=0.001)
+        left = book["limit_remaining"]
+        assert key["can_spend"] == (None if left is None else pytest.approx(max(0, left)))
+        assert key["workspace"] == ("Research" if book["workspace_id"] == second else "Default")
+
+
+def test_a_person_sees_the_biggest_spender_first_and_three_sentences() -> None:
+    times = Times()
+    times.shift = -timedelta(days=100)
+    with Sandbox(now=times) as sandbox:
+        make(sandbox, "forgotten")
+        times.shift = timedelta()
+        small, big = make(sandbox, "small", limit=5.0), make(sandbox, "big", limit=1000.0)
+        sandbox.account.spend(small, 1.0)
+        sandbox.account.spend(big, 234.5)
+        sandbox.account.set_disabled(small, disabled=True)
+        result = call(sandbox)
+        idle = call(sandbox, "--idle", "90d")
+        unlimited = call(sandbox, "--unlimited")
+    lines = result.stdout.splitlines()
+    assert [line.split()[1] for line in lines[:4]] == ["NAME", "big", "small", "forgotten"]
+    assert "$234.50" in lines[1]
+    assert "$765.50" in lines[1]
+    assert lines[2].endswith("disabled")
+    assert lines[-3:] == [
+        "The account has 3 keys; 2 can be used.",
+        "They spent $235.50 this month, and could still spend $765.50; 1 more has no limit.",
+        "Unused for 90d: 1 of the working keys; see `rotator keys --idle 90d`.",
+    ]
+    assert idle.stdout.splitlines()[:2] == unlimited.stdout.splitlines()[:2]
+    assert "forgotten" in idle.stdout
+    assert "big" not in idle.stdout
+
+
+def test_no_name_is_a_formula_in_the_table_for_a_spreadsheet() -> None:
+    with Sandbox() as sandbox:
+        make(sandbox, '=HYPERLINK("http://evil")')
+        result = call(sandbox, "--csv")
+    (row,) = csv.DictReader(io.StringIO(result.stdout))
+    assert row["name"] == '\'=HYPERLINK("http://evil")'
+    assert row["can_spend"] == ""
+
+
+def test_the_management_key_may_be_in_a_file(tmp_path: Path) -> None:
+    with Sandbox() as sandbox:
+        file = tmp_path / "key"
+        file.write_text(sandbox.management_key + "\n")
+        words = ["keys", "--base-url", sandbox.openrouter_url, "--key-file", str(file)]
+        with untouched_logs():
+            result = CliRunner().invoke(cli, words, prog_name="rotator")
+    assert result.exit_code == 0, result.output
+    assert "The account has 0 keys" in result.stdout
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        ((), f"set {VARIABLE}, or name a file with --key-file"),
+        (("--base-url", "http://example.com"), "must begin with https://"),
+        (("--idle", "90"), "a duration is"),
+    ],
+)
+def test_a_mistake_says_what_to_type(words: tuple[str, ...], told: str) -> None:
+    result = CliRunner().invoke(cli, ["keys", *words], env={"ROTATOR_CONFIG": None})
+    assert result.exit_code == 2
+    assert told in " ".join(result.output.split())
+
+
+def test_with_a_configuration_it_says_whose_key_it_is(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    stand.call("rotate", "billing-api")
+    unknown = make(stand.sandbox, "by hand")
+    found = {key["hash"]: key for key in stand.document("keys")["keys"]}
+    assert (found[stand.served()]["target"], found[stand.served()]["role"]) == (
+        "billing-api",
+        "served",
+    )
+    assert (found[old]["target"], found[old]["role"]) == ("billing-api", "old")
+    assert (found[unknown]["target"], found[unknown]["role"]) == (None, "unknown")
+    stand.write(["other"])
+    found = {key["hash"]: key for key in stand.document("keys")["keys"]}
+    assert (found[old]["target"], found[old]["role"]) == ("billing-api", "left_behind")
+
+
+def test_a_key_that_nobody_needs_is_switched_off_and_on_again(stand: Stand) -> None:
+    stand.call("run", "--once")
+    unknown = make(stand.sandbox, "by hand")
+    assert stand.call("keys", "disable", unknown[:12]).exit_code == 0
+    assert not stand.sandbox.account.works(unknown)
+    assert stand.call("keys", "enable", unknown[:12]).exit_code == 0
+    assert stand.sandbox.account.works(unknown)
+    told = [
+        (each["event"], each["phase"]) for each in stand.events() if each["key_hash"] == unknown
+    ]
+    changes = [each for each in told if each[0].startswith("key.")]
+    assert changes == [
+        ("key.disable", "intent"),
+        ("key.disable", "outcome"),
+        ("key.enable", "intent"),
+        ("key.enable", "outcome"),
+    ]
+    assert told.count(("operator.command", "outcome")) == 2
+
+
+def test_a_key_of_another_installation_is_left_as_it_is(stand: Stand) -> None:
+    stand.call("run", "--once")
+    other = make(stand.sandbox, str(Marker("prod", "f" * 16, "billing-api", "1" * 16)))
+    refused = stand.call("keys", "disable", other[:12])
+    assert refused.exit_code == 1
+    assert "another installation of rotator made it, for billing-api" in refused.stderr
+    assert stand.sandbox.account.works(other)
+
+
+def test_a_key_that_a_target_uses_is_left_as_it_is(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    stand.call("rotate", "billing-api")
+    for key, told in ((stand.served(), "serves it"), (old, "is an old key of billing-api")):
+        result = stand.call("keys", "disable", key)
+        assert result.exit_code == 1
+        assert told in result.stderr
+        assert stand.sandbox.account.works(key)
+
+
+def test_while_a_target_cannot_be_read_no_key_is_switched_off(stand: Stand) -> None:
+    stand.call("run", "--once")
+    unknown = make(stand.sandbox, "by hand")
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path="*/apps/billing-api", status=503, count=None)
+    )
+    result = stand.call("keys", "disable", unknown)
+    assert result.exit_code == 1
+    assert "billing-api could not be read, and may use it" in result.stderr
+    assert stand.sandbox.account.works(unknown)
+
+
+def test_an_ordinary_key_is_refused_with_what_to_do(tmp_path: Path) -> None:
+    with Sandbox() as sandbox:
+        bearer = f"Bearer {sandbox.management_key}"
+        file = tmp_path / "key"
+        for key in (sandbox.account.create_key(bearer, {"name": "x"})["key"], "sk-or-unknown"):
+            file.write_text(key)
+            result = call(sandbox, "--key-file", str(file))
+            assert result.exit_code == 3
+            assert result.stderr.count("rotator: ") == 1
+            assert "https://openrouter.ai/settings/management-keys" in result.stderr
+            assert key not in result.output
+
+
+def test_a_key_that_may_not_ask_for_workspaces_lists_the_default_one() -> None:
+    with Sandbox() as sandbox:
+        make(sandbox, "notebook")
+        fault = Fault(
+            kind=FaultKind.ERROR, api="openrouter", path="*/workspaces", status=403, count=None
+        )
+        sandbox.faults.add(fault)
+        result = call(sandbox)
+    assert result.exit_code == 0
+    assert "only one workspace is listed" in result.stderr
+    assert "The account has 1 key" in result.stdout
+
+
+def test_a_key_that_a_damaged_ledger_may_remember_is_left_as_it_is(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    stand.call("rotate", "billing-api")
+    stand.sandbox.vault.write("rotator/targets/billing-api", {"schema": 99})
+    result = stand.call("keys", "disable", old, "--yes")
+    assert result.exit_code == 1
+    assert "billing-api could not be read, and may use it" in result.output

@@ -1,0 +1,151 @@
+"""Who says that rotator is dead: the sign of life, and what `status` and `check` make of it."""
+
+from __future__ import annotations
+
+import fcntl
+import re
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from rotator.adapters.audit import trail
+from rotator.adapters.clock import SystemClock
+from rotator.core.seen.last_run import EVERY, LastRun
+from rotator.engine.records.last_run import DOCUMENT, give_sign
+from rotator.errors import AuditUnavailable
+from tests.integration.daemon.harness import running
+from tests.support.fakes.faults import Kind
+from tests.support.stand import Stand, eventually
+from tests.unit.core.builders import NOW
+from tests.unit.engine.harness import Lab
+
+SIGN = f"rotator/{DOCUMENT}"
+
+
+def lab_without_intents() -> Lab:
+    """Return a lab that lets a process write without an audit event, as this one document is."""
+    lab = Lab()
+    lab.faults.before_each = lambda *_: None
+    return lab
+
+
+def line(stand: Stand, sign: LastRun) -> tuple[str, dict[str, Any]]:
+    """Return what `status` and `check` say of a sign of life. Both must exit with 0."""
+    stand.sandbox.vault.write(SIGN, sign.to_json())
+    status = stand.call("status")
+    found = [each for each in stand.document("check")["checks"] if each["name"] == "last run"]
+    assert status.exit_code == 0
+    return status.stdout.splitlines()[-1].partition(": ")[2], found[0]
+
+
+def test_status_and_check_say_that_nobody_has_run_since(stand: Stand) -> None:
+    assert "last ran" not in stand.call("status").stdout
+    stand.call("run", "--once")
+    told = stand.call("status").stdout.splitlines()[-1]
+    assert re.fullmatch(r"test at http://[\w.:]+: rotator last ran \d+s ago on [\w.-]+", told)
+    now = stand.sandbox.vault.now()
+    dead = LastRun(now - timedelta(days=3), "web-1", next_at=now - timedelta(days=3) + EVERY)
+    told, checked = line(stand, dead)
+    assert told.startswith("rotator last ran 3d ago on web-1, and not since: start the service")
+    assert checked["warning"]
+    assert "start the service" in checked["hint"]
+    assert not line(stand, LastRun(now - timedelta(hours=26), "web-1"))[1]["warning"]  # each night
+    told, checked = line(stand, LastRun(now, "web-1", records=False, next_at=now + EVERY))
+    assert "cannot write its audit trail" in told
+    assert checked["warning"]
+
+
+def test_who_only_rotates_by_hand_hears_that_nobody_disables_old_keys(stand: Stand) -> None:
+    assert "no run" not in stand.call("status").stdout
+    stand.call("rotate", "--all")
+    assert (
+        "no run of rotator is known, and only a run disables old keys: start"
+        in stand.call("status").stdout
+    )
+    assert stand.document("status")["last_run"] is None
+    (found,) = (each for each in stand.document("check")["checks"] if each["name"] == "last run")
+    assert found["warning"]
+    stand.call("run", "--once")
+    assert "no run" not in stand.call("status").stdout
+
+
+def test_a_daemon_says_so_at_its_start_and_status_shows_it_as_json(stand: Stand) -> None:
+    with running(stand):
+        eventually(lambda: SIGN in stand.sandbox.vault.secrets, "it gave its sign of life")
+        shown = stand.document("status")["last_run"]
+        assert shown["records"]
+        assert shown["next_at"] > shown["at"]
+        assert len(stand.sandbox.vault.secrets[SIGN]) == 1
+        assert "rotator runs on" in stand.call("status").stdout
+    assert "rotator last ran" in stand.call("status").stdout
+
+
+def test_who_changed_the_file_hears_that_the_daemon_has_the_old_one(stand: Stand) -> None:
+    """It must be told to read its file again, and not everybody knows that."""
+    with running(stand) as daemon:
+        eventually(lambda: SIGN in stand.sandbox.vault.secrets, "it gave its sign of life")
+        text = stand.path.read_text()
+        stand.path.write_text(f"# a remark changes nothing\n{text}")
+        assert "than this file has" not in stand.call("plan").stdout
+        stand.path.write_text(text.replace('name = "billing-api"', 'name = "billing"'))
+        for command in ("plan", "status", "check"):
+            assert "reload it there (`systemctl reload rotator`" in stand.call(command).stdout
+        daemon.reload()
+        eventually(lambda: "than this file has" not in stand.call("plan").stdout, "it has told")
+
+
+def test_several_processes_write_no_more_often_than_one() -> None:
+    lab = lab_without_intents()
+
+    def written() -> int:
+        return lab.context.ledgers.read(DOCUMENT).version
+
+    give_sign(lab.context, rules="", comes_again=False)
+    assert (
+        give_sign(lab.context, rules="", comes_again=True) == EVERY.total_seconds()
+    )  # now one comes again
+    assert written() == 2
+    lab.clock.advance(timedelta(minutes=2))
+    assert 0 < give_sign(lab.context, rules="", comes_again=True) <= 180
+    give_sign(lab.context, rules="", comes_again=False)
+    assert written() == 2
+    lab.clock.advance(timedelta(minutes=3))
+    give_sign(lab.context, rules="", comes_again=True)
+    assert written() == 3
+
+
+def test_a_trail_that_cannot_be_written_is_said_at_once() -> None:
+    lab = lab_without_intents()
+    give_sign(lab.context, rules="", comes_again=True)
+    lab.faults.choose = lambda service, _name, _acts: Kind.ERROR if service == "audit" else None
+    give_sign(lab.context, rules="", comes_again=True)
+    document = lab.context.ledgers.read(DOCUMENT).document
+    assert document is not None
+    assert document["records"] is False
+
+
+def test_a_full_disk_and_a_lock_are_found_without_writing(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stand.call("run", "--once")
+    before = stand.audit.read_bytes()
+    sink = trail.FileAuditTrail(stand.audit, instance="test", clock=SystemClock())
+    sink.check()
+    monkeypatch.setattr(trail, "PATIENCE", 0.05)
+    with stand.audit.open("rb") as other:
+        fcntl.flock(other, fcntl.LOCK_EX)
+        with pytest.raises(AuditUnavailable, match="lock"):
+            sink.check()
+    monkeypatch.setattr(trail, "is_full", lambda _: True)
+    with pytest.raises(AuditUnavailable, match="No space left"):
+        sink.check()
+    sink.close()
+    assert stand.audit.read_bytes() == before
+
+
+def test_a_damaged_sign_of_life_is_none(stand: Stand) -> None:
+    for document in ({}, {"at": 3}, {"at": "soon", "host": "x", "next_at": None}):
+        stand.sandbox.vault.write(SIGN, document)
+        assert stand.document("status")["last_run"] is None
+    assert LastRun.from_json(LastRun(NOW, "a").to_json()) == LastRun(NOW, "a")

@@ -1,0 +1,81 @@
+"""The server is dead, and config.toml was only there. Vault and OpenRouter have all else."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from rotator.config import load
+from sandbox.server import Sandbox
+from tests.integration.cli.test_init import Newcomer
+
+CUSTOMERS = """
+[[group]]
+name = "clients"
+members = ["secret/clients", "secret/more"]
+secret = "secret/keys/{member}/llm"
+field = "KEY"
+key = { limit = 5.0, limit_reset = "monthly" }
+
+[group.plan.pro]
+limit = 50.0
+"""
+LIMITS = {"acme": 5.0, "beta": 50.0, "gamma": 5.0, "llm": 5.0}
+
+
+@pytest.fixture
+def newcomer(tmp_path: Path) -> Iterator[Newcomer]:
+    """Somebody whose rotator looks after an application and four customers on two lists, one with a plan."""
+    with Sandbox(seed=7) as sandbox:
+        newcomer = Newcomer(tmp_path, sandbox)
+        sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key(limit=50.0)})
+        assert newcomer.call("secret/apps").exit_code == 0
+        sandbox.vault.write("clients", {"acme": {}, "beta": {"plan": "pro"}, "gamma": {}})
+        sandbox.vault.write("more", {"llm": {}})
+        newcomer.file.write_text(newcomer.file.read_text() + CUSTOMERS)
+        assert newcomer.rotator("run", "--once").exit_code == 0
+        assert limits(newcomer) == LIMITS
+        yield newcomer
+
+
+def limits(newcomer: Newcomer) -> dict[str, float]:
+    """Return the monthly limit of each customer's newest key."""
+    return {
+        key["name"].split("/")[4]: key["limit"]
+        for key in sorted(newcomer.sandbox.account.all_keys(), key=lambda key: key["created_at"])
+        if "/clients/" in key["name"] and key["limit_reset"] == "monthly"
+    }
+
+
+def test_a_new_configuration_continues_with_all_customers_as_they_are(newcomer: Newcomer) -> None:
+    newcomer.file.unlink()
+    before = newcomer.sandbox.account.all_keys()
+    result = newcomer.call()
+    assert result.exit_code == 0, result.output
+    assert "with 1 target and 1 group of customers" in " ".join(result.output.split())
+    (group,) = load(newcomer.file).groups
+    assert group.members == ("secret/clients", "secret/more")
+    assert group.secret == "secret/keys/{member}/llm"
+    told = newcomer.rotator("run", "--once").output
+    assert (
+        "the plan pro is gone from the configuration, so beta keep what it last gave: add it"
+        in told
+    )
+    assert newcomer.sandbox.account.all_keys() == before
+    newcomer.sandbox.vault.write("clients", {"acme": {}, "beta": {"plan": "pro"}, "new": {}})
+    newcomer.rotator("run", "--once")
+    for name in LIMITS:
+        assert newcomer.rotator("rotate", f"clients/{name}").exit_code == 0
+    assert limits(newcomer) == {**LIMITS, "new": 5.0}
+
+
+def test_customers_whose_table_is_missing_are_named(newcomer: Newcomer) -> None:
+    for word in ("status", "plan", "check"):
+        assert "No [[group]]" not in newcomer.rotator(word).output
+    newcomer.file.write_text(newcomer.file.read_text().replace(CUSTOMERS, ""))
+    for word in ("status", "plan", "check"):
+        told = newcomer.rotator(word)
+        assert told.exit_code == 0
+        assert "No [[group]] of this file is for clients/acme, clients/beta" in told.output

@@ -1,0 +1,450 @@
+"""Customers by hand: `rotator member`, without a daemon."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from rotator.core.customers.member import SETTINGS
+from sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
+from tests.support.stand import CALM, Stand
+
+
+@pytest.fixture(autouse=True)
+def _group(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP)
+
+
+def test_the_life_of_a_customer(stand: Stand) -> None:
+    made = stand.document("member", "add", "acme", "--limit", "50/day")
+    key = key_of(stand, "acme")
+    assert key is not None
+    assert (made["key"], made["secret"]) == (key["hash"], "secret/keys/acme")
+    assert (key["limit"], key["limit_reset"]) == (50, "daily")
+    assert stand.call("member", "set", "acme", "--limit", "20/month").exit_code == 0
+    same = key_of(stand, "acme")
+    assert same is not None
+    assert (same["hash"], same["limit"], same["limit_reset"]) == (key["hash"], 20, "monthly")
+    for verb, off in (("suspend", True), ("resume", False), ("end", True), ("resume", False)):
+        result = stand.call("member", verb, "acme")
+        assert result.exit_code == 0, result.output
+        assert stand.issued()[key["hash"]]["disabled"] == off
+    listed = stand.document("member", "list")["members"]
+    assert [(each["name"], each["state"], each["limit"]) for each in listed] == [
+        ("acme", "active", 20)
+    ]
+    assert "customers/acme" in stand.call("status", "customers/acme").stdout
+
+
+def test_every_setting_of_a_customer_has_an_option(stand: Stand) -> None:
+    stand.call("member", "add", "acme", "--limit", "50/day", "--policy", "standard")
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "beta", "--plan", "pro")
+    customers = stand.sandbox.vault.read("customers")["data"]
+    assert {*customers["acme"], *customers["beta"]} == {"state", *SETTINGS}
+
+
+def test_the_help_of_an_import_names_every_column(stand: Stand) -> None:
+    told = stand.call("member", "import", "--help").stdout
+    assert {"member", "state", *SETTINGS} <= set(re.findall(r"\w+", told))
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        (["add", "acme"], "exists already"),
+        (["suspend", "other"], "`rotator member add other`"),
+        (["set", "acme"], "--limit or --policy"),
+        (["set", "acme", "--limit", "20/year"], "20/month"),
+        (["set", "acme", "--limit", "1000000"], "limit must be below 1,000,000 US dollars"),
+        (["set", "acme", "--policy", "unknown"], "nothing was changed"),
+        (["add", "a/b"], "the id must have"),
+        (["list", "--group", "unknown"], "there is customers"),
+    ],
+)
+def test_a_mistake_says_what_to_type(stand: Stand, words: list[str], told: str) -> None:
+    patch(stand, acme={})
+    result = stand.call("member", *words)
+    assert result.exit_code == 2
+    assert told in " ".join(result.output.split())
+    assert "(in secret/customers)" not in result.output, "it is in the command"
+    assert stand.sandbox.vault.read("customers")["data"] == {"acme": {}}
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        (["set", "shop", "--limit", "+10"], "shop: the limit is 20 in all now: write 30"),
+        (["set", "shop", "--limit", "-5/never"], "now: write 15 for 5 less"),
+        (["set", "shop", "--limit", "+ $10"], "write 30 for 10 more"),
+        (["set", "shop", "--limit", "+10.25"], "write 30.25 for 10.25 more"),
+        (["set", "shop", "--limit", "-50"], "now: write 0"),
+        (["set", "shop", "--limit", "+1e3"], "must be as in 20, 20/day"),
+        (["set", "shop", "--limit", "+10", "--until", "friday"], "20 in all now: write 30"),
+        (["set", "free", "--limit", "+10"], "free: there is no limit now"),
+        (["add", "new", "--limit", "+10"], "new: the limit is 20 monthly now: write 30"),
+    ],
+)
+def test_a_limit_with_a_sign_is_answered_by_the_sum(
+    stand: Stand, words: list[str], told: str
+) -> None:
+    patch(stand, shop={"limit": 20, "limit_reset": "never"}, free={"limit": "unlimited"})
+    assert stand.call("run", "--once").exit_code == 0
+    before = stand.sandbox.vault.read("customers")["data"]
+    result = stand.call("member", *words)
+    assert (result.exit_code, told in " ".join(result.output.split())) == (2, True), result.output
+    assert stand.sandbox.vault.read("customers")["data"] == before
+
+
+def test_a_mistake_that_others_made_is_named_before_anything_is_changed(stand: Stand) -> None:
+    patch(stand, acme={})
+    assert stand.call("run", "--once").exit_code == 0
+    patch(stand, acme={"limit": "much"})
+    assert stand.call("member", "suspend", "acme").exit_code == 0, "that needs no correct limit"
+    before = stand.sandbox.vault.read("customers")["data"]
+    result = stand.call("member", "resume", "acme")
+    told = " ".join(result.output.split())
+    assert result.exit_code == 2
+    assert "nothing was changed: acme: limit must be a number of US dollars" in told
+    assert "(in secret/customers)" in told
+    assert stand.sandbox.vault.read("customers")["data"] == before
+    assert stand.call("member", "set", "acme", "--limit", "30").exit_code == 0
+    assert stand.call("member", "resume", "acme").exit_code == 0
+    key = key_of(stand, "acme") or {}
+    assert (key["disabled"], key["limit"]) == (False, 30)
+
+
+def spend(stand: Stand, member: str, amount: float) -> None:
+    key = key_of(stand, member)
+    assert key is not None
+    stand.sandbox.account.spend(key["hash"], amount)
+
+
+def test_a_limit_below_what_is_spent_says_until_when_calls_are_refused(stand: Stand) -> None:
+    stand.call("member", "add", "acme")
+    spend(stand, "acme", 15.0)
+    for period, until in (("month", "until [0-9]+ [A-Z][a-z]+"), ("never", "until you raise")):
+        lowered = stand.call("member", "set", "acme", "--limit", f"10/{period}")
+        assert lowered.exit_code == 0
+        assert re.search(f"has spent \\$15.00 of \\$10.00: refused {until}", lowered.stdout)
+        assert re.search(f" nothing {until}", stand.call("member", "list").stdout)
+    raised = stand.call("member", "set", "acme", "--limit", "16")
+    assert "refused" not in raised.stdout
+    assert " $1.00 " in stand.call("member", "list").stdout
+
+
+def test_a_customer_who_is_off_over_the_limit_is_on_again_with_a_higher_one(stand: Stand) -> None:
+    off = GROUP.replace('"monthly"', '"monthly", over_limit = "disable"')
+    stand.write([], policy=CALM, more=off)
+    stand.call("member", "add", "acme")
+    spend(stand, "acme", 15.0)
+    lowered = stand.call("member", "set", "acme", "--limit", "10")
+    assert "has spent $15.00 of $10.00: refused until" in lowered.stdout
+    stand.call("run", "--once")
+    assert (key_of(stand, "acme") or {})["disabled"]
+    assert stand.call("member", "set", "acme", "--limit", "30").exit_code == 0
+    key = key_of(stand, "acme") or {}
+    assert (key["disabled"], key["limit"]) == (False, 30)
+
+
+def test_the_list_says_what_each_key_has_and_does_without_it_if_openrouter_is_away(
+    stand: Stand,
+) -> None:
+    limits = {"acme": "20/never", "monthly": "20/month", "free": "unlimited", "gone": "5/never"}
+    for name, limit in limits.items():
+        stand.call("member", "add", name, "--limit", limit)
+    for name in ("acme", "monthly"):  # a rotation does not give them more
+        spend(stand, name, 18.0)
+        stand.call("rotate", f"customers/{name}")
+    stand.call("member", "end", "gone")
+    listed = stand.document("member", "list")["members"]
+    assert {each["name"]: each["can_spend"] for each in listed} == {
+        "acme": 2.0,
+        "monthly": 2.0,
+        "free": "unlimited",
+        "gone": 0.0,
+    }
+    near = stand.document("member", "list", "--over", "80")["members"]
+    assert [each["name"] for each in near] == ["acme", "monthly"]
+    shown = stand.call("spend", "--over", "80").stdout
+    assert re.search(r"customers/acme .* 90%\n", shown), shown
+    assert "customers/free" not in shown
+    spend(stand, "acme", 1.6)
+    shown = " ".join(stand.call("check", "customers/acme").stdout.split())
+    assert "$0.40 left to spend" in shown
+    assert "lower its max_tokens, or raise the limit" in shown
+    spend(stand, "acme", -1.6)
+    shown = stand.call("member", "list").stdout
+    assert re.search(r"acme +active .*20 in all +90% +\$2.00 ", shown)
+    assert re.search(r"gone +ended .*5 in all +0% +nothing +-", shown)
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", status=503, count=None, path="*")
+    )
+    away = stand.call("member", "list")
+    assert away.exit_code == 0
+    assert "cannot tell what customers can still spend" in away.output
+    assert re.search(r"acme +active .*20 in all +- +\? ", away.stdout)
+
+
+def test_a_list_of_hundreds_asks_openrouter_nothing(stand: Stand) -> None:
+    patch(stand, **{f"c{each}": {} for each in range(201)})
+    stand.sandbox.calls.reset()
+    listed = stand.call("member", "list").stdout
+    assert "`rotator spend customers`" in listed
+    assert stand.sandbox.calls.count("openrouter") == 0
+
+
+def test_who_has_left_comes_back_with_what_is_left_of_the_limit(stand: Stand) -> None:
+    stand.call("member", "add", "acme", "--limit", "20/never")
+    spend(stand, "acme", 18.0)
+    assert stand.call("member", "end", "acme").exit_code == 0
+    added = stand.call("member", "add", "acme")
+    assert added.exit_code == 2
+    assert "`rotator member resume acme`" in " ".join(added.output.split())
+    assert stand.call("member", "resume", "acme").exit_code == 0
+    assert stand.document("member", "list")["members"][0]["can_spend"] == 2.0
+
+
+def test_whom_an_import_leaves_waiting_is_named(stand: Stand) -> None:
+    patch(stand, **{f"c{each}": {} for each in range(8)})
+    assert stand.call("run", "--once").exit_code == 0
+    file = stand.folder / "customers.csv"
+    file.write_text("member,state\n" + "".join(f"c{each},ended\n" for each in range(5)))
+    result = stand.call("member", "import", str(file))
+    assert result.exit_code == 3
+    assert "c0, c1, c2, c3, c4 would be stopped" in result.output
+    assert "`rotator release customers`" in result.output
+
+
+def test_a_customer_on_hold_is_switched_off_all_the_same(stand: Stand) -> None:
+    stand.call("member", "add", "acme")
+    assert stand.call("hold", "customers/acme", "--why", "a test").exit_code == 0
+    suspended = stand.call("member", "suspend", "acme")
+    assert (suspended.exit_code, (key_of(stand, "acme") or {})["disabled"]) == (0, True)
+
+
+def test_a_limit_that_openrouter_refuses_is_not_said_to_be_set(stand: Stand) -> None:
+    stand.call("member", "add", "acme")
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", status=400, count=None, method="PATCH")
+    )
+    refused = stand.call("member", "set", "acme", "--limit", "10", "--timeout", "5s")
+    assert refused.exit_code != 0
+    assert (key_of(stand, "acme") or {})["limit"] == 20
+
+
+def test_the_customers_of_two_groups_are_kept_apart(stand: Stand) -> None:
+    others = GROUP.replace("customers", "partners").replace("secret/keys/", "secret/others/")
+    stand.write([], policy=CALM, more=GROUP + others)
+    for group, name in (("customers", "acme"), ("partners", "bigco")):
+        assert stand.call("member", "add", name, "--group", group).exit_code == 0
+        (listed,) = stand.document("member", "list", "--group", group)["members"]
+        assert listed["name"] == name
+
+
+def test_many_are_imported_at_once_or_not_at_all(stand: Stand) -> None:
+    patch(stand, acme={"limit": 5})
+    file = stand.folder / "customers.csv"
+    file.write_text("member,limit,state\nacme,20,\nbeta,unlimited,suspended\n")
+    shown = stand.call("member", "import", str(file), "--dry-run").stdout
+    assert "acme: limit 5 monthly -> 20 monthly" in shown
+    assert "beta: new, state suspended, limit unlimited" in shown
+    assert stand.sandbox.vault.read("customers")["data"] == {"acme": {"limit": 5}}
+    result = stand.call("member", "import", str(file))
+    assert result.exit_code == 0, result.output
+    assert stand.sandbox.vault.read("customers")["data"] == {
+        "acme": {"limit": 20},
+        "beta": {"limit": "unlimited", "state": "suspended"},
+    }
+    file.write_text("member,limit\nacme,7\nbeta,much\n")
+    result = stand.call("member", "import", str(file))
+    assert result.exit_code == 2
+    assert 'customers.csv:3: "much" in column limit: limit must be' in result.output
+    assert stand.sandbox.vault.read("customers")["data"]["acme"] == {"limit": 20}
+    assert "limit=7" not in stand.audit.read_text(), "nobody asked for what was refused"
+
+
+def test_more_than_vault_takes_are_refused_before_anything_is_written(stand: Stand) -> None:
+    file = stand.folder / "customers.csv"
+    file.write_text("member\n" + "".join(f"c{each}\n" for each in range(20_000)))
+    result = stand.call("member", "import", str(file))
+    assert result.exit_code == 2
+    told = " ".join(result.output.split())
+    assert "customers.csv: secret/customers: Vault takes no more in one secret" in told
+    assert "customers/c1" not in stand.audit.read_text()
+
+
+def test_status_sums_customers_up_and_says_what_keeps_them_from_changing(stand: Stand) -> None:
+    patch(stand, **{f"c{each}": {} for each in range(10)})
+    assert stand.call("run", "--once").exit_code == 0
+    shown = stand.call("status")
+    assert "customers: 10 active, 0 suspended, 0 ended" in shown.stdout
+    assert shown.exit_code == 0
+    stand.sandbox.vault.write("customers", {"c1": {"state": "ended"}, "c2": {"limit": "much"}})
+    shown = stand.call("status")
+    assert shown.exit_code == 3
+    assert "secret/customers lacks c0, c3, c4, c5, c6 and 3 more" in shown.stdout
+    assert "c2: limit must be" in shown.stdout
+
+
+def test_many_endings_at_once_wait_until_somebody_releases_them(stand: Stand) -> None:
+    names = [f"c{each}" for each in range(10)]
+    patch(stand, **{each: {} for each in names})
+    stand.call("run", "--once")
+    patch(stand, **{each: {"state": "ended"} for each in names})
+    stand.call("run", "--once")
+    assert not any(each["disabled"] for each in stand.issued().values())
+    assert "`rotator release customers`" in stand.call("status").stdout
+    released = stand.call("release", "customers")
+    assert "10 customers released" in released.stdout
+    stand.call("run", "--once")
+    assert all(each["disabled"] for each in stand.issued().values())
+
+
+def test_the_horizon_shows_what_does_not_fit_into_a_day(stand: Stand) -> None:
+    stand.write(["a"], policy='every = "1d"', more=GROUP)
+    patch(stand, **{f"c{each}": {} for each in range(60)})
+    stand.call("run", "--once")
+    shown = stand.call("plan", "--horizon", "10d").stdout
+    assert "rotations; 10000 changes a day" in shown
+    assert "days with more" not in shown
+    text = stand.path.read_text().replace(
+        'timeout = "2s"', 'timeout = "2s"\nwrites_per_day = 100', 1
+    )
+    stand.path.write_text(text)
+    shown = stand.call("plan", "--horizon", "10d").stdout
+    assert "days with more than that allows" in shown
+
+
+def test_who_forgets_the_group_is_told_the_whole_name(stand: Stand) -> None:
+    assert "customers/acme" in stand.call("status", "acme").output
+    assert "it is a group" in stand.call("rotate", "customers").output
+    added = stand.call("member", "add", "acme", "--limit", "60/month").stdout
+    assert "state active, limit 60.0, limit reset monthly" in " ".join(added.split())
+
+
+def test_a_customer_who_is_named_is_off_at_once_whoever_else_waits(stand: Stand) -> None:
+    patch(stand, **{f"c{each}": {} for each in range(8)})
+    assert stand.call("run", "--once").exit_code == 0
+    patch(stand, **{f"c{each}": {"state": "ended"} for each in range(5)})
+    shown = stand.call("status")
+    assert "c0, c1, c2, c3, c4 would be stopped" in shown.stdout
+    result = stand.call("member", "suspend", "c7")
+    assert result.exit_code == 0
+    assert "customers/c7 is suspended: all its keys are off" in result.stdout
+    assert (key_of(stand, "c7") or {})["disabled"]
+    assert stand.call("member", "end", "c0").exit_code == 0
+    assert (key_of(stand, "c0") or {})["disabled"]
+    assert (key_of(stand, "c1") or {})["disabled"] is False
+
+
+def test_a_release_says_what_it_did_and_to_whom(stand: Stand) -> None:
+    patch(stand, **{f"c{each}": {} for each in range(8)})
+    assert stand.call("run", "--once").exit_code == 0
+    patch(stand, **{f"c{each}": {"state": "suspended"} for each in range(5)}, c5={"limit": 0})
+    one = stand.call("release", "customers/c0")
+    assert one.exit_code == 0
+    assert "customers/c0 is suspended, so all its keys are off" in " ".join(one.stdout.split())
+    assert [(key_of(stand, f"c{each}") or {})["disabled"] for each in (0, 1)] == [True, False]
+    again = stand.call("release", "customers/c0")
+    assert (again.exit_code, again.stdout) == (one.exit_code, one.stdout)
+    assert "customers/c5 is released" in stand.call("release", "customers/c5").stdout
+    assert (key_of(stand, "c5") or {})["limit"] == 0
+    assert "customers/c7 is released" in stand.call("release", "customers/c7").stdout
+    told = stand.call("release", "customers").stdout
+    assert "4 customers released: c1, c2, c3, c4" in told
+    assert "no customer of customers was waiting" in stand.call("release", "customers").stdout
+
+
+def test_a_mistake_in_the_path_of_the_customers_is_found(stand: Stand) -> None:
+    patch(stand, acme={})
+    assert "customers: 1 found" in " ".join(stand.call("check").stdout.split())
+    stand.write([], policy=CALM, more=GROUP.replace('"secret/customers"', '"nowhere/customers"'))
+    result = stand.call("check")
+    assert result.exit_code != 0
+    assert "correct that path in the configuration" in result.output
+    assert stand.call("status").exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        (
+            ["--limit", "500/day"],
+            "more than the group's max_limit allows: at most 16.12 daily; to allow more, raise that in",
+        ),
+        (
+            ["--limit", "501"],
+            "limit must not be more than the group's max_limit, 500 US dollars; to allow more, raise that in",
+        ),
+        (["--limit", "unlimited"], "while that is set, nobody is unlimited"),
+        (["--limit", "900/never"], "what is left to spend of the limit must not be more"),
+    ],
+)
+def test_nobody_is_given_more_than_max_limit(stand: Stand, words: list[str], told: str) -> None:
+    stand.write([], policy=CALM, more=f"{GROUP}max_limit = 500")
+    stand.call("member", "add", "acme")
+    for verb, name in (("set", "acme"), ("add", "new")):
+        result = stand.call("member", verb, name, *words)
+        assert (result.exit_code, told in " ".join(result.output.split())) == (2, True)
+
+
+def test_who_buys_credit_again_and_again_can_spend_more_than_max_limit_in_all(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=f"{GROUP}max_limit = 50")
+    assert stand.call("member", "add", "shop", "--limit", "40/never").exit_code == 0
+    spend(stand, "shop", 35.0)
+    bought = stand.call("member", "set", "shop", "--limit", "80/never")
+    assert bought.exit_code == 0, bought.output
+    assert (key_of(stand, "shop") or {})["limit"] == 80
+    assert "member list" not in stand.call("status").stdout
+
+
+def test_a_sign_up_that_names_no_limit_gets_the_highest(stand: Stand) -> None:
+    free = GROUP.replace("key = {", "# key = {")
+    stand.write([], policy=CALM, more=free)
+    patch(stand, old={})
+    assert stand.call("run", "--once").exit_code == 0
+    stand.write([], policy=CALM, more=f"{free}max_limit = 500")
+    patch(stand, new={}, daily={"limit": 50, "limit_reset": "daily"})
+    assert stand.call("run", "--once").exit_code == 3, "one of them gets less than was asked for"
+    keys = {name: key_of(stand, name) or {} for name in ("old", "new", "daily")}
+    assert {name: (each["limit"], each["limit_reset"]) for name, each in keys.items()} == {
+        "old": (None, None),
+        "new": (500, "monthly"),
+        "daily": (16.12, "daily"),
+    }
+    assert "asks for more than `max_limit` for daily" in " ".join(
+        stand.call("status").stdout.split()
+    )
+    more = stand.call("member", "set", "daily", "--limit", "+1").output
+    assert "the limit is 16.12 daily now: write 17.12 for 1 more" in " ".join(more.split())
+    told = " ".join(stand.call("check").stdout.split())
+    assert "customers/old may spend more than `max_limit`" in told
+    assert "`rotator member set old --limit 500.00`" in told
+    assert stand.call("member", "set", "old", "--limit", "500.00").exit_code == 0
+    assert "customers/old" not in stand.call("check").stdout
+
+
+def test_once_a_policy_is_mended_one_command_serves_all_who_failed_and_nobody_else(
+    stand: Stand,
+) -> None:
+    patch(stand, fine={}, held={})
+    assert stand.call("run", "--once").exit_code == 0
+    assert stand.call("hold", "customers/held", "--why", "a dispute").exit_code == 0
+    before = key_of(stand, "fine")
+    patch(stand, acme={}, beta={})
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, method="POST", path="*/data/keys/*", status=403, count=None)
+    )
+    assert stand.call("run", "--once").exit_code == 1
+    stand.sandbox.faults.clear()
+    assert stand.call("run", "--once").exit_code == 1, "they wait for their next try"
+    released = stand.call("release", "customers")
+    assert released.exit_code == 0, released.output
+    assert "2 customers tried again: acme, beta" in released.stdout
+    assert key_of(stand, "acme")
+    assert key_of(stand, "beta")
+    assert key_of(stand, "fine") == before
+    assert stand.document("status", "customers/held")["targets"][0]["state"] == "held"

@@ -1,0 +1,225 @@
+"""`rotator member import`: what it says, and what it changes."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from rotator.core.customers.member import SETTINGS
+from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
+from tests.support.stand import CALM, Stand
+
+
+@pytest.fixture(autouse=True)
+def _group(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=f"{GROUP}max_limit = 2000.0\n")
+
+
+def save(stand: Stand, text: str) -> str:
+    file = stand.folder / "customers.csv"
+    file.write_text(text, encoding="utf-8")
+    return str(file)
+
+
+def test_what_the_group_does_not_allow_is_refused_with_its_line(stand: Stand) -> None:
+    patch(stand, delta={"limit": "much"})
+    for text, told in (
+        ("member,limit\nacme,20\nbeta,2001\n", "3: limit 2001.0: limit must not be more"),
+        ("member,policy\ngamma,gold\n", "2: policy gold: policy must be the name"),
+        ("member,policy\ndelta,standard\n", "2: policy standard: limit must be a number"),
+    ):
+        result = stand.call("member", "import", save(stand, text))
+        assert result.exit_code == 2
+        assert f"customers.csv:{told}" in result.output
+        assert ("(in secret/customers)" in result.output) is ("delta" in text)
+    assert stand.sandbox.vault.read("customers")["data"] == {"delta": {"limit": "much"}}
+
+
+@pytest.mark.parametrize("cell", ["+10", "+ 10", "+$10", "+10,00"])
+def test_an_amount_with_a_sign_is_answered_by_the_sum(stand: Stand, cell: str) -> None:
+    patch(stand, acme={"limit": 20})
+    result = stand.call("member", "import", save(stand, f"member;limit\nacme;{cell}\n"))
+    assert result.exit_code == 2
+    assert "csv:2: limit +" in result.output
+    assert "the limit is 20 monthly now: write 30 for 10 more" in result.output
+
+
+def test_a_list_from_stripe_says_all_that_must_be_changed_at_once(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    titles = "id,Email,Name,Created (UTC),Delinquent,Plan,Status,Total Spend,Payment Count\n"
+    states = (*["active"] * 60, *["past_due"] * 15, *["canceled"] * 5)
+    text = titles + "".join(
+        f"cus_{each},c{each}@example.com,Jane Doe,2026-03-02 10:11,false,price_{each % 2},{state},240.00,12\n"
+        for each, state in enumerate(states)
+    )
+    refused = stand.call("member", "import", save(stand, text), "--dry-run")
+    assert refused.exit_code == 2
+    told = [each.partition("customers.csv:")[2] for each in refused.output.splitlines()]
+    assert [each for each in told if each] == [
+        '1: column "Status": did you mean state? Rename the column. Without it, new customers are all active',
+        (
+            "1: no column is called member: the first row must name the columns, which are member and "
+            "any of state, plan, limit, limit_reset, policy"
+        ),
+        "2: plan price_0: plan must be one of free, pro (and in 39 more rows)",
+        "3: plan price_1: plan must be one of free, pro (and in 39 more rows)",
+        '62: "past_due" in column state: state must be "active", "suspended" or "ended" (and in 14 more rows)',
+        '77: "canceled" in column state: state must be "active", "suspended" or "ended" (and in 4 more rows)',
+    ]
+    for wrong, right in (
+        ("id,", "member,"), ("Status", "state"), ("price_0", "free"), ("price_1", "pro"),
+        ("past_due", "active"), ("canceled", "ended"),
+    ):  # fmt: skip
+        text = text.replace(wrong, right)
+    shown = stand.call("member", "import", save(stand, text), "--dry-run").output
+    assert shown.count("state active") == 75
+    assert "cus_75: new, state ended" in shown
+
+
+def test_of_many_mistakes_the_first_are_shown(stand: Stand) -> None:
+    text = "member,limit\n" + "".join(f"c{each},much{each}\n" for each in range(25))
+    shown = stand.call("member", "import", save(stand, text), "--dry-run").output
+    assert shown.count("customers.csv:") == 20
+    assert "and 5 more mistakes" in shown
+
+
+def test_the_preview_says_who_is_cut_off_and_who_is_not_in_the_list(stand: Stand) -> None:
+    patch(stand, **{f"c{each}": {} for each in range(12)})
+    assert stand.call("run", "--once").exit_code == 0
+    stand.sandbox.account.spend((key_of(stand, "c1") or {})["hash"], 15.0)
+    stand.call("member", "end", "c11")
+    file = save(
+        stand,
+        "member,limit,state,Company\nc0,,ended,x\nc1,$10,,x\nc2,10,,x\nc3,20,,x\nnew,1500,,x\n",
+    )
+    before = stand.state()
+    stand.call("member", "import", file, "--dry-run")
+    assert stand.state() == before
+    for words in (["--dry-run"], []):
+        result = stand.call("member", "import", file, *words)
+        assert result.exit_code == 0, result.output
+        changed, summary = result.stdout.splitlines()[:4], result.stdout.splitlines()[4:8]
+        assert changed[1].startswith(
+            "c1: limit 20 monthly -> 10 monthly; has spent $15.00 of $10.00: refused until "
+        )
+        assert [changed[0], *changed[2:]] == [
+            "c0: state active -> ended",
+            "c2: limit 20 monthly -> 10 monthly",
+            "new: new, state active, limit 1500 monthly",
+        ]
+        assert summary[:2] == ["1 new, 3 changed, 1 unchanged", "2 customers cut off: c0, c1"]
+        assert summary[2].startswith("7 customers not in the list: c4, c5, c6, c7, c8 and 2 more.")
+        assert summary[2].endswith("`rotator member end c4` ends one")
+        assert summary[3] == "ignored columns: Company"
+    assert stand.call("run", "--once").exit_code == 0
+    assert [(key_of(stand, name) or {})["disabled"] for name in ("c0", "c4")] == [True, False]
+    assert (key_of(stand, "c1") or {})["limit"] == 10
+
+
+def test_the_preview_says_who_will_wait_for_a_person(stand: Stand) -> None:
+    patch(stand, **{f"c{each}": {} for each in range(8)})
+    assert stand.call("run", "--once").exit_code == 0
+    patch(stand, c0={"state": "ended"})
+    file = save(stand, "member,state\n" + "".join(f"c{each},ended\n" for each in range(1, 4)))
+    for words, code in ((["--dry-run"], 0), ([], 3)):
+        result = stand.call("member", "import", file, *words)
+        assert result.exit_code == code
+        assert "cut off" not in result.output
+        assert "c1, c2, c3 would be stopped, but that makes too many" in result.output
+        assert result.output.count("`rotator release customers`") == 1
+
+
+def test_an_import_shows_the_first_changes_and_the_preview_all(stand: Stand) -> None:
+    file = save(stand, "member\n" + "".join(f"c{each}\n" for each in range(25)))
+    assert stand.call("member", "import", file, "--dry-run").stdout.count(": new, ") == 25
+    shown = stand.call("member", "import", file).stdout
+    assert shown.count(": new, ") == 20
+    assert "and 5 more" in shown
+
+
+def test_what_a_list_repeats_is_not_asked_for_again(stand: Stand) -> None:
+    for row, asked in (("beta,20", 2), ("beta,20", 0), ("beta,10", 1)):
+        before = len(stand.events())
+        result = stand.call("member", "import", save(stand, f"member,limit\nacme,5\n{row}\n"))
+        assert result.exit_code == 0
+        events = [each for each in stand.events()[before:] if "limit=" in str(each)]
+        assert len(events) == asked
+        assert ("`rotator run`" in result.stdout) is (asked > 0)
+
+
+def test_a_new_customer_who_may_be_a_known_one_is_shown(stand: Stand) -> None:
+    patch(stand, acme={}, **{"007": {}})
+    listed = save(stand, "member\nAcme\nbeta\n7\n")
+    shown = stand.call("member", "import", listed, "--dry-run").stdout
+    assert "Acme: new, state active, limit 20 monthly; is it acme?\n" in shown
+    assert "7: new, state active, limit 20 monthly; is it 007?\n" in shown  # as spreadsheets do
+    assert "beta: new, state active, limit 20 monthly\n" in shown
+    assert "They stay as they are\n" in shown, "no advice to end one who may be meant"
+
+
+def test_a_change_of_each_setting_is_shown(stand: Stand) -> None:
+    patch(stand, acme={})
+    cells = {"limit": "5", "limit_reset": "daily", "policy": "standard", "plan": "pro"}
+    assert cells.keys() == SETTINGS.keys()
+    for name, cell in cells.items():
+        if name == "plan":
+            stand.write([], policy=CALM, more=GROUP + PLANS)
+        file = save(stand, f"member,{name}\nacme,{cell}\n")
+        assert "0 new, 1 changed" in stand.call("member", "import", file, "--dry-run").stdout
+
+
+def test_a_file_that_is_much_too_large_is_not_read(stand: Stand) -> None:
+    file = stand.folder / "wrong.log"
+    with file.open("wb") as log:
+        log.truncate(2**40)
+    result = stand.call("member", "import", str(file))
+    assert result.exit_code == 2
+    assert "wrong.log: the file is larger than 64 MiB" in result.output
+
+
+def test_a_new_name_in_a_list_of_those_to_stop_may_be_misspelt(stand: Stand) -> None:
+    patch(stand, mueller={}, schmidt={}, acme1={})
+    listed = save(stand, "member,state\nmueler,suspended\nschmidt,suspended\nacme2,active\n")
+    shown = stand.call("member", "import", listed, "--dry-run").stdout
+    assert "mueler: new, state suspended, limit 20 monthly; is it mueller?\n" in shown
+    assert "acme2: new, state active, limit 20 monthly\n" in shown
+    assert "member end mueller" not in shown
+
+
+@pytest.mark.parametrize("plans", [False, True])
+def test_a_saved_list_changes_nothing_and_takes_a_later_import_back(
+    stand: Stand, *, plans: bool
+) -> None:
+    later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
+    ends = {"state": f"active until {later} then ended"}
+    if plans:
+        stand.write([], policy=CALM, more=f"{GROUP}{PLANS}[group.plan.credit]\nprepaid = true\n")
+        down = {"plan": f"pro until {later} then free"}
+        patch(stand, a=down, b=ends, c={"plan": "credit", "limit": 40}, d={"plan": "pro"})
+    else:
+        patch(stand, a={"limit": 7.5, "limit_reset": "daily"}, b=ends, c={}, d={"limit": 50})
+    assert stand.call("member", "set", "d", "--limit", "100", "--until", later).exit_code == 0
+    before = stand.document("member", "list")["members"]
+    saved = stand.call("member", "list", "--csv").stdout
+    assert "0 changed, 4 unchanged" in stand.call("member", "import", save(stand, saved)).stdout
+    wrong = "plan\na,free\nb,\nc,free\n" if plans else "limit\na,30\nb,30\nc,30\n"
+    assert stand.call("member", "import", save(stand, f"member,{wrong}")).exit_code == 0
+    assert stand.document("member", "list")["members"] != before
+    assert stand.call("member", "import", save(stand, saved)).exit_code == 0
+    assert stand.document("member", "list")["members"] == before
+
+
+def test_a_saved_list_takes_back_no_stop_that_waits_and_no_credit_for_later(stand: Stand) -> None:
+    later = f"{datetime.now(UTC) + timedelta(days=40):%Y-%m-%d}"
+    stand.write([], policy=CALM, more=f"{GROUP}{PLANS}[group.plan.credit]\nprepaid = true\n")
+    debtors = [f"c{each}" for each in range(5)]
+    patch(stand, a={"plan": f"pro until {later} then credit", "limit": 40})
+    patch(stand, **{each: {"plan": "pro"} for each in debtors})
+    stand.call("run", "--once")
+    patch(stand, **{each: {"plan": "pro", "state": "suspended"} for each in debtors})
+    before = stand.sandbox.vault.read("customers")["data"]
+    saved = stand.call("member", "list", "--csv")
+    assert "an import would change them: a, c0, c1 and 3 more" in saved.stderr
+    stand.call("member", "import", save(stand, saved.stdout))
+    assert stand.sandbox.vault.read("customers")["data"] == before

@@ -1,0 +1,219 @@
+"""`rotator member` with several names, and with the reason."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from sandbox.faults import Fault, FaultKind
+from tests.integration.cli.test_newer_ledgers import on_a_terminal
+from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
+from tests.support.stand import CALM, Stand
+
+
+@pytest.fixture(autouse=True)
+def _group(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP)
+
+
+def have(stand: Stand, number: int) -> list[str]:
+    """Have so many customers, and return their names."""
+    names = [f"c{each}" for each in range(number)]
+    patch(stand, **{each: {} for each in names})
+    assert stand.call("run", "--once").exit_code == 0
+    return names
+
+
+def off(stand: Stand) -> set[str]:
+    """Return the customers whose keys are off."""
+    names = stand.sandbox.vault.read("customers")["data"]
+    return {each for each in names if (key_of(stand, each) or {"disabled": True})["disabled"]}
+
+
+def written(stand: Stand) -> list[int]:
+    """Return how often the customers and their roster were written."""
+    paths = ("customers", "rotator/groups/customers/secret/customers")
+    return [stand.sandbox.vault.metadata(each)["current_version"] for each in paths]
+
+
+def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: Stand) -> None:
+    assert stand.call("member", "add", "a", "b", "customers/c", "b").exit_code == 0
+    assert off(stand) == set()
+    for verb, told in (
+        (["suspend"], "is suspended: all its keys are off"),
+        (["resume"], ": state active; "),
+        (["set", "--limit", "30"], ": limit 30.0; "),
+        (["end"], "is ended: all its keys are off"),
+    ):
+        before = written(stand)
+        result = stand.call("member", *verb, "a", "b", "c")
+        assert result.exit_code == 0, result.output
+        assert written(stand) == [each + 1 for each in before]
+        lines = sorted(result.stdout.splitlines())
+        assert [line[:11] for line in lines] == ["customers/a", "customers/b", "customers/c"]
+        assert all(told in line for line in lines)
+        assert off(stand) == ({"a", "b", "c"} if "off" in told else set())
+
+
+def test_with_one_mistake_nothing_is_changed_and_the_message_has_all_names(stand: Stand) -> None:
+    stand.call("member", "add", "here", "gone", "left")
+    stand.call("member", "end", "gone", "left")
+    before, trail = written(stand), stand.audit.read_text().count('"command":"member"')
+    for words, told in (
+        (["suspend", "here", "x", "y"], ["no customers/x, customers/y: `rotator member add x y`"]),
+        (["set", "here", "x y", "--limit", "5"], ["`rotator member add 'x y'` adds it"]),
+        (
+            ["add", "new", "here", "gone", "left"],
+            [
+                "customers/gone, customers/left have left: `rotator member resume gone left`",
+                "customers/here exists already: `rotator status customers/here`",
+            ],
+        ),
+        (["add", "new", "a/b"], ["a/b: the id must have"]),
+        (["add", "n1", "n2", "--policy", "gold"], ["n1, n2: policy must be the name of a policy"]),
+    ):
+        result = stand.call("member", *words)
+        assert result.exit_code == 2
+        shown = " ".join(result.output.split())
+        assert all(each in shown for each in ["nothing was changed", *told]), shown
+    assert written(stand) == before
+    assert stand.audit.read_text().count('"command":"member"') == trail
+
+
+def test_a_name_that_is_nearly_one_is_answered_with_that_one(stand: Stand) -> None:
+    stand.call("member", "add", "acme")
+    for typed in ("ACME", "acmee"):
+        result = stand.call("member", "suspend", typed)
+        assert result.exit_code == 2
+        assert f"there is no customers/{typed}: did you mean acme?" in " ".join(
+            result.output.split()
+        )
+    result = stand.call("member", "add", "Acme")
+    assert result.exit_code == 0, result.output
+    assert "customers/acme is another customer than customers/Acme" in result.stderr
+
+
+def test_the_whole_name_of_a_customer_says_the_group(stand: Stand) -> None:
+    team = GROUP.replace("customers", "team").replace("secret/keys", "secret/team-keys")
+    stand.write([], policy=CALM, more=GROUP + team)
+    assert "name one with --group" in stand.call("member", "add", "ann").stderr
+    assert stand.call("member", "add", "team/ann", "--limit", "0").exit_code == 0
+    told = " ".join(stand.call("check", "team/ann").stdout.split())
+    assert "team/ann may spend nothing: its limit is $0" in told
+    assert "`rotator member set team/ann --limit" in told
+    assert stand.call("member", "suspend", "team/ann").exit_code == 0
+    assert stand.call("member", "resume", "team/ann").exit_code == 0
+
+
+def test_who_has_no_key_because_of_a_mistake_is_answered_with_that(stand: Stand) -> None:
+    """Not with another customer whose name is like theirs."""
+    stand.call("member", "add", "acme1")
+    patch(stand, acme2={"limit": "much"})
+    for words in (
+        ["check", "customers/acme2"],
+        ["status", "customers/acme2"],
+        ["history", "customers/acme2"],
+        ["rotate", "customers/acme2"],
+        ["member", "set", "acme2", "--limit", "5"],
+    ):
+        result = stand.call(*words)
+        assert result.exit_code == 2
+        shown = " ".join(result.output.split())
+        assert "customers/acme2 gets no key, because its settings in secret/customers" in shown
+        assert "limit must be" in shown
+        assert "did you mean" not in shown
+    assert stand.call("member", "add", "acme2", "--limit", "5").exit_code == 0
+
+
+def test_what_is_advised_to_who_has_no_key_works_and_keeps_what_the_shop_wrote(
+    stand: Stand,
+) -> None:
+    facts: dict[str, object] = {"email": "beta@example.com", "stripe_id": "cus_1"}
+    plans = GROUP + PLANS
+    cases: list[tuple[str, dict[str, object], str]] = [
+        (GROUP, {"Limit": 5}, "--limit USD"),
+        (GROUP, {"limit": "much"}, "--limit USD"),
+        (GROUP, {"limit_reset": "yearly"}, "--limit USD/month"),
+        (GROUP, {"policy": "gold"}, "--policy NAME"),
+        (GROUP, {"state": "on"}, ""),
+        (plans, {"plna": "pro"}, "--plan NAME"),
+        (plans, {"Limit": 5}, "--plan NAME"),
+    ]
+    for number, (group, wrong, option) in enumerate(cases):
+        stand.write([], policy=CALM, more=group)
+        name = f"beta{number}"
+        patch(stand, **{name: facts | wrong})
+        shown = " ".join(stand.call("status", f"customers/{name}").output.split())
+        command = f"rotator member add {name} {option}".strip()
+        assert f"Correct it there, or type `{command}`" in shown
+        real = {"NAME": "pro" if group == plans else "standard", "USD": "5", "USD/month": "5/month"}
+        result = stand.call(*(real.get(each, each) for each in command.split()[1:]))
+        assert result.exit_code == 0, result.output
+        assert stand.sandbox.vault.read("customers")["data"][name].items() >= facts.items()
+
+
+def test_the_reason_is_in_the_history_as_text(stand: Stand) -> None:
+    stand.call("member", "add", "acme", "beta")
+    words = ("member", "suspend", "acme", "beta", "--why", "has not paid\x1b[2J")
+    assert stand.call(*words).exit_code == 0
+    for command in (["history", "customers/acme"], ["status", "customers/beta"]):
+        shown = stand.call(*command).stdout
+        assert "changed its settings: state=suspended (has not paid\\x1b[2J)" in shown
+    refused = stand.call("member", "resume", "acme", "--why", "sk-or-v1-" + "0" * 64)
+    assert refused.exit_code == 2
+    assert "something like a secret" in refused.output
+
+
+@pytest.mark.parametrize("words", [("suspend",), ("end",), ("set", "--limit", "0.5")])
+def test_more_than_max_ended_are_stopped_after_a_question(
+    stand: Stand, words: tuple[str, ...]
+) -> None:
+    names = have(stand, 5)
+    before = written(stand)
+    refused = stand.call("member", *words, *names[:4])
+    assert refused.exit_code == 2
+    told = " ".join(refused.output.split())
+    assert "nothing was changed. This stops 4 of 5 customers: c0, c1, c2 and 1 more." in told
+    assert "add --yes" in told
+    assert written(stand) == before
+    assert stand.call("member", *words, *names[:4], "--yes").exit_code == 0
+    assert written(stand) == [each + 1 for each in before]
+    assert stand.call("member", *words, *names).exit_code == 0, "only one of them still works"
+
+
+def test_on_a_terminal_a_person_answers(stand: Stand) -> None:
+    names = have(stand, 4)
+    code, _, shown = on_a_terminal(stand, "n\n", "member", "suspend", *names)
+    assert code == 1
+    assert "This stops 4 of 4 customers: c0, c1, c2 and 1 more. Go on? [y/N]" in shown
+    assert off(stand) == set()
+    code, out, _ = on_a_terminal(stand, "y\n", "member", "suspend", *names, "--json")
+    assert code == 0
+    assert [each["name"] for each in json.loads(out)["targets"]] == [
+        f"customers/{each}" for each in names
+    ]
+    assert off(stand) == set(names)
+
+
+def test_whom_others_stopped_today_does_not_count_for_the_question(stand: Stand) -> None:
+    names = have(stand, 8)
+    patch(stand, **{each: {"state": "ended"} for each in names[:3]})
+    assert stand.call("run", "--once").exit_code == 0
+    assert stand.call("member", "suspend", *names[3:6]).exit_code == 0
+    assert off(stand) == set(names[:6])
+
+
+def test_the_exit_code_is_the_worst_and_the_document_says_whose_it_is(stand: Stand) -> None:
+    have(stand, 2)
+    key = (key_of(stand, "c1") or {})["hash"]
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", status=400, count=None, path=f"*{key}")
+    )
+    found = stand.document("member", "suspend", "c0", "c1", "--timeout", "5s", code=1)["targets"]
+    assert [(each["name"], each["result"]) for each in found] == [
+        ("customers/c0", "done"),
+        ("customers/c1", "failed"),
+    ]
+    one = stand.document("member", "suspend", "c0")
+    assert one == found[0], "the same object as for one name"

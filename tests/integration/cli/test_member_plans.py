@@ -1,0 +1,330 @@
+"""`rotator member` with plans, a raise for a while, and two groups that follow one list."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
+from tests.support.stand import CALM, Stand
+
+BACKGROUND = """
+[[group]]
+name = "background"
+members = "secret/customers"
+secret = "secret/background-keys/{member}"
+key = { limit = 3.0 }
+"""
+
+
+def limits(stand: Stand) -> dict[str, float]:
+    return {each["name"].split("/")[-2]: each["limit"] for each in stand.issued().values()}
+
+
+def test_a_customer_buys_a_plan_and_another_one(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    for words, limit in (
+        (["add", "acme", "--plan", "free"], 5),
+        (["set", "acme", "--plan", "pro"], 50),
+    ):
+        result = stand.call("member", *words)
+        assert result.exit_code == 0, result.output
+        assert limits(stand) == {"acme": limit}
+    (acme,) = stand.document("member", "list")["members"]
+    assert (acme["plan"], acme["limit"], acme["raised_until"]) == ("pro", 50, None)
+    assert "PLAN" in stand.call("member", "list").stdout
+
+
+def test_the_list_says_whose_key_does_not_have_a_changed_price_yet(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    assert "Not this limit yet" not in stand.call("member", "list").stdout
+    stand.write([], policy=CALM, more=GROUP + PLANS.replace("limit = 50.0", "limit = 60.0"))
+    told = " ".join(stand.call("member", "list").stdout.split())
+    assert "Not this limit yet: acme. `rotator run` sets it" in told
+    assert stand.call("run", "--once").exit_code == 0
+    assert limits(stand) == {"acme": 60}
+    assert "Not this limit yet" not in stand.call("member", "list").stdout
+
+
+def test_who_is_suspended_can_buy_a_plan_and_is_told_both(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme")
+    assert "customers/acme is suspended: all" in stand.call("member", "suspend", "acme").stdout
+    result = stand.call("member", "set", "acme", "--plan", "pro")
+    assert (
+        "customers/acme is suspended: all its keys are off; once it is active: plan pro"
+        in result.stdout
+    )
+
+
+def test_a_raise_says_what_follows(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    result = stand.call("member", "set", "acme", "--limit", "100", "--until", "friday")
+    assert result.exit_code == 0, result.output
+    told = " ".join(result.stdout.split())
+    assert "customers/acme: limit 100 monthly until Friday, 20" in told
+    assert "from then on 50 monthly, and refused if more is spent by then" in told
+    assert limits(stand) == {"acme": 100}
+    result = stand.call("member", "set", "acme", "--plan", "free")
+    told = " ".join(result.stdout.split())
+    assert "customers/acme: plan free; limit 100 monthly until Friday, 20" in told
+    assert "from then on 5 monthly" in told
+    stand.call("member", "set", "acme", "--plan", "pro")
+    shown = " ".join(stand.call("status", "customers/acme").stdout.split())
+    assert "plan pro raise $100.00 until Friday, 20" in shown
+    (acme,) = stand.document("member", "list")["members"]
+    assert acme["raised_until"] is not None
+    assert stand.sandbox.vault.read("customers")["data"]["acme"] == {
+        "state": "active",
+        "plan": "pro",
+    }
+    assert stand.call("member", "set", "acme", "--limit", "default").exit_code == 0
+    assert limits(stand) == {"acme": 50}
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        (["--limit", "70"], "give it a plan, or a higher limit with --until"),
+        (["--plan", "gold"], "plan must be one of free, pro"),
+        (["--limit", "40", "--until", "friday"], "has a limit of $50 anyway"),
+        (["--limit", "70/day", "--until", "friday"], "or a --limit without a period"),
+        (["--limit", "-5", "--until", "friday"], "the limit is 50 monthly now: write 45"),
+        (["--limit", "nan", "--until", "friday"], "must be as in 20, 20/day"),
+        (["--limit", "70", "--until", "2020-01-01"], "must be a day in the future"),
+    ],
+)
+def test_what_cannot_be_granted_changes_nothing(stand: Stand, words: list[str], told: str) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    patch(stand, acme={"plan": "pro"})
+    result = stand.call("member", "set", "acme", *words)
+    assert result.exit_code == 2
+    assert told in " ".join(result.output.split())
+    assert stand.sandbox.vault.read("customers")["data"] == {"acme": {"plan": "pro"}}
+
+
+def test_more_than_max_ended_are_cut_off_by_a_smaller_plan_after_a_question(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    names = [f"c{each}" for each in range(6)]
+    patch(stand, **{each: {"plan": "pro"} for each in names})
+    assert stand.call("run", "--once").exit_code == 0
+    for name in names:
+        key = key_of(stand, name)
+        assert key is not None
+        stand.sandbox.account.spend(key["hash"], 9.0)
+    refused = stand.call("member", "set", *names[:4], "--plan", "free")
+    assert refused.exit_code == 2
+    assert "This stops 4 of 6 customers: c0, c1, c2 and 1 more" in " ".join(refused.output.split())
+    assert set(limits(stand).values()) == {50}
+    cheaper = PLANS.replace("limit = 50.0", "limit = 8.0")
+    stand.write([], policy=CALM, more=GROUP + cheaper)
+    assert stand.call("member", "suspend", "c5").exit_code == 0, "the others wait for a person"
+
+
+def test_one_customer_of_two_groups_has_two_keys_and_one_state(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS + BACKGROUND)
+    both = ["customers/acme", "background/acme"]
+    found = stand.document("member", "add", "acme", "--plan", "pro")["targets"]
+    assert [each["name"] for each in found] == both
+    keys = {each["name"].split("/")[-3]: each for each in stand.issued().values()}
+    assert {name: each["limit"] for name, each in keys.items()} == {
+        "customers": 50,
+        "background": 3,
+    }
+    for words in (["--plan", "free"], ["--limit", "70", "--until", "friday"]):
+        lines = sorted(stand.call("member", "set", "acme", *words).stdout.splitlines())
+        assert re.fullmatch(
+            r"background/acme: \w+ is served at secret/background-keys/acme", lines[0]
+        )
+        assert words[1] in lines[1]
+    for verb, off in (("suspend", True), ("resume", False), ("end", True)):
+        result = stand.call("member", verb, "acme")
+        assert result.exit_code == 0, result.output
+        assert {each["disabled"] for each in stand.issued().values()} == {off}
+    told = stand.call("member", "set", "acme", "--plan", "free")
+    second, first = sorted(told.stdout.splitlines())
+    assert second == "background/acme is ended: all its keys are off"
+    assert "customers/acme is ended: all its keys are off; once it is active: plan free" in first
+    told = stand.call("member", "resume", "acme", "--group", "background")
+    assert told.exit_code == 2
+    assert "leave out --group" in " ".join(told.output.split())
+    assert stand.call("member", "list", "--group", "background").exit_code == 0
+
+
+def test_a_plan_can_begin_or_end_on_a_day(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    result = stand.call("member", "set", "acme", "--plan", "free", "--from", "2030-02-01")
+    assert result.exit_code == 0, result.output
+    assert "plan pro until 2030-02-01 then free" in " ".join(result.stdout.split())
+    assert limits(stand) == {"acme": 50}
+    assert "plan free from 2030-02-01" in " ".join(stand.call("member", "list").stdout.split())
+    shown = " ".join(stand.call("status", "customers/acme").stdout.split())
+    assert "later plan free from 2030-02-01 00:00 UTC" in shown
+    (acme,) = stand.document("member", "list")["members"]
+    assert acme["next"] == [
+        {"setting": "plan", "value": "free", "from": "2030-02-01T00:00:00.000Z"}
+    ]
+    stand.call("member", "set", "acme", "--plan", "free", "--until", "2030-01-01")
+    (acme,) = stand.document("member", "list")["members"]
+    assert (acme["plan"], acme["next"][0]["value"]) == ("free", "pro")
+    assert stand.call("member", "end", "acme", "--from", "2030-02-01").exit_code == 0
+    (acme,) = stand.document("member", "list")["members"]
+    assert [each["value"] for each in acme["next"]] == ["pro", "free", "ended"]
+    assert stand.call("member", "add", "beta", "--until", "2030-02-01").exit_code == 0
+    assert stand.sandbox.vault.read("customers")["data"]["beta"] == {
+        "state": "active until 2030-02-01 then ended"
+    }
+
+
+def test_a_suspension_moves_no_end_and_each_answer_names_the_day(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--until", "2099-01-15")
+    assert (
+        "ended from 2099-01-15 00:00 UTC"
+        in stand.call("member", "set", "acme", "--plan", "pro").stdout
+    )
+    stand.call("member", "suspend", "acme")
+    assert "active until 2099-01-15 then ended" in stand.call("member", "resume", "acme").stdout
+    assert "ended from 2099-01-15 00:00 UTC" in stand.call("status", "customers/acme").stdout
+    again = stand.call("member", "resume", "acme").stdout
+    assert "until 2099-01-15 then ended" in again, "a script may repeat it"
+    assert "until" not in stand.call("member", "resume", "acme", "--stay").stdout
+    (acme,) = stand.document("member", "list")["members"]
+    assert (acme["state"], acme["next"]) == ("active", [])
+
+
+def test_a_suspension_on_a_day_is_off_once_the_customer_has_paid(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--until", "2099-03-01")
+    told = stand.call("member", "suspend", "acme", "--from", "2099-01-07", "--why", "card expired")
+    assert "until 2099-01-07 then suspended until 2099-03-01 then ended" in told.stdout
+    assert stand.call("member", "resume", "acme").exit_code == 0
+    (acme,) = stand.document("member", "list")["members"]
+    assert len(acme["next"]) == 1
+    refused = stand.call("member", "suspend", "acme", "--from", "2099-01-07", "--lock")
+    assert "give --from or --lock, not both" in refused.output
+
+
+def test_a_plan_for_a_while_changes_nothing_that_comes_after_it(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    stand.call("member", "set", "acme", "--plan", "free", "--from", "2099-03-01")
+    stand.call("member", "set", "acme", "--plan", "free", "--until", "2099-02-01")
+    (acme,) = stand.document("member", "list")["members"]
+    assert [acme["plan"], *(each["value"] for each in acme["next"])] == ["free", "pro", "free"]
+    result = stand.call("member", "set", "acme", "--plan", "free", "--until", "2099-03-01")
+    assert result.exit_code == 2
+    assert "--from DAY" in result.stderr
+
+
+def test_an_import_says_what_comes_later(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    listed = stand.folder / "customers.csv"
+    listed.write_text(
+        "member;State;Plan\nacme;Active;Pro\u00a0until  2099-02-01 Then Free\n", "utf-8"
+    )
+    result = stand.call("member", "import", str(listed), "--dry-run")
+    assert "acme: later nothing -> plan free from 2099-02-01 00:00 UTC" in result.stdout
+
+
+CREDIT = "[group.plan.credit]\nprepaid = true\n"
+
+
+def in_the_list(stand: Stand, name: str = "acme") -> dict[str, object]:
+    return dict(stand.sandbox.vault.read("customers")["data"][name])
+
+
+def test_a_plan_for_a_while_leaves_the_credit_that_was_paid_for(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS + CREDIT)
+    stand.call("member", "add", "acme", "--plan", "credit", "--limit", "40")
+    stand.call("member", "set", "acme", "--plan", "pro", "--until", "2099-01-12")
+    assert in_the_list(stand)["limit"] == 40
+    stand.call("member", "set", "acme", "--plan", "pro")
+    assert "limit" not in in_the_list(stand)
+
+
+def test_credit_can_begin_on_a_day(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS + CREDIT)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    later = ("member", "set", "acme", "--limit", "20", "--from", "2099-01-01", "--plan")
+    assert stand.call(*later, "free").exit_code == 2, "that plan has a limit of its own"
+    assert stand.call(*later, "credit").exit_code == 0
+    paid = {"plan": "pro until 2099-01-01 then credit", "limit": 20}
+    assert in_the_list(stand).items() >= paid.items()
+
+
+@pytest.mark.parametrize(
+    ("has", "typed", "then"),
+    [
+        ("active until 2099-01-15 then ended", "suspend", None),
+        ("active until 2099-01-15 then ended", "end", "active until 2099-02-01 then ended"),
+        (
+            "active until 2099-01-07 then suspended",
+            "end",
+            "active until 2099-01-07 then suspended until 2099-02-01 then ended",
+        ),
+        (
+            "free until 2099-01-01 then pro",
+            "set --plan free",
+            "free until 2099-01-01 then pro until 2099-02-01 then free",
+        ),
+    ],
+)
+def test_a_change_from_a_day_leaves_what_comes_before_it(
+    stand: Stand, has: str, typed: str, then: str | None
+) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    setting = "plan" if "plan" in typed else "state"
+    patch(stand, acme={setting: has})
+    result = stand.call("member", *typed.split(), "acme", "--from", "2099-02-01")
+    assert result.exit_code == 0, result.output
+    assert in_the_list(stand)[setting] == (then or has)
+
+
+def test_an_import_refuses_a_day_that_has_passed_unless_the_customer_has_it(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    patch(stand, acme={"plan": "pro until 2020-01-08 then free"}, beta={"plan": "pro"})
+    listed = stand.folder / "customers.csv"
+    for name, code in (("acme", 0), ("beta", 2)):
+        listed.write_text(f"member,plan\n{name},pro until 2020-01-08 then free\n")
+        result = stand.call("member", "import", str(listed))
+        assert result.exit_code == code, result.output
+    assert "customers.csv:2: 2020-01-08 has passed" in result.stderr
+
+
+def test_the_list_names_settings_that_do_not_count_and_does_not_save_them(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    patch(stand, acme={"plan": "pro until 2099-01-01 then fre"})
+    assert "acme" in stand.call("member", "list").stderr
+    assert stand.call("member", "list", "--csv").stdout.splitlines()[1] == "acme"
+
+
+def test_a_list_that_cannot_know_who_is_near_a_limit_does_not_say_nobody(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rotator.cli.customers.member_list.FEW_CUSTOMERS", 1)
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    patch(stand, acme={}, beta={})
+    result = stand.call("member", "list", "--over", "80")
+    assert result.exit_code == 2
+    assert "rotator spend customers --over 80" in " ".join(result.stderr.split())
+
+
+def test_a_customer_gets_a_new_name_and_is_served_all_the_time(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("member", "add", "acme", "--plan", "pro")
+    assert stand.call("member", "add", "apex", "--plan", "pro").exit_code == 0
+
+    def working() -> set[str]:
+        keys = stand.issued().values()
+        return {each["name"].split("/")[-2] for each in keys if not each["disabled"]}
+
+    assert working() == {"acme", "apex"}
+    assert stand.call("member", "end", "acme").exit_code == 0
+    assert (working(), limits(stand)["apex"]) == ({"apex"}, 50)

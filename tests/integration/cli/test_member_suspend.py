@@ -1,0 +1,175 @@
+"""A customer is suspended whatever else is broken, and each on its own."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import httpx
+import pytest
+
+from sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.test_members import GROUP, key_of, patch
+from tests.support.stand import CALM, Stand
+
+TWO = GROUP.replace('"secret/customers"', '["secret/one", "secret/two"]')
+
+
+def off(stand: Stand, *names: str) -> list[bool]:
+    """Return whether OpenRouter refuses the key of each customer."""
+    return [(key_of(stand, name) or {})["disabled"] for name in names]
+
+
+def suspensions(stand: Stand) -> list[str]:
+    return [
+        each["target"]
+        for each in stand.events()
+        if each["event"] == "operator.command" and "suspended" in each["detail"]
+    ]
+
+
+def broken(path: str, **how: Any) -> Fault:
+    how = {"kind": FaultKind.ERROR, "method": "POST", "count": None} | how
+    return Fault(api="vault", path=path, **how)
+
+
+@pytest.fixture
+def customers(stand: Stand) -> Stand:
+    stand.write([], policy=CALM, more=GROUP)
+    patch(stand, acme={}, beta={})
+    assert stand.call("run", "--once").exit_code == 0
+    return stand
+
+
+def test_a_list_that_cannot_be_written_holds_up_nobody(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=TWO)
+    stand.sandbox.vault.write("one", {"acme": {}, "gamma": {}})
+    stand.sandbox.vault.write("two", {"beta": {"state": "active"}})
+    assert stand.call("run", "--once").exit_code == 0
+    fault = stand.sandbox.faults.add(broken("/v1/secret/data/two"))
+    result = stand.call("member", "suspend", "acme", "beta")
+    assert result.exit_code == 3, result.output
+    assert "customers/acme is suspended: all its keys are off" in result.stdout
+    assert "customers/beta: all its keys are off, and stay off" in result.output
+    assert "write secret/two" in result.output
+    assert off(stand, "acme", "beta", "gamma") == [True, True, False]
+    assert stand.sandbox.vault.read("one")["data"]["acme"] == {"state": "suspended"}
+    assert stand.sandbox.faults.hits(fault)
+    stand.sandbox.faults.clear()
+    stand.call("run", "--once")
+    assert off(stand, "acme", "beta", "gamma") == [True, True, False]
+    assert "did it by hand" in stand.call("status", "customers/beta").stdout
+    assert "customers/beta is suspended" in stand.call("check", "customers/beta").output
+    listed = {each["name"]: each["state"] for each in stand.document("member", "list")["members"]}
+    assert listed == {"acme": "suspended", "beta": "suspended", "gamma": "active"}
+    assert sorted(suspensions(stand)) == ["customers/acme", "customers/beta"]
+    assert stand.call("member", "resume", "beta").exit_code == 0
+    assert off(stand, "beta") == [False]
+
+
+def test_a_full_list_is_no_reason_to_let_a_customer_spend(customers: Stand) -> None:
+    full = {"acme": {}, "beta": {}, "x": {"note": ""}}
+    customers.sandbox.vault.write("customers", full)
+    fault = broken("/v1/secret/data/customers", status=413, body='{"errors": ["too large"]}')
+    customers.sandbox.faults.add(fault)
+    result = customers.call("member", "suspend", "acme")
+    assert result.exit_code == 3, result.output
+    assert "Repeat the command once that is mended" in result.output
+    assert off(customers, "acme", "beta") == [True, False]
+
+
+def test_settings_nested_too_deeply_stop_no_suspension(customers: Stand) -> None:
+    data = '{"data": {"beta": {}, "acme": {"a": ' + '{"a": ' * 480 + "1" + "}" * 483
+    vault, token = customers.sandbox.vault_url, customers.sandbox.vault_token
+    written = httpx.post(
+        f"{vault}/v1/secret/data/customers", headers={"X-Vault-Token": token}, content=data
+    )
+    assert written.status_code == 200, written.text
+    cut = broken("/v1/secret/data/customers", kind=FaultKind.CUT, effect=True, count=1)
+    number = customers.sandbox.faults.add(cut)
+    result = customers.call("member", "suspend", "beta")
+    assert result.exit_code == 0, result.output
+    assert customers.sandbox.faults.hits(number)
+    assert off(customers, "acme", "beta") == [False, True]
+
+
+@pytest.mark.parametrize("away", ["sealed", "ledger"])
+def test_without_vault_the_key_is_found_by_its_name(customers: Stand, away: str) -> None:
+    if away == "sealed":
+        customers.sandbox.vault.sealed = True
+    else:
+        customers.sandbox.faults.add(broken("/v1/secret/data/rotator/targets/*"))
+    result = customers.call("member", "suspend", "acme", "--timeout", "4s")
+    customers.sandbox.vault.sealed = False
+    assert off(customers, "acme", "beta") == [True, False]
+    assert suspensions(customers) == ["customers/acme"]
+    assert "its keys are off" in result.output
+    # One record is enough: the list says it if the ledger cannot.
+    assert result.exit_code == (3 if away == "sealed" else 0), result.output
+    customers.sandbox.faults.clear()
+    customers.call("run", "--once")
+    assert off(customers, "acme", "beta") == [True, False]
+
+
+def test_who_was_suspended_while_vault_was_sealed_can_be_resumed(customers: Stand) -> None:
+    customers.sandbox.vault.sealed = True
+    customers.call("member", "suspend", "acme", "--timeout", "1s")
+    customers.sandbox.vault.sealed = False
+    customers.call("run", "--once")
+    for command in ("suspend", "resume"):
+        result = customers.call("member", command, "acme")
+        assert result.exit_code == 0, result.output
+    assert off(customers, "acme", "beta") == [False, False]
+
+
+def test_a_process_that_hangs_in_a_change_keeps_no_key_on(customers: Stand) -> None:
+    path, vault = "rotator/targets/customers/acme", customers.sandbox.vault
+    claim = {
+        "kind": "fence", "op": "0" * 16, "holder": "other", "started_at": "2026-01-01T00:00:00Z",
+        "timeout": 600.0, "reason": "orphaned", "base_version": 1, "base_created_time": None,
+    }  # fmt: skip
+    vault.write(path, {**vault.read(path)["data"], "claim": claim})
+    result = customers.call("member", "suspend", "acme", "--timeout", "5s")
+    assert result.exit_code == 3, result.output
+    assert "its keys are off, and stay off" in result.output
+    assert off(customers, "acme", "beta") == [True, False]
+    assert vault.read("customers")["data"]["acme"] == {"state": "suspended"}
+
+
+def test_a_name_that_no_list_and_no_key_has_is_refused(customers: Stand) -> None:
+    assert "did you mean acme?" in customers.call("member", "suspend", "acmee").output
+    customers.sandbox.vault.sealed = True
+    result = customers.call("member", "suspend", "acmee", "--timeout", "1s")
+    assert result.exit_code == 1
+    assert "found no key of this name" in result.output
+
+
+def test_nobody_is_said_to_be_changed_who_was_not(customers: Stand) -> None:
+    customers.sandbox.faults.add(broken("/v1/secret/data/customers"))
+    result = customers.call("member", "end", "acme", "--timeout", "1s")
+    assert result.exit_code == 1, result.output
+    assert off(customers, "acme") == [False]
+    assert not [each for each in customers.events() if each["event"] == "operator.command"]
+
+
+def test_who_pays_before_any_rotator_looks_again_gets_access_back(customers: Stand) -> None:
+    assert customers.call("member", "suspend", "acme").exit_code == 0
+    assert "1 suspended" in customers.call("status").stdout
+    patch(customers, acme={"state": "active"})
+    assert customers.call("run", "--once").exit_code == 0
+    assert off(customers, "acme") == [False]
+
+
+def test_a_lock_holds_whatever_the_shop_writes(
+    customers: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert customers.call("member", "suspend", "acme", "--lock").exit_code == 0
+    patch(customers, acme={"state": "active"})
+    customers.call("run", "--once")
+    assert off(customers, "acme", "beta") == [True, False]
+    told = customers.call("status", "customers/acme").output
+    assert "locked it" in " ".join(told.split())
+    assert "1 active, 1 suspended" in customers.call("status").stdout
+    monkeypatch.setattr("rotator.cli.show.overview.FEW_CUSTOMERS", 1)
+    assert "1 active, 1 suspended" in customers.call("status").stdout, "also of many"
+    assert customers.call("member", "resume", "acme").exit_code == 0
+    assert off(customers, "acme") == [False]

@@ -1,0 +1,138 @@
+"""A customer moves from one group to another that serves keys in the same place."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.integration.cli.test_member import spend
+from tests.integration.daemon.test_members import key_of
+from tests.support.stand import CALM, Stand
+
+GROUP = """
+[[group]]
+name = "{0}"
+members = "secret/{0}"
+secret = "secret/keys/{{member}}"
+key = {{ limit = {1}, limit_reset = "monthly" }}
+max_limit = 500
+"""
+
+
+@pytest.fixture(autouse=True)
+def _groups(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP.format("eu", 20) + GROUP.format("us", 50))
+
+
+def lists(stand: Stand, **groups: dict[str, Any]) -> None:
+    """Write customers' lists, and let rotator follow them."""
+    for group, members in groups.items():
+        stand.sandbox.vault.write(group, members)
+    done = stand.call("run", "--once")
+    assert done.exit_code == 0 or "eu lacks acme" in done.output, done.output
+
+
+def now(stand: Stand) -> tuple[bool, float]:
+    """Return whether the customer's key works, and its limit."""
+    key = key_of(stand, "acme")
+    assert key is not None
+    return not key["disabled"], key["limit"]
+
+
+ACTIVE, SUSPENDED, ENDED = ({"acme": {"state": each}} for each in ("active", "suspended", "ended"))
+
+
+@pytest.mark.parametrize("left", [ENDED, SUSPENDED, {}])
+def test_who_is_added_first_and_then_leaves_keeps_the_key(
+    stand: Stand, left: dict[str, Any]
+) -> None:
+    lists(stand, eu=ACTIVE)
+    key = key_of(stand, "acme") or {}
+    lists(stand, us=ACTIVE)
+    assert now(stand) == (True, 20), "the first group has him"
+    lists(stand, eu=left)
+    lists(stand)
+    assert now(stand) == (True, 50)
+    assert (key_of(stand, "acme") or {})["hash"] == key["hash"]
+
+
+@pytest.mark.parametrize("left", [ENDED, SUSPENDED])
+@pytest.mark.parametrize(("old", "new", "limit"), [("eu", "us", 50), ("us", "eu", 20)])
+def test_who_leaves_first_works_again_once_added(
+    stand: Stand, left: dict[str, Any], old: str, new: str, limit: float
+) -> None:
+    lists(stand, **{old: ACTIVE})
+    lists(stand, **{old: left})
+    assert not now(stand)[0]
+    lists(stand, **{new: ACTIVE})
+    assert now(stand) == (True, limit)
+    lists(stand, **{new: left})
+    assert not now(stand)[0]
+    lists(stand, **{old: ACTIVE})
+    lists(stand)
+    assert now(stand)[0], "and back"
+
+
+def test_commands_say_where_a_customer_is_served(stand: Stand) -> None:
+    for group in ("eu", "us"):
+        assert stand.call("member", "add", "acme", "--group", group).exit_code == 0
+    assert len(stand.issued()) == 1
+    status = stand.call("status", "--all").stdout
+    assert (status.count("ok "), "us: served by another group: eu/acme" in status) == (1, True)
+    assert "served as eu/acme" in stand.call("status", "us/acme").output
+    assert "see eu/acme" in stand.call("member", "list", "--group", "us").stdout
+    moved = stand.call("member", "end", "acme", "--group", "eu")
+    assert (moved.exit_code, "served as us/acme" in moved.output) == (0, True), moved.output
+    assert stand.call("run", "--once").exit_code == 0
+    assert now(stand) == (True, 50)
+
+
+@pytest.mark.parametrize("group", ["eu", "us"])
+@pytest.mark.parametrize("lock", [[], ["--lock"]])
+def test_who_is_in_two_groups_is_suspended_and_resumed_in_both(
+    stand: Stand, group: str, lock: list[str]
+) -> None:
+    lists(stand, eu=ACTIVE, us=ACTIVE)
+    stopped = stand.call("member", "suspend", "acme", *lock, "--group", group)
+    assert stopped.exit_code == 0, stopped.output
+    lists(stand)
+    assert not now(stand)[0]
+    for each in ("eu", "us"):
+        assert stand.sandbox.vault.read(each)["data"] == SUSPENDED
+    assert stand.call("member", "resume", "acme", "--group", group).exit_code == 0
+    assert now(stand) == (True, 20 if group == "eu" else 50)
+    assert stand.call("member", "suspend", "acme", "--lock", "--group", "us").exit_code == 0
+    lists(stand, eu=ACTIVE)
+    assert not now(stand)[0]
+    freed = stand.call("member", "resume", "acme", "--group", "us")
+    assert (freed.exit_code, now(stand)) == (0, (True, 20)), freed.output
+
+
+def test_the_list_counts_again_after_a_suspension_whichever_group_is_first(stand: Stand) -> None:
+    lists(stand, eu=SUSPENDED, us=ACTIVE)
+    assert now(stand) == (True, 50)
+    assert stand.call("member", "suspend", "acme", "--group", "us").exit_code == 0
+    assert not now(stand)[0]
+    lists(stand, us=ACTIVE)
+    assert now(stand) == (True, 50)
+
+
+def test_who_moved_can_be_suspended_without_vault(stand: Stand) -> None:
+    lists(stand, eu=ACTIVE)
+    lists(stand, us=ACTIVE)
+    lists(stand, eu=ENDED)
+    stand.sandbox.vault.sealed = True
+    stand.call("member", "suspend", "acme", "--group", "us", "--timeout", "3s")
+    stand.sandbox.vault.sealed = False
+    assert not now(stand)[0]
+
+
+def test_who_bought_credit_takes_what_is_left_along(stand: Stand) -> None:
+    assert (
+        stand.call("member", "add", "acme", "--group", "eu", "--limit", "400/never").exit_code == 0
+    )
+    spend(stand, "acme", 350.0)
+    for verb, group in (("set", "eu"), ("add", "us")):
+        bought = stand.call("member", verb, "acme", "--group", group, "--limit", "800/never")
+        assert bought.exit_code == 0, bought.output

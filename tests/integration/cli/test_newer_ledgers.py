@@ -1,0 +1,128 @@
+"""A target whose ledger a newer rotator wrote: every command says so, and an emergency works."""
+
+from __future__ import annotations
+
+import os
+import pty
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.stand import Stand
+
+LEDGER = "rotator/targets/billing-api"
+TOLD = "A newer rotator wrote the target's ledger: upgrade this one."
+
+
+def ledger(stand: Stand) -> dict[str, Any]:
+    found: dict[str, Any] = stand.sandbox.vault.read(LEDGER)["data"]
+    return found
+
+
+@pytest.fixture
+def upgraded(stand: Stand) -> Stand:
+    """Two targets, of which a newer rotator looked after one."""
+    stand.write(["billing-api", "search"])
+    stand.call("run", "--once")
+    written = ledger(stand)
+    written["served"]["region"] = "eu"
+    stand.sandbox.vault.write(LEDGER, {**written, "told": ["leak"]})
+    return stand
+
+
+def on_a_terminal(stand: Stand, answer: str, *words: str) -> tuple[int, str, str]:
+    """Run a command that may ask, and return its exit code and what it printed."""
+    master, slave = pty.openpty()
+    os.write(master, answer.encode())
+    done = subprocess.run(
+        [Path(sys.executable).with_name("rotator"), "--config", stand.path, *words],
+        env={"PATH": os.environ["PATH"], **stand.environment},
+        stdin=slave, capture_output=True, text=True, timeout=240, check=False,
+    )  # fmt: skip
+    os.close(master)
+    os.close(slave)
+    return done.returncode, done.stdout, done.stderr
+
+
+@pytest.mark.parametrize("command", [("status",), ("status", "billing-api"), ("plan",)])
+def test_status_and_plan_say_what_to_do(upgraded: Stand, command: tuple[str, ...]) -> None:
+    result = upgraded.call(*command)
+    assert result.exit_code == 3
+    assert TOLD in result.stdout
+
+
+def test_an_ordinary_rotation_leaves_it_alone(upgraded: Stand) -> None:
+    before = upgraded.state()
+    result = upgraded.call("rotate", "billing-api", "--yes")
+    assert result.exit_code == 3
+    assert TOLD in result.stderr
+    assert upgraded.state() == before
+
+
+def test_without_a_terminal_an_emergency_says_what_to_type(upgraded: Stand) -> None:
+    before = upgraded.state()
+    result = upgraded.call("rotate", "billing-api", "--compromised")
+    assert result.exit_code == 3
+    assert TOLD in result.stderr
+    assert "`rotator rotate billing-api --compromised --yes`" in result.stderr
+    assert upgraded.state() == before
+
+
+def test_an_emergency_works_and_what_the_newer_one_wrote_stays(upgraded: Stand) -> None:
+    leaked = upgraded.served()
+    result = upgraded.call("rotate", "billing-api", "--compromised", "--yes")
+    assert result.exit_code == 0, result.output
+    assert upgraded.issued()[leaked]["disabled"]
+    assert not upgraded.issued()[upgraded.served()]["disabled"]
+    assert ledger(upgraded)["told"] == ["leak"]
+    assert upgraded.call("status").exit_code == 3, "it is the newer one's as before"
+
+
+def test_on_a_terminal_it_asks_once_everything_else_is_done(upgraded: Stand) -> None:
+    leaked = [upgraded.served("billing-api"), upgraded.served("search")]
+    words = ("rotate", "billing-api", "search", "--compromised")
+    code, out, err = on_a_terminal(upgraded, "y\n", *words)
+    assert code == 0, err
+    assert [line.split(":")[0] for line in out.splitlines()] == ["search", "billing-api"]
+    assert TOLD in err
+    assert "billing-api all the same" in err
+    assert all(upgraded.issued()[each]["disabled"] for each in leaked)
+
+
+def test_whoever_says_no_is_told_that_it_is_not_done(upgraded: Stand) -> None:
+    leaked = upgraded.served()
+    code, _, err = on_a_terminal(upgraded, "n\n", "rotate", "billing-api", "--compromised")
+    assert code == 3, err
+    assert not upgraded.issued()[leaked]["disabled"]
+
+
+def test_what_failed_elsewhere_is_not_forgotten_over_it(upgraded: Stand) -> None:
+    upgraded.put("somebody else's value", "search")
+    words = ("rotate", "billing-api", "search", "--compromised", "--json")
+    code, out, err = on_a_terminal(upgraded, "y\n", *words)
+    assert code == 3, err
+    assert '"name":"billing-api","result":"rotated"' in out
+    assert '"name":"search","result":"attention"' in out
+
+
+def test_whoever_leaves_at_the_question_is_told_what_was_done(upgraded: Stand) -> None:
+    words = ("rotate", "billing-api", "search", "--compromised", "--json")
+    code, out, _ = on_a_terminal(upgraded, "\x04", *words)
+    assert code == 3
+    assert '"name":"billing-api","result":"attention"' in out
+    assert '"name":"search","result":"rotated"' in out
+
+
+def test_a_leaked_key_that_such_a_target_uses_too_is_replaced_once_in_each(upgraded: Stand) -> None:
+    upgraded.put(upgraded.value("billing-api"), "search")
+    leaked = upgraded.served()
+    code, out, err = on_a_terminal(upgraded, "y\n", "rotate", "search", "--compromised")
+    assert code == 0, err
+    assert "Replace the keys of billing-api all the same" in err
+    works = {key for key, shown in upgraded.issued().items() if not shown["disabled"]}
+    assert works == {upgraded.served("billing-api"), upgraded.served("search")}
+    assert out.count("search: ") == 2, "one new key, and then that the old ones are off"
+    assert len(upgraded.issued()) == 4, leaked

@@ -1,0 +1,121 @@
+"""Somebody writes an earlier customers' list: from an old form, a file, Terraform or `vault kv rollback`."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.integration.daemon.test_members import GROUP, PLANS
+from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.stand import CALM, Stand
+
+FIRST = ("acme", "beta", "gamma", "other")
+
+
+def off(stand: Stand) -> set[str]:
+    """Return the customers whose keys are disabled."""
+    return {each["name"].split("/")[-2] for each in stand.issued().values() if each["disabled"]}
+
+
+def limit(stand: Stand, name: str) -> float:
+    (found,) = (each for each in stand.issued().values() if f"/{name}/" in each["name"])
+    return float(found["limit"])
+
+
+def customers(stand: Stand) -> dict[str, Any]:
+    found: dict[str, Any] = stand.sandbox.vault.read("customers")["data"]
+    return found
+
+
+@pytest.fixture
+def form(stand: Stand) -> dict[str, Any]:
+    """Return the list as a person read it, before it was changed four times."""
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    assert stand.call("member", "add", *FIRST, "--plan", "pro").exit_code == 0
+    read = customers(stand)
+    for words in (
+        ["suspend", "acme"],
+        ["end", "beta"],
+        ["set", "gamma", "--plan", "free"],
+        ["add", "delta", "epsilon"],
+    ):
+        assert stand.call("member", *words).exit_code == 0
+    assert (off(stand), limit(stand, "gamma")) == ({"acme", "beta"}, 5)
+    return read
+
+
+def test_a_form_from_before_changes_one_customer_and_nobody_else(
+    stand: Stand, form: dict[str, Any]
+) -> None:
+    before = customers(stand)
+    stand.sandbox.vault.write("customers", {**form, "other": {"state": "active", "plan": "free"}})
+    result = stand.call("run", "--once")
+    assert (off(stand), limit(stand, "gamma")) == ({"acme", "beta"}, 5)
+    assert limit(stand, "other") == 5
+    assert customers(stand) == {**before, "other": {"state": "active", "plan": "free"}}
+    told = " ".join(result.output.split())
+    assert "an earlier list" in told
+    assert "for acme, beta, gamma, delta, epsilon:" in told
+    assert "an earlier list" in " ".join(stand.call("status").output.split())
+    (note,) = (each for each in stand.document("check")["checks"] if each["warning"])
+    assert note["detail"].partition(" of ")[2].startswith("secret/customers is an earlier list")
+    assert "`" not in note["detail"]
+    assert note["hint"].startswith("`vault kv rollback ")
+
+
+def test_customers_who_pay_between_two_runs_are_active_again(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP)
+    stand.call("member", "add", *FIRST)
+    for name in ("acme", "gamma"):
+        stand.call("member", "suspend", name)
+    for name in ("gamma", "acme"):
+        stand.sandbox.vault.write("customers", {**customers(stand), name: {"state": "active"}})
+    result = stand.call("run", "--once")
+    assert (result.exit_code, off(stand)) == (0, set())
+    assert "earlier list" not in result.output
+
+
+def test_the_same_old_list_counts_the_second_time(stand: Stand, form: dict[str, Any]) -> None:
+    stand.sandbox.vault.write("customers", form)
+    stand.call("run", "--once")
+    assert off(stand) == {"acme", "beta"}
+    stand.sandbox.vault.write("customers", form)
+    stand.call("run", "--once")
+    assert (off(stand), limit(stand, "gamma")) == (set(), 50)
+    assert "earlier list" not in stand.call("status").output
+
+
+def test_the_command_that_is_told_brings_the_old_list_back(
+    stand: Stand, real_vault: VaultServer, tmp_path: Path
+) -> None:
+    place, group = f"secret/{tmp_path.name}", GROUP.replace("secret/", f"secret/{tmp_path.name}/")
+    stand.environment["STAND_VAULT_TOKEN"] = real_vault.root_token
+    text = stand.write([], policy=CALM, more=group, vault=real_vault.address).read_text()
+    stand.path.write_text(text.replace("secret/rotator", f"{place}/rotator"))
+
+    def vault(command: str) -> str:
+        program, *words = command.split()
+        assert program == "vault"
+        login = {"VAULT_ADDR": real_vault.address, "VAULT_TOKEN": real_vault.root_token}
+        run = [str(find_vault()), *words]
+        return subprocess.run(
+            run, env={**os.environ, **login}, capture_output=True, text=True, check=True
+        ).stdout
+
+    assert stand.call("member", "add", *FIRST).exit_code == 0
+    form = tmp_path / "form.json"
+    form.write_text(vault(f"vault kv get -format=json -field=data {place}/customers"))
+    for words in (["suspend", "acme"], ["end", "beta"]):
+        stand.call("member", *words)
+    vault(f"vault kv put {place}/customers @{form}")
+    told = stand.call("run", "--once").output
+    assert off(stand) == {"acme", "beta"}
+    (command,) = re.findall("`(vault kv rollback .*)`", told)
+    vault(command)
+    stand.call("run", "--once")
+    assert not off(stand)

@@ -1,0 +1,70 @@
+"""A management key with few rights: it sees one workspace, or may only read."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.integration.cli.test_leaked import hashed, leaked, works
+from tests.support.stand import Stand
+
+
+@pytest.fixture
+def elsewhere(stand: Stand) -> str:
+    """A working key in another workspace than the one that the management key sees."""
+    account = stand.sandbox.account
+    second = account.add_workspace("Research", "research")
+    bearer = f"Bearer {stand.sandbox.management_key}"
+    found: str = account.create_key(bearer, {"name": "x", "workspace_id": second})["key"]
+    account.only_workspace = account.default_workspace
+    return found
+
+
+def test_it_stops_each_leaked_key_that_it_sees_and_says_who_stops_the_others(
+    stand: Stand, elsewhere: str
+) -> None:
+    assert stand.call("run", "--once").exit_code == 0
+    own = stand.value()
+    ran = leaked(stand, f"{elsewhere}\n{own}", "--yes")
+    assert ran.returncode == 3
+    assert not works(stand, own)
+    assert works(stand, stand.value())
+    assert "a workspace or an account that your management key does not see" in ran.stdout
+    assert "with a management key that sees it" in ran.stderr
+    told = leaked(stand, hashed(elsewhere), "--yes")
+    assert "belongs to another workspace or account" in told.stderr
+    stand.sandbox.account.only_workspace = None
+    assert leaked(stand, elsewhere, "--yes").returncode == 0
+    assert not works(stand, elsewhere)
+
+
+def test_a_target_in_another_workspace_holds_up_no_other(stand: Stand, elsewhere: str) -> None:
+    account = stand.sandbox.account
+    there = account.all_keys()[-1]["workspace_id"]
+    key = f'key = {{ workspace_id = "{there}" }}'
+    stand.write(["billing-api", "research"])
+    stand.path.write_text(f"{stand.path.read_text()}{key}\n")
+    ran = stand.call("run", "--once")
+    assert ran.exit_code != 0
+    assert works(stand, stand.value())
+    assert "The management key sees no such workspace" in stand.call("status").output
+    account.only_workspace = None
+    assert stand.call("rotate", "research").exit_code == 0
+    assert works(stand, stand.value("research"))
+
+
+def test_keys_lists_what_it_may_see(stand: Stand, elsewhere: str) -> None:
+    stand.call("run", "--once")
+    result = stand.call("keys")
+    assert result.exit_code == 0, result.output
+    assert "only one workspace is listed" in result.stderr
+    assert stand.served()[:12] in result.stdout
+    assert hashed(elsewhere)[:12] not in result.stdout
+
+
+def test_check_names_a_key_that_may_only_read(stand: Stand) -> None:
+    stand.call("run", "--once")
+    stand.sandbox.account.read_only = True
+    result = stand.call("check")
+    assert result.exit_code == 3, result.output
+    assert "it may not change keys" in result.output
+    assert "permission to read and write API keys" in result.output

@@ -1,0 +1,124 @@
+"""The network as companies have it: a leaked key is stopped all the same, and the first line names what is wrong."""
+
+from __future__ import annotations
+
+import select
+import socket
+import ssl
+import subprocess
+from collections.abc import Iterator
+from urllib.parse import urlsplit
+
+import pytest
+
+from tests.integration.adapters.test_reach import CERTIFICATE, Proxy, silent
+from tests.integration.cli.test_leaked import works
+from tests.support.loopback import Loopback
+from tests.support.stand import Stand
+
+TWO_ADDRESSES = """\
+import socket
+from rotator.cli.root import start
+look_up = socket.getaddrinfo
+def two(host, *rest, **more):
+    places = ("127.0.0.2", "127.0.0.1") if host == "two.test" else (host,)
+    return [each for place in places for each in look_up(place, *rest, **more)]
+socket.getaddrinfo = two
+start()
+"""
+
+
+class Tls(Loopback):
+    """Adds TLS to a server, with a certificate that only its own authority signed."""
+
+    def __init__(self, url: str) -> None:
+        super().__init__()
+        self._port = urlsplit(url).port
+        self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self._context.load_cert_chain(CERTIFICATE)
+
+    def serve(self, connection: socket.socket) -> None:
+        near = self._context.wrap_socket(connection, server_side=True)
+        with near, socket.create_connection(("127.0.0.1", self._port)) as far:
+            while True:
+                ready = [near] if near.pending() else select.select([near, far], [], [])[0]
+                for one in ready:
+                    if not (data := one.recv(65536)):
+                        return
+                    (far if one is near else near).sendall(data)
+
+
+def add(stand: Stand, lines: str) -> None:
+    """Write some settings into the tables of both services."""
+    text = stand.path.read_text()
+    for table in ("[openrouter]\n", "[vault]\n"):
+        text = text.replace(table, table + lines)
+    stand.path.write_text(text)
+
+
+def stop(stand: Stand, found: str, python: str | None = None) -> subprocess.CompletedProcess[str]:
+    process = stand.start("leaked", "--yes", python=python)
+    out, err = process.communicate(found, timeout=240)
+    return subprocess.CompletedProcess("leaked", process.returncode, out, err)
+
+
+@pytest.fixture
+def found(stand: Stand) -> str:
+    assert stand.call("run", "--once").exit_code == 0
+    return stand.value()
+
+
+@pytest.fixture
+def behind_tls(stand: Stand, found: str) -> Iterator[tuple[Tls, Tls]]:
+    del found  # it is made before
+    box = stand.sandbox
+    with Tls(box.openrouter_url) as openrouter, Tls(box.vault_url) as vault:
+        stand.write(
+            openrouter=f"https://{openrouter.host_and_port}/api/v1",
+            vault=f"https://{vault.host_and_port}",
+        )
+        yield openrouter, vault
+
+
+def test_the_first_address_of_both_services_is_silent(stand: Stand, found: str) -> None:
+    box = stand.sandbox
+    ports = [urlsplit(url).port or 0 for url in (box.openrouter_url, box.vault_url)]
+    stand.write(
+        openrouter=f"http://two.test:{ports[0]}/api/v1", vault=f"http://two.test:{ports[1]}"
+    )
+    add(stand, "insecure = true\n")
+    with silent("127.0.0.2", ports[0]), silent("127.0.0.2", ports[1]):
+        ran = stop(stand, found, TWO_ADDRESSES)
+    assert ran.returncode == 0, ran.stderr
+    assert not works(stand, found)
+    assert works(stand, stand.value())
+
+
+def test_both_services_have_an_authority_of_the_company(
+    stand: Stand, found: str, behind_tls: tuple[Tls, Tls]
+) -> None:
+    refused = stop(stand, found)
+    assert refused.returncode == 1
+    assert "the server's certificate is not accepted" in refused.stderr
+    assert works(stand, found)
+    add(stand, f'ca_cert = "{CERTIFICATE}"\n')
+    ran = stop(stand, found)
+    assert ran.returncode == 0, ran.stderr
+    assert not works(stand, found)
+
+
+def test_a_proxy_wants_a_password(stand: Stand, found: str, behind_tls: tuple[Tls, Tls]) -> None:
+    openrouter, vault = (each.host_and_port.rpartition(":") for each in behind_tls)
+    with (
+        Proxy(("127.0.0.1", int(openrouter[2]))) as one,
+        Proxy(("127.0.0.1", int(vault[2]))) as two,
+    ):
+        add(stand, f'ca_cert = "{CERTIFICATE}"\nproxy = {{ env = "PROXY" }}\n')
+        text = stand.path.read_text()
+        stand.path.write_text('"VAULT_WAY"'.join(text.rsplit('"PROXY"', 1)))
+        for login, stopped in (("me:wrong", False), ("me:p%40ss", True)):
+            stand.environment["PROXY"] = f"http://{login}@{one.host_and_port}"
+            stand.environment["VAULT_WAY"] = f"http://{login}@{two.host_and_port}"
+            ran = stop(stand, found)
+            assert ("the proxy answers 407" in ran.stderr) is not stopped, ran.stderr
+            assert works(stand, found) is not stopped

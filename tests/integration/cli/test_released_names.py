@@ -1,0 +1,108 @@
+"""Scripts that were written for the first release find the names that they know."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from click.testing import CliRunner
+
+from rotator.cli.root import cli
+from sandbox.faults import Fault, FaultKind
+from tests.support.stand import DUE, Stand, eventually
+
+
+def test_status_and_run_have_the_fields_of_the_daemon_that_did_what_commands_asked_for(
+    stand: Stand,
+) -> None:
+    stand.write(["billing-api", "denied"])
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path="*/apps/denied", status=503, count=None)
+    )
+    status = stand.document("status", code=1)
+    assert status["leader"] is None
+    for document in (status, stand.document("run", "--once", code=1)):
+        assert [each["request"] for each in document["targets"]] == [None, None]
+
+
+def test_plan_has_the_change_as_steps(stand: Stand) -> None:
+    stand.call("run", "--once")
+    assert stand.document("plan")["targets"][0]["steps"] == []
+    stand.write(policy=DUE)
+    steps = eventually(lambda: stand.document("plan")["targets"][0]["steps"], "it is due")
+    assert steps == ["Rotate"]
+
+
+def test_retire_has_the_disabled_keys_as_retired(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    stand.call("rotate", "billing-api")
+    assert stand.document("retire", "billing-api")["retired"] == [old]
+
+
+def test_audit_verify_tells_places_chains_and_tears_as_the_first_release_did(
+    stand: Stand,
+) -> None:
+    stand.call("run", "--once")
+    *lines, last = stand.audit.read_text().splitlines(keepends=True)
+    first, end = json.loads(lines[0]), json.loads(lines[-1])
+    intent = next(number for number, line in enumerate(lines, 1) if '"phase":"intent"' in line)
+    stand.audit.write_text("".join(lines) + last[:50])
+    name = str(stand.audit)
+    found = stand.document("audit", "verify", name)
+    assert (found["first_broken"], found["files"], found["open"]) == (None, [name], [])
+    assert found["tears"] == [
+        {"where": {"file": name, "line": len(lines) + 1}, "length": 50, "sealed": False}
+    ]
+    (chain,) = found["chains"]
+    assert (chain["first_line"], chain["first_seq"], chain["last_seq"]) == (1, 1, len(lines))
+    assert (chain["first_ts"], chain["last_ts"]) == (first["ts"], end["ts"])
+    assert (chain["prev"], chain["start"]) == (first["prev"], "new")
+
+    begun = json.loads(lines[intent - 1])
+    stand.audit.write_text("".join(lines[:intent]))
+    (op,) = stand.document("audit", "verify", name)["open"]
+    assert op.pop("where") == {"file": name, "line": intent}
+    assert op.pop("at") == begun["ts"]
+    assert op == {field: begun[field] for field in ("event", "op", "target", "key_hash")}
+
+    stand.audit.write_text("".join(lines[1:]))
+    found = stand.document("audit", "verify", name, code=1)
+    assert found["first_broken"] == f"{name}:1"
+    assert found["problems"][0]["where"] == {"file": name, "line": 1}
+    assert found["chains"][0]["start"] == "broken"
+
+
+def test_an_empty_head_from_a_field_that_ledgers_no_longer_have_counts_as_none(
+    stand: Stand,
+) -> None:
+    stand.call("run", "--once")
+    result = stand.call("audit", "verify", str(stand.audit), "--head", "")
+    assert result.exit_code == 0
+    assert "--head is empty" in result.stderr
+    assert "--ledgers" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "instead"),
+    [
+        (["demo"], "`make demo`"),
+        (["demo", "--seconds", "30", "--json"], "`make demo`"),
+        (["sandbox", "--vault-port", "8200"], "`python -m sandbox`"),
+        (["sandbox", "--help"], "`python -m sandbox`"),
+    ],
+)
+def test_a_command_that_has_moved_says_what_to_type_instead(words: list[str], instead: str) -> None:
+    result = CliRunner().invoke(cli, words)
+    assert result.exit_code == 2
+    assert instead in result.stderr
+    assert result.stdout == ""
+
+
+def test_a_command_that_has_moved_is_neither_in_the_help_nor_completed() -> None:
+    for name in ("demo", "sandbox"):
+        assert name not in CliRunner().invoke(cli, ["--help"]).output
+        asked = {"_ROTATOR_COMPLETE": "bash_complete", "COMP_CWORD": "1"}
+        words = {"COMP_WORDS": f"rotator {name[:2]}"}
+        result = CliRunner().invoke(cli, env=asked | words, prog_name="rotator")
+        assert result.output.split() == []

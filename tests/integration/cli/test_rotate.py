@@ -1,0 +1,345 @@
+"""`rotate`: the exit code 0 means that Vault serves the key whose hash was printed."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+import signal
+
+import pytest
+
+from rotator.errors import AuditUnavailable
+from rotator.wiring import Services
+from sandbox.faults import Fault, FaultKind
+from tests.integration.cli.test_newer_ledgers import on_a_terminal
+from tests.integration.daemon.harness import running, settled
+from tests.support.stand import BLOCKING, CALM, FIELD, Stand, eventually
+
+MINTED = Fault(
+    kind=FaultKind.LATENCY,
+    api="openrouter",
+    method="POST",
+    path="/api/v1/keys",
+    seconds=60,
+    effect=True,
+)
+
+
+def test_it_prints_the_old_and_the_new_hash_and_vault_serves_the_new_one(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    result = stand.run("rotate", "billing-api")
+    assert result.returncode == 0, result.stderr
+    found = re.fullmatch(
+        r"billing-api: ([0-9a-f]{12}) -> ([0-9a-f]{12}) \(version 2\)\n", result.stdout
+    )
+    assert found is not None, result.stdout
+    assert found.group(1) == old[:12]
+    assert found.group(2) == stand.served()[:12] != old[:12]
+
+
+def test_it_makes_seven_calls_to_vault(stand: Stand) -> None:
+    stand.call("rotate", "billing-api")
+    stand.sandbox.calls.reset()
+    stand.call("rotate", "billing-api")
+    calls = [each for each in stand.sandbox.calls.last() if each.api == "vault"]
+    secret, ledger = "apps/billing-api", "rotator/targets/billing-api"
+    assert [f"{each.method} {each.path.removeprefix('/v1/secret/')}" for each in calls] == [
+        "GET /v1/sys/internal/ui/mounts/secret/rotator/installation",  # once for each process
+        "GET data/rotator/installation",  # this, too
+        f"GET data/{ledger}",
+        f"GET metadata/{secret}",
+        f"POST data/{ledger}",  # the claim
+        f"GET data/{secret}",
+        f"POST data/{secret}",
+        f"GET data/{secret}",  # the proof
+        f"POST data/{ledger}",
+    ]
+
+
+def test_several_targets_and_all_of_them_are_told_one_by_one(stand: Stand) -> None:
+    stand.write(["a", "b", "c"])
+    stand.call("run", "--once")
+    before = {name: stand.served(name) for name in "abc"}
+    stand.call("hold", "b", "--why", "lunch")
+    told = stand.document("rotate", "--all")["targets"]
+    assert [each["name"] for each in told] == ["a", "b", "c"]
+    assert [each["result"] for each in told] == ["rotated", "held", "rotated"]
+    assert told[1]["reason"] == "held"
+    assert stand.served("b") == before["b"]
+    for each in (told[0], told[2]):
+        assert each["old"] == before[each["name"]]
+        assert each["new"] == stand.served(each["name"]) != before[each["name"]]
+
+
+def test_other_fields_of_the_secret_stay(stand: Stand) -> None:
+    stand.sandbox.vault.write("apps/billing-api", {FIELD: stand.make_key(), "url": "x"})
+    assert stand.call("rotate", "billing-api").exit_code == 0
+    assert stand.sandbox.vault.read("apps/billing-api")["data"]["url"] == "x"
+
+
+def test_a_compromised_key_is_disabled_before_it_returns(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    assert stand.call("rotate", "billing-api", "--compromised").exit_code == 0
+    assert stand.issued()[old]["disabled"]
+    assert not stand.issued()[stand.served()]["disabled"]
+
+
+def test_a_leaked_key_is_replaced_in_every_target_that_uses_it(stand: Stand) -> None:
+    stand.write(["billing-api", "search"], policy=CALM)
+    stand.call("run", "--once")
+    value = stand.sandbox.vault.read("apps/billing-api")["data"][FIELD]
+    stand.sandbox.vault.write("apps/search", {FIELD: value})
+    leaked = stand.served()
+    result = stand.call("rotate", "billing-api", "--compromised")
+    assert result.exit_code == 0, result.output
+    assert stand.issued()[leaked]["disabled"]
+    search, billing = stand.served("search")[:12], stand.served()[:12]
+    assert result.stdout.splitlines() == [
+        f"search: {leaked[:12]} -> {search} (version 3), because it used a key of billing-api",
+        f"billing-api: {leaked[:12]} -> {billing} (version 2); 1 old key disabled: {leaked[:12]}",
+    ]
+
+
+def test_a_leaked_key_does_not_wait_for_the_end_of_a_rate_limit(stand: Stand) -> None:
+    stand.write(policy=CALM)
+    stand.call("run", "--once")
+    leaked = stand.served()
+    for method in ("POST", "PATCH"):
+        stand.sandbox.faults.add(
+            Fault(kind=FaultKind.RATE_LIMIT, api="openrouter", method=method, retry_after=90000)
+        )
+    result = stand.call("rotate", "billing-api", "--compromised")
+    assert result.exit_code == 0, result.output
+    assert "HTTP 429" in result.stderr
+    assert stand.issued()[leaked]["disabled"]
+
+
+def test_status_shows_what_it_can_of_a_file_with_a_mistake_and_says_that_it_has_one(
+    stand: Stand,
+) -> None:
+    stand.write(["billing-api"], policy=CALM)
+    stand.call("run", "--once")
+    stand.path.write_text(stand.path.read_text() + "sise = 3\n")
+    for command in ("status", "plan"):
+        result = stand.call(command)
+        assert result.exit_code == 2, result.output
+        assert "left out: " in result.stderr
+        assert "no targets" in result.stdout
+
+
+def test_a_mistake_in_the_file_does_not_hold_up_an_emergency(stand: Stand) -> None:
+    stand.write(["billing-api", "search"], policy=CALM)
+    stand.call("run", "--once")
+    leaked = stand.served()
+    stand.path.write_text(stand.path.read_text() + "sise = 3\n[polcy.weekly]\nevery = 7\n")
+    result = stand.call("rotate", "billing-api", "--compromised")
+    assert result.exit_code == 0, result.output
+    assert "left out: " in result.stderr
+    assert "target[1].sise" in result.stderr
+    assert "left out may still use an old key" in result.stderr
+    assert stand.issued()[leaked]["disabled"]
+    assert "correct the mistakes above" in stand.call("rotate", "search").stderr
+    assert stand.call("status").exit_code == 2
+    assert stand.call("run", "--once").exit_code == 2
+
+
+def test_what_was_done_is_told_though_the_end_cannot_be_recorded(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: object) -> None:
+        raise AuditUnavailable("No space left on device")
+
+    monkeypatch.setattr(Services, "say_goodbye", full)
+    result = stand.call("rotate", "billing-api", "--json")
+    assert result.exit_code == 0, result.output
+    assert json.loads(result.stdout)["targets"][0]["new"] == stand.served()
+    assert "could not be recorded" in result.stderr
+
+
+def test_compromised_waits_until_the_disable_got_through(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    fault = Fault(kind=FaultKind.ERROR, api="openrouter", method="PATCH", status=503, count=4)
+    stand.sandbox.faults.add(fault)
+    result = stand.call("rotate", "billing-api", "--compromised", "--timeout", "90s")
+    assert result.exit_code == 0, result.output
+    assert stand.issued()[old]["disabled"]
+
+
+def test_a_refused_create_is_told_at_once_and_the_old_key_stays(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", method="POST", status=400, count=None)
+    )
+    result = stand.call("rotate", "billing-api")
+    assert result.exit_code == 1
+    assert "refused to create a key" in result.stderr
+    assert stand.served() == old
+
+
+def test_it_tries_again_until_the_time_is_up(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    stand.sandbox.faults.add(Fault(kind=FaultKind.HTML, api="vault", status=502, count=None))
+    result = stand.call("rotate", "billing-api", "--timeout", "1s")
+    assert result.exit_code == 1
+    stand.sandbox.faults.clear()
+    assert stand.served() == old
+
+
+def test_it_waits_for_the_claim_of_a_process_that_died_and_then_rotates(stand: Stand) -> None:
+    """The other one is killed with a key in hand: its claim must run out. The next run finds the key."""
+    stand.write(policy=BLOCKING, timeout="1s", claim_timeout="4s")
+    stand.call("run", "--once")
+    old = stand.served()
+    fault = stand.sandbox.faults.add(MINTED)
+    dying = stand.start("rotate", "billing-api")
+    eventually(lambda: stand.sandbox.faults.hits(fault), "the create has arrived")
+    dying.kill()
+    dying.communicate()
+    stand.sandbox.faults.clear()
+    eventually(lambda: len(stand.issued()) == 2, "the lost key was made")
+    # In this process: on a busy machine, another one would start when the claim has run out.
+    result = stand.call("rotate", "billing-api", "--timeout", "60s")
+    assert result.exit_code == 0, result.stderr
+    assert "waiting: Another process is changing the target." in result.stderr
+    new = stand.served()
+    assert f"{old[:12]} -> {new[:12]}" in result.stdout
+    assert stand.call("run", "--once").exit_code == 0
+    lost = set(stand.issued()) - {old, new}
+    assert [stand.issued()[key]["deleted"] for key in lost] == [True]
+
+
+def test_an_interrupt_finishes_the_step_in_hand(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    fault = stand.sandbox.faults.add(MINTED)
+    process = stand.start("rotate", "billing-api")
+    eventually(lambda: stand.sandbox.faults.hits(fault), "the create has arrived")
+    process.send_signal(signal.SIGINT)
+    stand.sandbox.faults.clear()
+    out, err = process.communicate(timeout=240)
+    assert "SIGINT: finishing the current step" in err
+    assert process.returncode == 0
+    assert stand.served() != old
+    assert stand.served()[:12] in out
+    assert len(stand.issued()) == 2
+
+
+def test_a_second_interrupt_leaves_at_once(stand: Stand) -> None:
+    stand.call("run", "--once")
+    fault = stand.sandbox.faults.add(MINTED)
+    process = stand.start("rotate", "billing-api")
+    eventually(lambda: stand.sandbox.faults.hits(fault), "the create has arrived")
+    process.send_signal(signal.SIGINT)
+    assert process.stderr is not None
+    assert "finishing the current step" in process.stderr.readline()
+    process.send_signal(signal.SIGINT)
+    process.communicate(timeout=240)
+    assert process.returncode == 1
+
+
+def test_a_foreign_value_is_overwritten_only_when_asked_to(stand: Stand) -> None:
+    stand.put("somebody else's value")
+    refused = stand.call("rotate", "billing-api")
+    assert refused.exit_code == 3
+    assert "not a key of this account" in refused.stderr
+    assert stand.value() == "somebody else's value"
+    assert stand.call("rotate", "billing-api", "--overwrite-foreign").exit_code == 0
+    assert stand.served() in stand.issued()
+
+
+def test_before_a_whole_text_is_replaced_the_version_that_keeps_it_is_named(stand: Stand) -> None:
+    text = '{"model": "a/b"}'
+    stand.put(text)
+    done = stand.call("rotate", "billing-api", "--overwrite-foreign")
+    assert done.exit_code == 0
+    told = " ".join(done.stderr.split())
+    assert "a key replaces the whole text in secret/apps/billing-api#OPENROUTER_API_KEY" in told
+    assert "`vault kv get -version=1 -field=OPENROUTER_API_KEY secret/apps/billing-api`" in told
+    assert stand.sandbox.vault.read("apps/billing-api", 1)["data"][FIELD] == text
+
+
+def test_of_a_text_with_a_key_of_another_account_only_that_key_is_replaced(stand: Stand) -> None:
+    stand.put(f'{{"key": "sk-or-v1-{"a" * 64}"}}')
+    assert stand.call("rotate", "billing-api").exit_code == 3
+    done = stand.call("rotate", "billing-api", "--overwrite-foreign")
+    assert (done.exit_code, done.stderr) == (0, "")
+    assert stand.sandbox.account.works(
+        hashlib.sha256(json.loads(stand.value())["key"].encode()).hexdigest()
+    )
+
+
+def test_two_rotations_at_once_make_two_keys_and_serve_the_last(stand: Stand) -> None:
+    stand.call("run", "--once")
+    first = stand.start("rotate", "billing-api", "--json")
+    second = stand.start("rotate", "billing-api", "--json")
+    outs = [process.communicate(timeout=240) for process in (first, second)]
+    codes = [first.returncode, second.returncode]
+    assert 0 in codes
+    assert any(stand.served() in out for out, _ in outs)
+    alive = [key for key in stand.issued().values() if not key["deleted"] and not key["disabled"]]
+    assert len(alive) <= 3
+
+
+def test_a_rotation_by_hand_names_who_asked_for_it(stand: Stand) -> None:
+    stand.write()
+    assert stand.run("rotate", "billing-api").returncode == 0
+    lines = [json.loads(line) for line in stand.audit.read_text().splitlines()]
+    asked = [line for line in lines if line["event"] == "operator.command"]
+    assert [(line["command"], line["target"]) for line in asked] == [("rotate", "billing-api")]
+    assert "@" in asked[0]["by"]
+    assert lines.index(asked[0]) < min(
+        lines.index(line) for line in lines if line["event"] == "key.create"
+    )
+
+
+def test_all_targets_beside_a_daemon_are_rotated_but_for_the_one_that_vault_does_not_tell_of(
+    stand: Stand,
+) -> None:
+    stand.write(["bad", "good", "well"], policy=CALM)
+    with running(stand) as daemon:
+        settled(daemon, "bad", "good", "well")
+        before = {name: stand.served(name) for name in ("good", "well")}
+        stand.sandbox.faults.add(
+            Fault(kind=FaultKind.ERROR, api="vault", path="*/rotator/targets/bad", count=None)
+        )
+        result = stand.call("rotate", "--all", "--json")
+        told = {each["name"]: each for each in json.loads(result.stdout)["targets"]}
+    assert result.exit_code == 1, result.output
+    assert told["bad"]["result"] == "failed"
+    assert all(stand.served(name) != key for name, key in before.items())
+    assert {name: told[name]["new"] for name in before} == {
+        name: stand.served(name) for name in before
+    }
+
+
+def test_a_person_says_yes_before_all_keys_are_replaced(stand: Stand) -> None:
+    """The shell may still have the configuration of another installation."""
+    stand.write(["billing", "search"])
+    assert stand.call("run", "--once").exit_code == 0
+    before = stand.state()
+    code, _, asked = on_a_terminal(stand, "n\n", "rotate", "--all")
+    assert code != 0
+    assert "acting on instance test" in asked
+    assert "Replace the keys of all 2 targets? [y/N]" in asked
+    assert stand.state() == before
+    assert on_a_terminal(stand, "y\n", "rotate", "--all")[0] == 0
+    assert stand.state() != before
+
+
+def test_the_log_of_the_daemon_has_keys_that_a_command_replaced(
+    stand: Stand, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Somebody reads it to see what happened last night."""
+    caplog.set_level("INFO")
+    stand.write(daemon='watch = "1s"')
+    with running(stand) as daemon:
+        settled(daemon, "billing-api")
+        assert stand.call("rotate", "billing-api").exit_code == 0
+        told = f"target billing-api: now serves key {stand.served()[:12]}, by a command"
+        eventually(lambda: told in caplog.text, "the log says so")

@@ -1,0 +1,335 @@
+"""``rotator spend``: what targets spent, whatever became of their keys."""
+
+from __future__ import annotations
+
+import csv
+import hashlib
+import io
+import json
+import os
+import re
+import runpy
+import subprocess
+import sys
+import uuid
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import httpx
+import hvac
+import pytest
+
+from rotator.core.account.keys import window_end
+from rotator.core.money.spending import Amount, Books, Period, name_of
+from rotator.core.words import moment
+from sandbox.faults import Fault, FaultKind
+from tests.integration.cli.test_terminal import on_a_terminal
+from tests.integration.daemon.test_members import GROUP, key_of
+from tests.support.paths import ROOT
+from tests.support.servers.vault_server import VaultServer
+from tests.support.stand import QUICK, Stand, eventually
+
+EXAMPLES = ROOT / "examples"
+PAGE = EXAMPLES.with_name("docs").joinpath("spending.md").read_text()
+SO_FAR_SHOWN = json.loads(PAGE.partition("```json so-far\n")[2].partition("```")[0])
+NOVEMBER = Period(
+    datetime(2025, 11, 1, tzinfo=UTC),
+    datetime(2025, 12, 1, tzinfo=UTC),
+    {
+        "billing-api": Amount(12.5),
+        "customers/acme": Amount(3.0, 0.25),
+        "customers/bolt": Amount(4.0),
+    },
+)
+
+
+@pytest.fixture
+def november(stand: Stand) -> Stand:
+    """A stand with the report of a month that is over."""
+    stand.sandbox.vault.write("rotator/spend/2025-11", NOVEMBER.to_json())
+    return stand
+
+
+def test_what_deleted_keys_spent_counts(stand: Stand) -> None:
+    stand.write(["billing-api", "idle"], policy=QUICK)
+    stand.call("run", "--once")
+    first = stand.served()
+    stand.sandbox.account.spend(first, 2.25, byok=0.5)
+    stand.call("rotate", "billing-api")
+    stand.sandbox.account.spend(stand.served(), 1.0)
+
+    def gone() -> bool:
+        stand.call("run", "--once")
+        return bool(stand.issued()[first]["deleted"])
+
+    eventually(gone, "the old key is deleted")
+    billing, idle = stand.document("spend")["spending"]
+    assert (billing["name"], billing["spent"], billing["byok"]) == ("billing-api", 3.25, 0.5)
+    assert (idle["name"], idle["spent"]) == ("idle", 0.0)
+    text = stand.call("spend", "billing-api").stdout
+    assert "idle" not in text
+    assert text.splitlines()[-1].endswith("1 target spent $3.25 so far.")
+
+
+def test_a_month_that_is_over_is_read_as_it_was_written_down(november: Stand) -> None:
+    lines = november.call("spend", "--month", "2025-11").stdout.splitlines()
+    assert [line.split()[0] for line in lines[:4]] == [
+        "TARGET",
+        "billing-api",
+        "customers/bolt",
+        "customers/acme",
+    ]
+    assert lines[-1] == "2025-11: 3 targets spent $19.50."
+    assert november.sandbox.calls.count("openrouter") == 0
+
+
+def test_who_saves_a_month_for_a_spreadsheet_reads_what_the_table_lacks(november: Stand) -> None:
+    """The table itself stays as it is, since programs read it."""
+    month = ("spend", "--month", "2025-11", "--csv")
+    table = november.call(*month).stdout.splitlines()
+    some = replace(NOVEMBER, others=Amount(4.7), at_least=frozenset({"billing-api"}))
+    november.sandbox.vault.write("rotator/spend/2025-11", some.to_json())
+    result = november.call(*month)
+    assert (result.stdout.splitlines(), result.stderr) == (table, "")
+    lines = on_a_terminal(november, *month)
+    assert lines[: len(table)] == table
+    told = " ".join(line.strip() for line in lines[len(table) :])
+    assert "Not in the table: other keys of the account spent $4.70." in told
+    assert "billing-api may have spent more: a key was deleted before" in told
+
+
+def test_members_are_added_up_by_group(november: Stand) -> None:
+    table = november.call("spend", "customers", "--month", "2025-11", "--by", "group", "--csv")
+    (row,) = csv.DictReader(io.StringIO(table.stdout))
+    assert (row["period"], row["name"], row["spent"], row["byok"]) == (
+        "2025-11",
+        "customers",
+        "7.0",
+        "0.25",
+    )
+
+
+BACKGROUND = GROUP.replace('"customers"', '"background"').replace("secret/keys", "secret/second")
+STRANGERS = BACKGROUND.replace("background", "team").replace("secret/customers", "secret/team")
+
+
+def rows(stand: Stand, *words: str) -> dict[str, dict[str, str]]:
+    """Return the table for spreadsheets, by name."""
+    result = stand.call("spend", *words, "--csv")
+    assert result.exit_code == 0, result.output
+    return {row["name"]: row for row in csv.DictReader(io.StringIO(result.stdout))}
+
+
+def test_a_customer_with_two_keys_has_one_sum(november: Stand) -> None:
+    """But not with who has the same name on another list: that is somebody else."""
+    more = {"background/acme": Amount(1.0, 0.5), "background/cora": Amount(2.0)}
+    whole = replace(NOVEMBER, targets={**NOVEMBER.targets, **more, "team/acme": Amount(9.0)})
+    november.sandbox.vault.write("rotator/spend/2025-11", whole.to_json())
+    team = STRANGERS.replace("secret/second", "secret/third")
+    november.write(more=GROUP + BACKGROUND + team)
+    month = ("--month", "2025-11", "--by", "customer")
+    sums = {name: (row["spent"], row["byok"]) for name, row in rows(november, *month).items()}
+    ours = {
+        "customers/acme": ("4.0", "0.75"),
+        "customers/bolt": ("4.0", "0.0"),
+        "customers/cora": ("2.0", "0.0"),
+    }
+    assert sums == ours | {"team/acme": ("9.0", "0.0")}
+    for named in ("customers", "background"):
+        assert rows(november, named, *month).keys() == ours.keys()
+    (acme,) = november.document("spend", "customers/acme", *month)["spending"]
+    assert (acme["name"], acme["spent"]) == ("customers/acme", 4.0)
+    assert "3 customers spent $10.00." in november.call("spend", "customers", *month).stdout
+
+
+def test_who_has_spent_most_of_a_limit_is_listed_with_limit_and_share(stand: Stand) -> None:
+    stand.write(more=GROUP + BACKGROUND)
+    for name, limit in (("acme", "10"), ("bolt", "10"), ("none", "0")):
+        assert stand.call("member", "add", name, "--limit", limit).exit_code == 0
+    stand.call("run", "--once")
+    key = key_of(stand, "acme")
+    assert key is not None
+    stand.sandbox.account.spend(key["hash"], 8.5)
+    for by in ("target", "customer"):
+        (acme,) = rows(stand, "--over", "80", "--by", by).values()
+        assert (acme["name"], acme["limit"], acme["share"]) == ("customers/acme", "10.0", "0.85")
+        assert acme["cents"] == "850", "no spreadsheet misreads a whole number"
+        assert [*acme][:6] == ["period", "name", "spent", "byok", "today", "this_week"]
+    nobody = stand.call("spend", "customers", "--over", "90")
+    assert (nobody.exit_code, nobody.stderr) == (0, "")
+    found = rows(stand)
+    assert [
+        (found[name]["limit"], found[name]["share"]) for name in ("customers/none", "billing-api")
+    ] == [
+        ("0.0", ""),
+        ("", ""),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "told"),
+    [
+        (("--month", "2020-01"), 1, "no figures for 2020-01"),
+        (("--month", "november"), 2, "must be a month such as 2026-11"),
+        (("--month", "2026-11", "--last-week"), 2, "--last-week or --month, not both"),
+        (("nobody",), 2, "has no target 'nobody'; it has billing-api"),
+        (("billing-api",), 0, "spent nothing, or does not exist: billing-api"),
+    ],
+)
+def test_what_cannot_be_told_is_said(
+    stand: Stand, words: tuple[str, ...], code: int, told: str
+) -> None:
+    result = stand.call("spend", *words)
+    assert result.exit_code == code
+    assert told in " ".join(result.stderr.split())
+
+
+def test_a_customer_can_be_shown_what_is_spent_of_the_limit(stand: Stand) -> None:
+    stand.write(more=GROUP)
+    for name in ("acme", "bolt"):
+        assert stand.call("member", "add", name, "--limit", "20/month").exit_code == 0
+    stand.call("run", "--once")
+    key = key_of(stand, "acme")
+    assert key is not None
+    stand.sandbox.account.spend(key["hash"], 9.0)
+    stand.sandbox.calls.reset()
+    (acme,) = stand.document("spend", "customers/acme")["spending"]
+    assert acme["spent"] == 9.0
+    month = window_end("monthly", datetime.now(UTC))
+    assert acme["allowance"] == {"spent": 9.0, "limit": 20.0, "until": moment(month)}
+    read = stand.sandbox.calls.count("vault", path="*/targets/*")
+    assert read == 1, "only the ledger of the one that was asked for"
+    assert month is not None
+    last = stand.call("spend", "customers/acme").stdout.splitlines()[-1]
+    assert last == f"It has spent $9.00 of its limit of $20.00, which resets on 1 {month:%B}."
+    assert "of its limit" not in stand.call("spend", "customers").stdout
+    rows = stand.document("spend", "--by", "group")["spending"]
+    assert [(row["name"], row["allowance"]) for row in rows] == [
+        ("customers", None),
+        ("billing-api", None),
+    ]
+
+
+def test_the_shape_of_the_document_for_web_applications_stays() -> None:
+    """It is on the page on spending, and programs of others read it."""
+    shown = SO_FAR_SHOWN
+    assert shown["allowances"]["customers/acme"].keys() == {"spent", "limit", "until"}
+    assert Books.from_json(shown).to_json() == shown
+
+
+def test_the_example_for_web_applications_reads_the_document_with_the_line_that_vault_policy_prints(
+    stand: Stand, real_vault: VaultServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    place = f"secret/{uuid.uuid4().hex}"
+    path = stand.write(more=GROUP)
+    path.write_text(path.read_text().replace('"secret/rotator"', f'"{place}"'))
+    policy = stand.call("vault-policy", "--sign-up", "customers").stdout
+    *_, line = policy.splitlines()
+    first, second = ({**SO_FAR_SHOWN, "allowances": {name: {"spent": 1.0}}} for name in "ab")
+    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    for name, document in (("so-far", {**first, "parts": [1]}), ("so-far.2", second)):
+        kv, below = hands.secrets.kv.v2, place.removeprefix("secret/")
+        kv.create_or_update_secret(f"{below}/spend/{name}", document)
+    example = (EXAMPLES / "allowances.py").read_text()
+    example = example.replace("rotator/data/prod", place.replace("secret/", "secret/data/"))
+    script = stand.folder / "page.py"
+    script.write_text(example)
+    monkeypatch.setenv("VAULT_ADDR", real_vault.address)
+
+    def allowances(policy: str) -> Any:
+        hands.sys.create_or_update_policy("pages", policy)
+        token = hands.auth.token.create(policies=["pages"], no_default_policy=True)
+        monkeypatch.setenv("VAULT_TOKEN", token["auth"]["client_token"])
+        names = runpy.run_path(str(script))
+        with names["vault"]:
+            return names["allowances"]()
+
+    assert allowances(line.removeprefix("# ")) == {"a": {"spent": 1.0}, "b": {"spent": 1.0}}
+    with pytest.raises(httpx.HTTPStatusError, match="403"):
+        allowances(policy)
+    hands.adapter.close()
+
+
+@pytest.fixture
+def three(stand: Stand) -> Stand:
+    """Three targets, of which one has a ledger that cannot be used, and one is refused by Vault."""
+    stand.write(["billing-api", "newer", "refused"])
+    stand.call("run", "--once")
+    stand.sandbox.account.spend(stand.served(), 2.25)
+    ledger = stand.sandbox.vault.read("rotator/targets/newer")["data"]
+    stand.sandbox.vault.write("rotator/targets/newer", {**ledger, "brand_new": 1})
+    path = "*/rotator/targets/refused"
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path=path, status=403, count=None)
+    )
+    return stand
+
+
+def test_a_sum_that_lacks_targets_names_them_and_is_not_done(three: Stand) -> None:
+    result = three.call("spend")
+    assert result.exit_code == 1
+    assert "1 target spent $2.25 so far." in result.stdout
+    newer, refused = result.stderr.splitlines()
+    assert "the sum lacks newer: A newer rotator wrote the target's ledger" in newer
+    assert "the sum lacks refused: " in refused
+    told = three.document("spend", code=1)
+    assert [each["name"] for each in told["spending"]] == ["billing-api"]
+    assert [(each["name"], each["reason"]) for each in told["missing"]] == [
+        ("newer", "ledger_newer"),
+        ("refused", "refused"),
+    ]
+
+
+def test_what_is_missing_concerns_only_who_asks_for_it(three: Stand) -> None:
+    assert three.document("spend", "billing-api")["missing"] == []
+    assert three.call("spend", "newer").exit_code == 3
+    result = three.call("spend", "refused", "billing-api", "--csv")
+    assert result.exit_code == 1
+    assert "spent nothing" not in result.stderr
+
+
+def test_of_many_that_are_missing_a_few_are_named(stand: Stand) -> None:
+    names = [f"t{number}" for number in range(7)]
+    stand.write(names)
+    for name in names:
+        stand.sandbox.vault.write(f"rotator/targets/{name}", {"schema": 2})
+    result = stand.call("spend")
+    assert result.exit_code == 3
+    assert result.stderr.splitlines()[-1] == "rotator: and 4 more: `rotator spend --json` has all"
+
+
+def test_a_damaged_report_says_what_to_do(stand: Stand) -> None:
+    stand.sandbox.vault.write("rotator/spend/2025-11", {"targets": {"x": "much"}})
+    result = stand.call("spend", "--month", "2025-11")
+    assert result.exit_code == 1
+    assert "restore an older version" in result.stderr
+
+
+def test_the_commands_of_the_page_on_spending_run_as_they_stand(
+    november: Stand, tmp_path: Path
+) -> None:
+    """With other keys and months than it names."""
+    november.call("run", "--once")
+    last_week = name_of("weekly", datetime.now(UTC) - timedelta(days=7))
+    november.sandbox.vault.write(f"rotator/spend/{last_week}", NOVEMBER.to_json())
+    script = "".join(re.findall(r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE))
+    unknown = hashlib.sha256(november.make_key().encode()).hexdigest()
+    for shown, real in (
+        ("2026-11", "2025-11"),
+        ("sk-or-mgmt-…", november.sandbox.management_key),
+        ("aecf12aaab45", unknown[:12]),
+    ):
+        assert shown in script
+        script = script.replace(shown, real)
+    assert script.count("rotator ") >= 6
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    environment = {**november.environment, "PATH": path, "ROTATOR_CONFIG": str(november.path)}
+    done = subprocess.run(
+        ["bash", "-euo", "pipefail", "-c", script],
+        env=environment, cwd=tmp_path, capture_output=True, text=True, timeout=240, check=False,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stderr
+    assert "customers" in (tmp_path / "november.csv").read_text()
+    assert november.sandbox.account.works(unknown), "it was switched off and on again"

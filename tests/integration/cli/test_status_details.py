@@ -1,0 +1,148 @@
+"""`status NAME`: one target in full, and what a failure means for it."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+from typing import Any
+
+from rotator.cli.show.target import _lines
+from rotator.core.life.plan import plan
+from rotator.core.life.view import view
+from rotator.core.memory.ledger import KeyTerms
+from rotator.core.target import NO_END, KeySettings
+from sandbox.faults import Fault, FaultKind
+from tests.support.stand import QUICK, Stand, eventually
+from tests.unit.core.builders import DAY, NOW, WRITTEN, ledger, served, snapshot, target
+
+
+def test_a_named_target_is_shown_with_whole_hashes_and_what_each_old_key_waits_for(
+    stand: Stand,
+) -> None:
+    stand.write(["billing-api", "search"])
+    stand.call("run", "--once")
+    old = stand.served("billing-api")
+    stand.call("rotate", "billing-api")
+    result = stand.run("status", "billing-api")
+    assert result.returncode == 0
+    assert old is not None
+    assert old in result.stdout
+    assert str(stand.served("billing-api")) in result.stdout
+    assert "grace, until" in result.stdout
+    assert "search" not in result.stdout
+
+
+def test_an_application_that_still_has_the_old_key_is_seen_within_the_grace_period(
+    stand: Stand,
+) -> None:
+    stand.call("run", "--once")
+    old = stand.served("billing-api")
+    assert old is not None
+    stand.call("rotate", "billing-api")
+    assert "an application still has it" not in stand.call("status", "billing-api").stdout
+    stand.times.shift = timedelta(minutes=1)
+    stand.sandbox.account.spend(old, 0.01)
+    assert "an application still has it" in stand.call("status", "billing-api").stdout
+
+
+def test_a_failure_says_what_failed_since_when_and_when_it_is_tried_again(stand: Stand) -> None:
+    stand.write(["billing-api"])
+    stand.call("run", "--once")
+    served = stand.served("billing-api")
+    refusal = Fault(kind=FaultKind.ERROR, api="openrouter", method="POST", status=403, count=None)
+    stand.sandbox.faults.add(refusal)
+    assert stand.run("rotate", "billing-api").returncode == 1
+    told = stand.run("status", "billing-api")
+    assert told.returncode == 1
+    assert "failing" in told.stdout
+    assert "since 20" in told.stdout
+    assert "The served key keeps working. Tried again in" in told.stdout
+    assert stand.served("billing-api") == served
+
+
+def test_a_name_that_is_no_target_is_wrong_usage(stand: Stand) -> None:
+    stand.write(["billing-api"])
+    result = stand.run("status", "biling-api")
+    assert result.returncode == 2
+    assert "billing-api" in result.stderr
+
+
+def test_a_management_key_that_cannot_be_read_is_not_blamed_on_openrouter(stand: Stand) -> None:
+    stand.write(management_key='{ env = "NOT_THERE" }')
+    told = stand.call("status").stdout.splitlines()[0]
+    assert told.startswith("OpenRouter could not be asked which keys work: ")
+    assert "env NOT_THERE: is not set" in told
+
+
+def test_a_key_of_the_first_release_is_said_to_keep_its_limit() -> None:
+    for kept in (True, False):
+        seen = snapshot(ledger(served=served(limit_kept=kept)))
+        assert ("limit" in dict(_lines(view(seen, plan(seen)), NOW))) is kept
+
+
+def shown(key: KeySettings, **changes: Any) -> dict[str, str]:
+    seen = snapshot(ledger(served=served(**changes)), target=target(key=key))
+    return dict(_lines(view(seen, plan(seen)), NOW))
+
+
+def test_the_next_rotation_is_shown_in_the_zone_of_its_schedule(stand: Stand) -> None:
+    """Who wrote `0 2 * * *` must see "02:00", and where that is."""
+    nightly = 'cron = "0 2 * * *"\ntimezone = "Asia/Kolkata"'
+    stand.write(["billing-api"], nightly)
+    stand.call("run", "--once")
+    at = r"\d{4}-\d\d-\d\d 02:00 Asia/Kolkata"
+    assert re.search(rf"next +{at} \(in", stand.call("status", "billing-api").stdout)
+    assert re.search(rf"rotate at {at} \(cron\)", stand.call("plan").stdout)
+    assert stand.document("plan")["targets"][0]["next_due"].endswith("Z")
+
+
+def test_the_limit_is_shown_with_its_period() -> None:
+    monthly = KeyTerms(20.0, "monthly", include_byok_in_limit=False, creator_user_id=None)
+    assert (
+        shown(KeySettings(limit=20.0, limit_reset="never"), terms=monthly)["limit"] == "$20 in all"
+    )
+    assert "the key came with this period" in shown(KeySettings(limit=20.0), terms=monthly)["limit"]
+
+
+def test_what_applies_only_to_the_next_key_is_said_so() -> None:
+    assert "each key lasts 60d" in shown(KeySettings(expires_in=60 * DAY))["later"]
+    assert "no end" in shown(KeySettings(expires_in=NO_END), expires_at=NOW + 90 * DAY)["later"]
+    assert "workspace w1" in shown(KeySettings(workspace_id="w1"))["later"]
+    ends = WRITTEN + 60 * DAY
+    assert "later" not in shown(KeySettings(expires_in=60 * DAY), expires_at=ends)
+
+
+def test_an_old_key_that_waits_for_a_target_that_cannot_be_read_says_so(stand: Stand) -> None:
+    stand.write(["billing-api", "search"], QUICK, daemon='resync = "1s"')
+    stand.call("run", "--once")
+    old = stand.served("billing-api")
+    stand.call("rotate", "billing-api")
+    damaged = Fault(kind=FaultKind.ERROR, api="vault", path="*/apps/search", count=None)
+    stand.sandbox.faults.add(damaged)
+    waits = "billing-api: Another target may use the key, and it is not known yet whether one does. It waits for search."
+    assert eventually(
+        lambda: waits in stand.call("status").stdout.splitlines(), "the old key is quiet"
+    )
+    assert "It waits for search." in stand.call("status", "billing-api").stdout
+    assert "It waits for search." in stand.call("plan").stdout
+    told = stand.call("status", "search")
+    assert told.exit_code == 1
+    assert "apps/search" in told.stderr
+
+    def is_off() -> bool:
+        stand.call("run", "--once")
+        return bool(stand.issued()[old]["disabled"])
+
+    assert eventually(is_off, "one resync later the ledger's last word counts")
+    assert "waits for search" not in stand.call("status").stdout
+
+
+def test_a_run_names_the_old_key_that_it_could_not_disable(stand: Stand) -> None:
+    stand.write(policy=QUICK)
+    stand.call("run", "--once")
+    old = stand.served("billing-api") or ""
+    refusal = Fault(kind=FaultKind.ERROR, api="openrouter", method="PATCH", status=400, count=None)
+    stand.sandbox.faults.add(refusal)
+    stand.call("rotate", "billing-api")
+    told = f"billing-api: the old key {old[:12]} still works"
+    eventually(lambda: told in stand.call("run", "--once").stdout, "it is named")

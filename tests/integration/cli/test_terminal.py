@@ -1,0 +1,311 @@
+"""What is printed on a terminal: it fits, the gravest comes first, and nothing escapes."""
+
+from __future__ import annotations
+
+import os
+import pty
+import re
+import select
+import subprocess
+import sys
+from pathlib import Path
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from rotator.cli import exits
+from rotator.cli.output import folded, safe
+from rotator.cli.root import COMMANDS, cli
+from rotator.core.words import in_future, span
+from tests.integration.daemon.test_members import GROUP, PLANS
+from tests.support.stand import Stand
+
+ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
+
+
+def on_a_terminal(stand: Stand, *words: str) -> list[str]:
+    """Run a command on a pseudo-terminal of 80 columns and return its lines without colours."""
+    master, slave = pty.openpty()
+    environment = {"PATH": os.environ["PATH"], "COLUMNS": "80", "TERM": "xterm"}
+    program = str(Path(sys.executable).with_name("rotator"))
+    process = os.posix_spawn(
+        program,
+        [program, "--config", str(stand.path), *words],
+        {**environment, **stand.environment},
+        file_actions=[
+            (os.POSIX_SPAWN_DUP2, slave, 1),
+            (os.POSIX_SPAWN_DUP2, slave, 2),
+        ],
+    )
+    os.close(slave)
+    output = b""
+    while select.select([master], [], [], 60)[0]:
+        try:
+            data = os.read(master, 65536)
+        except OSError:  # the other end is closed
+            break
+        if not data:
+            break
+        output += data
+    os.close(master)
+    os.waitpid(process, 0)
+    return ESCAPES.sub("", output.decode()).splitlines()
+
+
+def test_a_table_fits_eighty_columns_and_the_gravest_come_first(stand: Stand) -> None:
+    names = [
+        f"team-{number:03}-with-a-name-that-is-as-long-as-a-name-may-b" for number in range(60)
+    ]
+    stand.write([*names, "zz-foreign"])
+    stand.put("not of this account", "zz-foreign")
+    stand.call("run", "--once")
+    for command in ("status", "plan"):
+        lines = on_a_terminal(stand, command)
+        rows = lines[: lines.index("")]
+        assert all(len(line) <= 80 for line in rows), command
+        assert rows[0].startswith("STATE")
+        assert rows[1].startswith("foreign")
+        assert all(line.startswith("ok ") for line in rows[2:])
+        assert len(rows) == 22
+        assert "61 targets: 1 foreign, 60 ok (40 not shown, see --all)" in lines[-2:]
+        everything = on_a_terminal(stand, command, "--all")
+        assert len([line for line in everything if line.startswith("ok ")]) == 60
+
+
+def test_a_long_line_breaks_between_words_and_never_within_a_command() -> None:
+    line = (
+        "search: This is not a key of this account (`rotator rotate search --overwrite-foreign`)."
+    )
+    assert folded(line, 60, 2).splitlines() == [
+        "search: This is not a key of this account",
+        "  (`rotator rotate search --overwrite-foreign`).",
+    ]
+    assert folded("  note      one two", 17, 12).splitlines() == [
+        "  note      one",
+        " " * 12 + "two",
+    ]
+    assert folded("", 60, 2) == ""
+    assert folded("a-word-longer-than-the-line", 9, 2) == "a-word-longer-than-the-line"
+
+
+def test_what_a_target_needs_fits_eighty_columns(stand: Stand) -> None:
+    stand.write(["zz-foreign", "new"])
+    stand.put("not of this account", "zz-foreign")
+    told = on_a_terminal(stand, "plan")
+    assert all(len(line) <= 80 for line in told)
+    assert any("`rotator rotate zz-foreign --overwrite-foreign`" in line for line in told)
+    assert any("new" in line and "make a key, NO spending limit" in line for line in told)
+    assert any("`rotator plan`" in line for line in on_a_terminal(stand, "status"))
+
+
+def test_elsewhere_than_on_a_terminal_no_row_is_left_out_and_no_name_is_cut(stand: Stand) -> None:
+    names = [
+        f"team-{number:03}-with-a-name-that-is-as-long-as-a-name-may-b" for number in range(60)
+    ]
+    stand.write(names)
+    result = stand.call("status")
+    assert all(name in result.stdout for name in names)
+    assert "\x1b" not in result.stdout
+
+
+@pytest.mark.parametrize(
+    ("given", "shown"),
+    [
+        ("plain", "plain"),
+        ("a\x1b[2Jb", "a\\x1b[2Jb"),
+        ("line\nbreak\r", "line\\nbreak\\r"),
+        ("bell\x07 c1\x9b31m", "bell\\x07 c1\\x9b31m"),
+        ("\u202eevil\u2028", "\\u202eevil\\u2028"),
+        ("[red]no markup[/red]", "[red]no markup[/red]"),
+        ("Grüße", "Grüße"),
+    ],
+)
+def test_nothing_from_outside_moves_the_cursor(given: str, shown: str) -> None:
+    assert safe(given) == shown
+
+
+def test_words_of_a_person_cannot_move_the_cursor_either(stand: Stand) -> None:
+    stand.call("run", "--once")
+    stand.call("hold", "billing-api", "--why", "a\x1b[2J[bold]b")
+    lines = on_a_terminal(stand, "status")
+    assert any("a\\x1b[2J[bold]b" in line for line in lines)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "shown"),
+    [(0, "0s"), (59, "59s"), (119, "119s"), (120, "2m"), (7200, "2h"), (86400, "1d"), (-5, "0s")],
+)
+def test_a_length_of_time_is_told_in_one_unit(seconds: float, shown: str) -> None:
+    assert span(seconds) == shown
+
+
+def test_no_time_is_a_dash(stand: Stand) -> None:
+    assert in_future(None, stand.times()) == "-"
+
+
+def leaves(group: click.Group, prefix: tuple[str, ...] = ()) -> list[tuple[str, ...]]:
+    found: list[tuple[str, ...]] = []
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        if isinstance(command, click.Group):
+            found += leaves(command, (*prefix, name))
+        else:
+            found.append((*prefix, name))
+    return found
+
+
+def test_every_command_has_help_with_an_example() -> None:
+    commands = leaves(cli)
+    assert len(commands) >= len(COMMANDS)
+    for words in commands:
+        result = CliRunner().invoke(cli, [*words, "--help"])
+        assert result.exit_code == 0
+        assert "Examples:\n    rotator " in result.output or "rotator " in result.output, words
+        assert "Examples:" in result.output, words
+        assert all(len(line) <= 100 for line in result.output.splitlines()), words
+
+
+def test_the_shell_is_offered_commands_and_the_targets_of_the_configuration(stand: Stand) -> None:
+    stand.write(["billing-api", "billing-web", "search"])
+
+    def offered(words: str) -> str:
+        environment = {
+            "_ROTATOR_COMPLETE": "bash_complete",
+            "COMP_WORDS": words,
+            "COMP_CWORD": str(len(words.split(" ")) - 1),
+            "ROTATOR_CONFIG": str(stand.path),
+        }
+        program = Path(sys.executable).with_name("rotator")
+        done = subprocess.run(
+            [program], env=environment, capture_output=True, text=True, check=False
+        )
+        return done.stdout
+
+    assert "plain,rotate" in offered("rotator rot")
+    assert offered("rotator rotate bil").split() == ["plain,billing-api", "plain,billing-web"]
+    assert "billing-api" not in offered("rotator rotate billing-api bil")
+    assert "plain,search" in offered("rotator hold s")
+
+
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+def test_completion_prints_a_script_for_each_shell(shell: str) -> None:
+    result = CliRunner().invoke(cli, ["completion", shell])
+    assert result.exit_code == 0
+    assert "_ROTATOR_COMPLETE" in result.output
+
+
+@pytest.mark.parametrize(
+    ("words", "completed"), [("--help", None), ("--version", None), ("", "rotator st")]
+)
+def test_help_and_completion_load_no_client_and_no_model(words: str, completed: str | None) -> None:
+    completion = {"_ROTATOR_COMPLETE": "bash_complete", "COMP_CWORD": "1"}
+    done = subprocess.run(
+        [sys.executable, "-X", "importtime", "-m", "rotator", *words.split()],
+        env={**completion, "COMP_WORDS": completed} if completed else {},
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert done.stdout
+    loaded = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
+    assert "click" in loaded
+    assert not loaded & {"apscheduler", "httpx", "hvac", "pydantic", "structlog"}
+
+
+def test_a_reader_that_goes_away_ends_the_command_quietly(stand: Stand) -> None:
+    process = stand.start("status", "--json")
+    assert process.stdout is not None
+    process.stdout.close()
+    assert process.stderr is not None
+    err = process.stderr.read()
+    assert process.wait(timeout=240) == exits.NO_READER == 141
+    assert "Traceback" not in err
+    assert "BrokenPipe" not in err
+
+
+def redirected(stand: Stand, how: str, *words: str) -> subprocess.CompletedProcess[str]:
+    """Run a command with its output redirected by a shell."""
+    program = str(Path(sys.executable).with_name("rotator"))
+    return subprocess.run(
+        ["/bin/sh", "-c", f'"$0" "$@" {how}', program, "--config", str(stand.path), *words],
+        env={"PATH": os.environ["PATH"], **stand.environment},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+@pytest.mark.parametrize("words", [["status"], ["status", "--json"], ["--help"]])
+def test_an_output_that_is_full_is_one_line_and_exit_code_1(stand: Stand, words: list[str]) -> None:
+    full = redirected(stand, ">/dev/full", *words)
+    assert full.stderr == "rotator: cannot write the output: No space left on device\n"
+    assert full.returncode == 1
+
+
+def test_a_command_whose_standard_streams_are_closed_does_its_work(stand: Stand) -> None:
+    stand.call("run", "--once")
+    old = stand.served()
+    closed = redirected(stand, "<&- >&- 2>&-", "rotate", "billing-api")
+    assert closed.returncode == 0
+    assert stand.served() != old
+    assert redirected(stand, ">&-", "status").stderr == ""
+
+
+def test_the_root_s_help_shows_each_command_once_and_no_text_is_cut() -> None:
+    shown = CliRunner().invoke(cli, ["--help"], terminal_width=80).stdout
+    listed = shown.partition("Set up and run:")[2]
+    names = re.findall(r"^  (\S+) +\S.*\.$", listed, re.MULTILINE)
+    assert names == list(COMMANDS)
+    assert "..." not in listed
+
+
+def test_a_large_trail_shows_how_far_it_was_read(stand: Stand, tmp_path: Path) -> None:
+    large = tmp_path / "audit.jsonl"
+    large.write_bytes((b"\0" * 65_000 + b"\n") * 1700)
+    shown = "\n".join(on_a_terminal(stand, "audit", "verify", str(large)))
+    assert "audit.jsonl  [" in shown
+    assert "%" in shown
+
+
+def test_an_answer_says_what_is_true_now_and_what_takes_it_back(stand: Stand) -> None:
+    """Only to a person: scripts read the lines before."""
+    stand.write(more=GROUP)
+    stand.call("member", "add", "acme", "--limit", "60/month")
+    stand.call("run", "--once")
+
+    def told(*words: str) -> str:
+        return " ".join(line.strip() for line in on_a_terminal(stand, *words))
+
+    day = r"\w+day, 20\d\d-\d\d-\d\d, \d\d:\d\d UTC"
+    rotated = told("rotate", "billing-api")
+    assert "(version 2) Vault serves it now." in rotated
+    assert re.search(f"The replaced key is not disabled before {day}, so applications", rotated)
+    assert "`rotator rollback billing-api` takes that back." in rotated
+    assert "`rotator rollback billing-api` takes that back." in told("rollback", "billing-api")
+    retired = told("retire", "billing-api")
+    assert re.search(f"`rotator rollback billing-api` serves it again, until {day}", retired)
+    leaked = told("rotate", "billing-api", "--compromised")
+    assert "Applications are refused until they read it." in leaked
+    assert told("member", "set", "acme", "--limit", "2/day").endswith(
+        " acme may spend $2 daily. acme had limit 60 monthly before."
+    )
+    told("member", "set", "acme", "--limit", "9", "--until", "friday")
+    assert told("member", "set", "acme", "--limit", "3", "--until", "friday").endswith(
+        " acme had limit 9 daily before."
+    )
+    ended = told("member", "end", "acme")
+    assert "`rotator member resume acme` switches the same keys on again." in ended
+    assert re.search(f"After {day}, that needs new keys.", ended)
+    assert "on again" not in told("member", "resume", "acme")
+    assert "`rotator member resume acme`" in told("member", "suspend", "acme")
+
+
+def test_a_table_that_cannot_fit_is_not_cut_to_nothing(stand: Stand) -> None:
+    stand.write([], more=GROUP + PLANS)
+    stand.call("member", "add", "acme-industries", "--plan", "pro")
+    stand.call("member", "set", "acme-industries", "--plan", "free", "--from", "friday")
+    assert on_a_terminal(stand, "member", "list")[1].split()[:2] == ["acme-industries", "active"]
+    kept = " ".join(on_a_terminal(stand, "member", "set", "acme-industries", "--plan", "pro"))
+    assert "had plan pro until 20" in kept

@@ -1,0 +1,157 @@
+"""`rotator uninstall`: its own data goes, and applications notice nothing."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+
+import hvac
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from sandbox.faults import Fault, FaultKind
+from tests.integration.cli.test_real_vault import prepared
+from tests.integration.daemon.harness import running
+from tests.support.servers.vault_server import VaultServer
+from tests.support.stand import CALM, QUICK, Stand, eventually
+
+STATE = "rotator/"
+
+
+def left(stand: Stand) -> list[str]:
+    """Return what Vault has of rotator, also what is deleted but still there."""
+    return [path for path in stand.sandbox.vault.secrets if path.startswith(STATE)]
+
+
+def test_it_lists_asks_and_leaves_what_applications_use(stand: Stand) -> None:
+    stand.write(("billing", "search"))
+    stand.call("run", "--once")
+    stand.call("rotate", "search")
+    stand.sandbox.vault.write(f"{STATE}staging/installation", {"id": "f" * 16, "schema": 1})
+    keys, before = stand.issued(), left(stand)
+    told = stand.call("uninstall", "--dry-run")
+    assert told.exit_code == 0
+    assert f"{len(before) - 1} documents in Vault at secret/rotator" in told.stdout
+    assert "hold them: billing, search" in told.stdout
+    assert re.search("still be in use.*: search [0-9a-f]{12}", told.stdout)
+    assert stand.call("uninstall").exit_code == 1  # nobody is there to say yes
+    assert left(stand) == before
+    assert stand.call("uninstall", "--yes").exit_code == 0
+    assert left(stand) == [f"{STATE}staging/installation"]
+    assert stand.issued() == keys
+    assert stand.sandbox.account.works(stand.served("billing"))
+    assert stand.events()[-1]["event"] == "process.stop"
+    assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0
+    assert "has nothing of rotator" in stand.call("uninstall").stdout
+    assert stand.call("run", "--once").exit_code == 3, "a job that was forgotten makes no new keys"
+    assert stand.issued() == keys
+
+
+def test_a_daemon_must_be_stopped_first(stand: Stand) -> None:
+    with running(stand):
+        eventually(lambda: f"{STATE}spend/last-run" in left(stand), "it gave its sign of life")
+        refused = stand.call("uninstall", "--yes")
+        assert refused.exit_code == 3
+        assert "stop it first" in refused.stderr
+        assert f"{STATE}installation" in left(stand)
+    assert stand.call("uninstall", "--yes").exit_code == 0
+    assert left(stand) == []
+
+
+def test_a_daemon_of_an_earlier_release_may_run_unseen(stand: Stand) -> None:
+    stand.call("rotate", "--all")
+    told = stand.call("uninstall", "--dry-run").stderr
+    assert "a daemon of 0.3.0 or earlier gives no sign of life, and may run: stop it" in told
+    stand.call("run", "--once")
+    assert "0.3.0" not in stand.call("uninstall", "--dry-run").stderr
+
+
+@pytest.mark.parametrize("where", ["spend/last-run", "targets/billing", "installation"])
+@pytest.mark.parametrize("effect", [True, False])
+def test_if_it_is_interrupted_it_can_be_typed_again(
+    stand: Stand, where: str, *, effect: bool
+) -> None:
+    stand.write(("billing", "search"), QUICK)
+    stand.call("run", "--once")
+    served = [stand.served("billing"), stand.served("search")]
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.CUT, method="DELETE", path=f"*/{where}", effect=effect)
+    )
+    assert stand.call("uninstall", "--yes").exit_code == 1
+    assert stand.call("uninstall", "--yes").exit_code == 0
+    assert left(stand) == []
+    assert all(map(stand.sandbox.account.works, served))
+
+
+def test_old_keys_go_by_the_same_rules_as_always(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+    stand.write(("used", "unused", "leaked"), CALM)
+    stand.call("run", "--once")
+    old = {name: stand.served(name) for name in ("used", "unused", "leaked")}
+    values = {name: stand.value(name) for name in old}
+    stand.call("rotate", "--all")
+    stand.call("leaked", "--yes", values["leaked"])
+    stand.times.shift += timedelta(days=4)
+    stand.sandbox.account.spend(old["used"], 1.0)
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", count=None))
+    for _ in range(2):
+        assert "type this again" in stand.call("uninstall", "--yes").stderr
+    assert f"{STATE}installation" in left(stand)
+    stand.sandbox.faults.clear()
+    stand.times.shift += timedelta(hours=1)
+    told = stand.call("uninstall", "--yes")
+    assert told.exit_code == 0, told.output
+    assert "unused: disabled an old key" in told.stdout
+    assert {name: stand.sandbox.account.works(key) for name, key in old.items()} == {
+        "used": True,
+        "unused": False,
+        "leaked": False,
+    }
+
+
+def test_it_says_what_nobody_does_any_more(stand: Stand) -> None:
+    group = """
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/customer-keys/{member}"
+key = { limit = 20.0, limit_reset = "monthly" }
+"""
+    stand.write((), more=group)
+    stand.sandbox.vault.write("customers", {"acme": {}, "beta": {}})
+    stand.call("run", "--once")
+    stand.call("member", "suspend", "beta", "--why", "x")
+    told = stand.call("uninstall", "--yes")
+    assert told.exit_code == 0, told.output
+    assert "not enable them again: customers/beta" in told.stdout
+    assert "no effect any more: secret/customers" in told.stdout
+    assert left(stand) == []
+    assert stand.sandbox.vault.read("customers")["data"] == {
+        "acme": {},
+        "beta": {"state": "suspended"},
+    }
+
+
+def test_with_the_policy_of_the_page_it_removes_all_of_a_real_vault(
+    stand: Stand, real_vault: VaultServer
+) -> None:
+    hands, prefix = prepared(stand, real_vault)
+    hands.sys.create_or_update_policy(prefix, stand.call("vault-policy").stdout)
+    assert stand.call("run", "--once").exit_code == 0
+    enough = stand.call("vault-policy", "--uninstall").stdout
+    for policy in (stand.call("vault-policy").stdout, enough.replace('"delete", ', "")):
+        hands.sys.create_or_update_policy(prefix, policy)
+        refused = stand.call("uninstall", "--yes")
+        assert refused.exit_code == 3
+        assert "vault-policy --uninstall | vault policy write rotator -" in refused.stderr
+    hands.sys.create_or_update_policy(prefix, enough)
+    told = stand.call("uninstall", "--yes")
+    assert told.exit_code == 0, told.output
+    with pytest.raises(hvac.exceptions.InvalidPath):
+        hands.secrets.kv.v2.list_secrets(f"{prefix}/state")
+    hands.secrets.kv.v2.read_secret_version(
+        f"{prefix}/apps/billing-api", raise_on_deleted_version=True
+    )
+    hands.adapter.close()

@@ -1,0 +1,267 @@
+"""The command line with each login that the real Vault can be asked for without further servers."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import uuid
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import hvac
+import pytest
+
+from tests.integration.cli.test_leaked import leaked, works
+from tests.support.servers.lifetime import end
+from tests.support.servers.vault_server import VaultServer, free_port
+from tests.support.stand import FIELD, Stand, eventually
+
+
+@dataclass(frozen=True, slots=True)
+class Role:
+    """A stand that logs in by AppRole at the real Vault, with the rights that it needs.
+
+    Attributes:
+        stand: the stand.
+        hands: a person with all rights.
+        mount: where AppRole is mounted.
+        file: the file with the secret id.
+    """
+
+    stand: Stand
+    hands: hvac.Client
+    mount: str
+    file: Path
+
+    def configure(
+        self,
+        server: VaultServer,
+        prefix: str,
+        *,
+        wrapped: bool = False,
+        names: Sequence[str] = ("billing-api",),
+    ) -> None:
+        """Write the configuration, and the policy that it asks for."""
+        answer = self.hands.auth.approle.read_role_id("rotator", mount_point=self.mount)
+        auth = (
+            f'auth = {{ method = "approle", mount = "{self.mount}", '
+            f'role_id = "{answer["data"]["role_id"]}", secret_id = {{ file = "{self.file}" }}, '
+            f"wrapped = {str(wrapped).lower()} }}"
+        )
+        text = self.stand.write(names, vault=server.address).read_text()
+        text = re.sub(r"(?m)^auth = .*$", auth, text)
+        text = text.replace('"secret/rotator"', f'"secret/{prefix}/state"')
+        self.stand.path.write_text(text.replace('"secret/apps/', f'"secret/{prefix}/apps/'))
+        self.hands.sys.create_or_update_policy(prefix, self.stand.call("vault-policy").stdout)
+
+    def secret_id(self, wrap_ttl: str | None = None) -> str:
+        """Make a secret id, or a token that holds one."""
+        answer = self.hands.auth.approle.generate_secret_id(
+            "rotator", mount_point=self.mount, wrap_ttl=wrap_ttl
+        )
+        made: str = answer["wrap_info"]["token"] if wrap_ttl else answer["data"]["secret_id"]
+        return made
+
+
+@pytest.fixture
+def prefix() -> str:
+    return uuid.uuid4().hex
+
+
+@pytest.fixture
+def role(stand: Stand, real_vault: VaultServer, prefix: str) -> Iterator[Role]:
+    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    mount = f"team/{prefix}"
+    hands.sys.enable_auth_method("approle", path=mount)
+    hands.auth.approle.create_or_update_approle(
+        "rotator",
+        token_policies=[prefix],
+        token_no_default_policy=True,
+        token_ttl="1h",
+        mount_point=mount,
+    )
+    file = stand.folder / "secret-id"
+    file.touch(mode=0o600)
+    yield Role(stand, hands, mount, file)
+    hands.sys.disable_auth_method(mount)
+    hands.adapter.close()
+
+
+def test_check_names_the_login_and_what_to_look_at_where_it_is_refused(
+    role: Role, real_vault: VaultServer, prefix: str
+) -> None:
+    role.configure(real_vault, prefix)
+    role.file.write_text(role.secret_id())
+    result = role.stand.call("check")
+    assert result.exit_code == 0, result.output
+    assert f"by approle: 60m left, policies: {prefix}" in result.output
+    assert f"vault.auth.secret_id: read from file {role.file}" in result.output
+    role.file.write_text("of-no-role")
+    result = role.stand.call("check")
+    assert result.exit_code == 1
+    assert "invalid role or secret ID" in result.output
+    assert "make a new secret id, and put it where vault.auth.secret_id says" in result.output
+    assert "of-no-role" not in result.output
+    role.stand.path.write_text(role.stand.path.read_text().replace(role.mount, "nowhere"))
+    assert "correct vault.auth.mount" in role.stand.call("status").output
+
+
+def test_no_login_stays_open_however_often_rotator_is_started(
+    role: Role, real_vault: VaultServer, prefix: str
+) -> None:
+    role.configure(real_vault, prefix)
+    role.file.write_text(role.secret_id())
+    for words in (("run", "--once"), ("status",), ("check",), ("rotate", "billing-api")):
+        result = role.stand.call(*words)
+        assert result.exit_code == 0, result.output
+    with pytest.raises(hvac.exceptions.InvalidPath):  # so Vault says that there are none
+        role.hands.adapter.list(f"/v1/sys/leases/lookup/auth/{role.mount}/login")
+
+
+def test_on_another_machine_the_role_must_allow_the_new_address(
+    role: Role, real_vault: VaultServer, prefix: str
+) -> None:
+    role.configure(real_vault, prefix)
+    role.file.write_text(role.secret_id())
+    role.hands.auth.approle.create_or_update_approle(
+        "rotator", secret_id_bound_cidrs=["10.9.8.7/32"], mount_point=role.mount
+    )
+    told = " ".join(role.stand.call("check").output.split())
+    assert 'source address "127.0.0.1" unauthorized by CIDR restrictions on the role ->' in told
+    assert "-> allow this address in the role's `secret_id_bound_cidrs`" in told
+
+
+def test_a_wrapped_secret_id_serves_one_process_and_check_says_so(
+    role: Role, real_vault: VaultServer, prefix: str
+) -> None:
+    role.configure(real_vault, prefix, wrapped=True)
+    role.file.write_text(role.secret_id(wrap_ttl="5m"))
+    assert role.stand.call("run", "--once").exit_code == 0
+    again = role.stand.call("status")
+    assert again.exit_code == 1
+    assert "the wrapping token is used, expired or unknown" in again.output
+    role.file.write_text(role.secret_id(wrap_ttl="5m"))
+    result = role.stand.call("check")
+    assert result.exit_code == 0, result.output
+    assert "warn  Vault token: by approle" in result.output
+    assert "this check used up the wrapped secret id" in result.output
+
+
+AGENT = """
+vault {{ address = "{vault}" }}
+auto_auth {{
+  method "approle" {{
+    mount_path = "auth/{mount}"
+    config = {{
+      role_id_file_path = "{folder}/role-id"
+      secret_id_file_path = "{folder}/secret-id"
+      remove_secret_id_file_after_reading = false
+    }}
+  }}
+  sink "file" {{ config = {{ path = "{folder}/sink" }} }}
+}}
+api_proxy {{ use_auto_auth_token = {mode} }}
+listener "tcp" {{
+  address = "{agent}"
+  tls_disable = true
+}}
+"""
+
+
+@pytest.mark.parametrize("mode", ["true", '"force"'])
+def test_an_agent_in_front_of_vault_does_the_login(
+    role: Role, real_vault: VaultServer, vault_binary: Path, prefix: str, mode: str
+) -> None:
+    """As docs/configuration.md says: with the agent's sink file, or any word if the agent replaces it."""
+    stand, folder, agent = role.stand, role.stand.folder, f"127.0.0.1:{free_port()}"
+    role.configure(real_vault, prefix)
+    role.file.write_text(role.secret_id())
+    answer = role.hands.auth.approle.read_role_id("rotator", mount_point=role.mount)
+    (folder / "role-id").write_text(answer["data"]["role_id"])
+    token = folder / ("sink" if mode == "true" else "any-text")
+    (folder / "any-text").write_text("any-text")
+    text = stand.path.read_text().replace(real_vault.address, f"http://{agent}")
+    auth = f'auth = {{ method = "token", token = {{ file = "{token}" }} }}'
+    stand.path.write_text(re.sub(r"(?m)^auth = .*$", auth, text))
+    hcl, own = folder / "agent.hcl", {"HOME": str(folder), "PATH": os.environ["PATH"]}
+    hcl.write_text(
+        AGENT.format(
+            vault=real_vault.address, mount=role.mount, folder=folder, mode=mode, agent=agent
+        )
+    )
+    with subprocess.Popen([vault_binary, "agent", f"-config={hcl}"], env=own) as process:
+        try:
+            eventually((folder / "sink").exists, "the agent has logged in")
+            eventually(lambda: stand.call("check").exit_code == 0, "the agent passes calls on")
+            assert stand.call("run", "--once").exit_code == 0
+            assert stand.call("rotate", "billing-api").exit_code == 0
+        finally:
+            end(process, 20)
+
+
+def test_check_warns_of_a_token_and_a_secret_id_that_will_not_last(
+    role: Role, real_vault: VaultServer, prefix: str
+) -> None:
+    role.configure(real_vault, prefix)
+    role.hands.auth.approle.create_or_update_approle(
+        "rotator", token_num_uses=200, secret_id_ttl="10m", mount_point=role.mount
+    )
+    role.file.write_text(role.secret_id())
+    result = role.stand.call("check")
+    assert result.exit_code == 0, result.output
+    told = " ".join(result.output.split())
+    assert re.search(r"warn Vault token: by approle: .*; Vault takes it only 19\d more times", told)
+    assert re.search(r"the secret id ends in (10|9)m", told)
+    assert f"`vault write -f auth/{role.mount}/role/rotator/secret-id`" in told
+
+
+def test_with_ten_uses_for_each_token_every_command_gets_to_its_end(
+    role: Role, real_vault: VaultServer, prefix: str
+) -> None:
+    names = [f"t{number}" for number in range(5)]
+    role.hands.auth.approle.create_or_update_approle(
+        "rotator", token_num_uses=10, mount_point=role.mount
+    )
+    role.configure(real_vault, prefix, names=names)
+    role.file.write_text(role.secret_id())
+    ran = role.stand.call("run", "--once")
+    assert ran.exit_code == 0, ran.output
+    read = role.hands.secrets.kv.v2.read_secret_version
+    place = {"path": f"{prefix}/apps/t3", "mount_point": "secret"}
+    found = read(**place, raise_on_deleted_version=True)["data"]["data"][FIELD]
+    stopped = leaked(role.stand, found, "--yes")
+    assert stopped.returncode == 0, stopped.stderr
+    assert "t3: " in stopped.stdout
+    assert not works(role.stand, found)
+
+
+def test_a_role_that_vault_has_locked_is_named(
+    role: Role, real_vault: VaultServer, prefix: str
+) -> None:
+    role.configure(real_vault, prefix)
+    role.file.write_text(role.secret_id())
+    role_id = role.hands.auth.approle.read_role_id("rotator", mount_point=role.mount)
+    for _ in range(5):
+        with pytest.raises(hvac.exceptions.InvalidRequest):
+            role.hands.auth.approle.login(
+                role_id["data"]["role_id"], "wrong", use_token=False, mount_point=role.mount
+            )
+    result = role.stand.call("status")
+    assert result.exit_code == 1
+    assert "Vault may have locked the role" in result.output
+
+
+@pytest.mark.parametrize("orphan", [False, True])
+def test_a_token_that_ends_with_its_maker_s_login_is_named_before_and_after(
+    stand: Stand, real_vault: VaultServer, prefix: str, *, orphan: bool
+) -> None:
+    text = stand.write(vault=real_vault.address).read_text()
+    stand.path.write_text(text.replace('"secret/', f'"secret/{prefix}/'))
+    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    hands.token = hands.auth.token.create()["auth"]["client_token"]
+    token = hands.auth.token.create(no_parent=orphan)["auth"]["client_token"]
+    assert ("-orphan" in stand.call("check", STAND_VAULT_TOKEN=token).stdout) is not orphan
+    hands.auth.token.revoke_self()
+    assert ("-orphan" in stand.call("status", STAND_VAULT_TOKEN=token).output) is not orphan

@@ -1,0 +1,45 @@
+"""A daemon in this process, for tests that look inside."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from rotator.adapters.clock import SystemClock
+from rotator.daemon.loop import Daemon
+from rotator.wiring import connect
+from tests.support.stand import Stand, eventually
+
+
+@contextmanager
+def running(stand: Stand, clock: SystemClock | None = None) -> Iterator[Daemon]:
+    """A daemon that is stopped in good order at the end."""
+    stop = threading.Event()
+    services = connect(stand.config(), mode="run", stopping=stop.is_set, clock=clock)
+    daemon = Daemon(services, stop, load=stand.config)
+    daemon.start()
+    try:
+        yield daemon
+    finally:
+        daemon.stop()
+        eventually(lambda: not daemon.is_changing(), "changes in progress are finished", 60)
+        with suppress(AssertionError):  # else a late job opens a connection that nobody closes
+            eventually(lambda: not daemon.state.progress.now(), "no job is left", 2)
+        daemon.close()
+        services.close()
+
+
+def settled(daemon: Daemon, *names: str) -> None:
+    """Wait until targets were looked at."""
+    eventually(lambda: set(names) <= set(daemon.state.table.reports()), f"{names} were looked at")
+
+
+def resynced(daemon: Daemon) -> None:
+    """Wait until the first resync is over."""
+    eventually(lambda: daemon.state.resynced_at, "the first resync is over")
+
+
+def rotated(daemon: Daemon) -> None:
+    """Wait until no target waits any more to be rotated on request."""
+    eventually(lambda: not daemon.state.table.demands(), "the request is fulfilled", 90)

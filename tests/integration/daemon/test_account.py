@@ -1,0 +1,39 @@
+"""How often the daemon lists the account's keys."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from types import SimpleNamespace
+from typing import cast
+
+from rotator.core.account.keys import NewKey
+from rotator.daemon.account import AccountWatch
+from rotator.daemon.work.reconciler import Reconciler
+from tests.support.fakes.faults import Kind
+from tests.unit.engine.harness import Lab
+from tests.unit.web.samples import Sample
+
+
+def test_after_a_429_listings_take_half_as_many_calls() -> None:
+    lab = Lab()
+    for number in range(700):  # eight calls list them
+        lab.account.make(NewKey(f"made by hand {number}"))
+    state = Sample().state(lab.clock)
+    state.context = lab.context
+    reconciler = SimpleNamespace(queue=lambda *_: None)
+    watch = AccountWatch(state, cast("Reconciler", reconciler), lambda: lab.context.identity)
+
+    def listings(span: timedelta) -> int:
+        before = lab.faults.calls.count("openrouter.list")
+        for _ in range(int(span.total_seconds())):
+            watch._list()
+            lab.clock.advance(timedelta(seconds=1))
+        return lab.faults.calls.count("openrouter.list") - before
+
+    assert listings(timedelta(minutes=4)) == 10
+    lab.faults.choose = lambda *_: Kind.LIMITED
+    assert listings(timedelta(seconds=7)) == 1, "OpenRouter asked for seven seconds"
+    lab.faults.choose = lambda *_: None
+    assert listings(timedelta(minutes=4)) == 5
+    listings(timedelta(hours=1))
+    assert listings(timedelta(minutes=4)) == 10

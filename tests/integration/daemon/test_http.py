@@ -1,0 +1,175 @@
+"""``rotator run`` with ``[http]``: served before Vault answers, and true to what the daemon does."""
+
+from __future__ import annotations
+
+import re
+import socket
+import subprocess
+import urllib.error
+import urllib.request
+
+import httpx
+
+from sandbox.faults import Fault, FaultKind
+from tests.support.stand import CALM, DUE, Stand, eventually
+
+VAULT_AWAY = Fault(kind=FaultKind.ERROR, api="vault", path="*", status=503, count=None)
+
+
+def table(port: int = 0, more: str = "", host: str = "127.0.0.1") -> str:
+    """The configuration of the server; port 0 takes any free one, which the log tells."""
+    return f'\n[http]\nlisten = "{host}:{port}"\n{more}\n'
+
+
+def asked(port: int, path: str) -> tuple[int, str]:
+    """Status and body, or (0, "") where nobody answers."""
+    try:
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=60) as answer:
+            return answer.status, answer.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+    except OSError:
+        return 0, ""
+
+
+def running(stand: Stand) -> tuple[subprocess.Popen[str], int]:
+    """A daemon that serves, and its port."""
+    process = stand.start("run")
+    assert process.stderr is not None
+    for line in iter(process.stderr.readline, ""):
+        if '"serving HTTP"' in line:
+            port = int(re.findall(r'"address":"[^"]*:(\d+)"', line)[0])
+            assert asked(port, "/healthz")[0] == 200
+            return process, port
+    raise AssertionError("it ended without serving")
+
+
+def ended(process: subprocess.Popen[str]) -> tuple[int, str]:
+    process.terminate()
+    _, err = process.communicate(timeout=240)
+    return process.returncode, err
+
+
+def test_it_lives_before_vault_answers_and_is_ready_after(stand: Stand) -> None:
+    stand.sandbox.faults.add(VAULT_AWAY)
+    stand.write(more=table())
+    process, port = running(stand)
+    assert asked(port, "/readyz") == (503, "not logged in to Vault yet\n")
+    assert "Waiting for Vault" in asked(port, "/")[1]
+    assert "rotator_ready 0.0" in asked(port, "/metrics")[1]
+    stand.sandbox.faults.clear()
+    eventually(lambda: asked(port, "/readyz")[0] == 200, "Vault lets it in")
+    eventually(lambda: "The one target is fine" in asked(port, "/")[1], "a first key")
+    stand.sandbox.faults.add(VAULT_AWAY)
+    assert asked(port, "/readyz")[0] == 200
+    assert asked(port, "/healthz")[0] == 200
+    assert ended(process)[0] == 0
+
+
+def test_page_and_metrics_follow_what_the_daemon_does(stand: Stand) -> None:
+    stand.write(["a", "b"], policy=DUE, more=table())
+    process, port = running(stand)
+    created = 'rotator_steps_total{result="done",step="key.create"}'
+
+    def mints() -> float:
+        found = [
+            line for line in asked(port, "/metrics")[1].splitlines() if line.startswith(created)
+        ]
+        return float(found[0].split()[-1]) if found else 0.0
+
+    eventually(lambda: mints() >= 4, "rotations are counted")
+    text = asked(port, "/metrics")[1]
+    assert 'rotator_target_retiring_keys{target="a"}' in text
+    page = asked(port, "/")[1]
+    assert "key.create" in page
+    assert "secret/apps/a" in page
+    for canary in (stand.value("a"), stand.sandbox.management_key, stand.sandbox.vault_token):
+        assert canary not in page
+        assert canary not in text
+    assert "sk-or-" not in page + text
+    assert ended(process)[0] == 0
+
+
+def test_a_refused_management_key_shows_and_does_not_end_the_process(stand: Stand) -> None:
+    stand.write(policy=CALM, more=table())
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", path="*", status=401, count=None)
+    )
+    process, port = running(stand)
+    eventually(
+        lambda: "rotator_management_key_refused 1.0" in asked(port, "/metrics")[1], "it is refused"
+    )
+    assert "OpenRouter refuses the management key" in asked(port, "/")[1]
+    assert asked(port, "/healthz")[0] == 200
+    assert ended(process)[0] == 0
+
+
+def test_the_end_of_the_management_key_is_asked_for_after_a_full_comparison(stand: Stand) -> None:
+    stand.write(policy=CALM, more=table())
+    process, port = running(stand)
+    name = "rotator_management_key_expiry_timestamp_seconds"
+    eventually(lambda: stand.sandbox.calls.count("openrouter", "GET", "*/key"), "the question")
+    eventually(lambda: f"{name} " in asked(port, "/metrics")[1], "the answer")
+    assert ended(process)[0] == 0
+
+
+def test_a_port_that_is_taken_is_told_at_the_start(stand: Stand) -> None:
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))
+        taken.listen()
+        stand.write(more=table(taken.getsockname()[1]))
+        result = stand.run("run")
+    assert result.returncode == 1
+    assert "http.listen" in result.stderr
+    assert "in use" in result.stderr
+    assert stand.issued() == {}
+
+
+def test_one_pass_serves_nothing(stand: Stand) -> None:
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))
+        taken.listen()
+        stand.write(more=table(taken.getsockname()[1]))
+        assert stand.run("run", "--once").returncode == 0
+
+
+def test_elsewhere_than_on_loopback_the_page_has_to_be_asked_for(stand: Stand) -> None:
+    for more, status in (("", 404), ("page = true", 200)):
+        stand.write(more=table(0, more, "0.0.0.0"))  # noqa: S104
+        process, port = running(stand)
+        assert asked(port, "/")[0] == status
+        assert asked(port, "/metrics")[0] == 200
+        assert ended(process)[0] == 0
+
+
+def test_what_is_spent_is_on_the_page_and_in_the_metrics_and_is_warned_of(stand: Stand) -> None:
+    often = 'resync = "1h"\nwatch = "1s"'
+    text = stand.write(more=table(), daemon=often).read_text()
+    stand.path.write_text(f'{text}key = {{ limit = 20.0, limit_reset = "monthly" }}\n')
+    process, port = running(stand)
+    eventually(lambda: "The one target is fine" in asked(port, "/")[1], "a first key")
+    stand.sandbox.account.spend(stand.served(), 15.5)
+    metric = 'rotator_target_limit_share{target="billing-api"} 0.775'
+    eventually(lambda: metric in asked(port, "/metrics")[1], "a listing has shown it")
+    assert "$15.50 of $20.00 this month" in asked(port, "/")[1]
+    eventually(lambda: "target.spending" in stand.audit.read_text(), "people hear of it")
+    (told,) = [each for each in stand.events() if each["event"] == "target.spending"]
+    assert (told["share"], told["spent"], told["limit"]) == (75, 15.5, 20.0)
+    assert ended(process)[0] == 0
+
+
+def test_a_token_that_was_replaced_in_its_file_is_refused(stand: Stand) -> None:
+    file = stand.folder / "token"
+    file.write_text("leaked")
+    stand.write(more=table(more=f'allowances = {{ file = "{file}" }}'))
+    process, port = running(stand)
+
+    def refused(token: str) -> bool:
+        url = f"http://127.0.0.1:{port}/allowances/billing-api"
+        answer = httpx.get(url, headers={"Authorization": f"Bearer {token}"}, timeout=60)
+        return answer.status_code == 401
+
+    assert not refused("leaked")
+    file.write_text("another")
+    assert (refused("leaked"), refused("another")) == (True, False)
+    assert ended(process)[0] == 0

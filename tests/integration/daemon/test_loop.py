@@ -1,0 +1,437 @@
+"""The daemon over a sandbox, in this process: when it looks, and what it asks for."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from copy import deepcopy
+from datetime import datetime, timedelta, tzinfo
+from typing import Any
+
+import pytest
+from apscheduler.schedulers import base as schedulers
+from apscheduler.triggers import interval
+
+from rotator.adapters import clock as clocks
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.logs import is_news
+from rotator.core.reasons import Reason
+from rotator.daemon.loop import Daemon
+from rotator.daemon.work.schedule import Schedule
+from rotator.engine.reconcile import Report
+from sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.harness import resynced, running, settled
+from tests.support.stand import CALM, QUICK, Stand, eventually
+
+EVERY_SECOND = """\
+every = "1s"
+grace = "10ms"
+drain = { quiet_for = "10ms", deadline = "1d", then = "keep", evidence = "usage" }
+quarantine = "10ms"
+"""
+
+
+WATCHFUL = 'resync = "1h"\nwatch = "200ms"'
+
+
+class Settable(SystemClock):
+    """The system's clock, whose wall time somebody may set."""
+
+    def __init__(self) -> None:
+        self.step = timedelta()
+
+    def now(self) -> datetime:
+        return super().now() + self.step
+
+
+class Later(SystemClock):
+    """The system's clock, in which all of a sudden it is later."""
+
+    def __init__(self) -> None:
+        self.shift = timedelta()
+
+    def now(self) -> datetime:
+        return super().now() + self.shift
+
+    def monotonic(self) -> float:
+        return super().monotonic() + self.shift.total_seconds()
+
+
+def silent(stand: Stand, daemon: Daemon) -> bool:
+    """Tell whether some heartbeats come without a call."""
+    stand.sandbox.calls.reset()
+    beat(daemon, 5)
+    return stand.sandbox.calls.last() == []
+
+
+def test_it_makes_first_keys_rotates_them_and_removes_the_old_ones(stand: Stand) -> None:
+    stand.write(["a", "b"], policy=EVERY_SECOND)
+    with running(stand):
+        eventually(
+            lambda: len([key for key in stand.issued().values() if key["deleted"]]) >= 4,
+            "two targets have rotated twice, and the old keys are gone",
+        )
+    for name in "ab":
+        assert stand.sandbox.account.works(stand.served(name))
+    names = [event["event"] for event in stand.events()]
+    assert names[0] == "process.start"
+    assert names[-1] == "process.stop"
+    assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0
+
+
+def test_between_resyncs_an_idle_daemon_asks_nobody(stand: Stand) -> None:
+    stand.write([f"t{number}" for number in range(10)], policy=CALM)
+    with running(stand) as daemon:
+        settled(daemon, *(f"t{number}" for number in range(10)))
+        resynced(daemon)
+        eventually(lambda: silent(stand, daemon), "the work of the start is done")
+
+
+def test_a_key_that_somebody_deleted_by_hand_is_noticed_by_the_listing(stand: Stand) -> None:
+    stand.write(["a", "b"], policy=CALM, daemon=WATCHFUL)
+    with running(stand) as daemon:
+        resynced(daemon)
+        before, other = stand.served("a"), stand.served("b")
+        stand.sandbox.account.set_deleted(before)
+        eventually(lambda: stand.served("a") != before, "it is replaced")
+        assert stand.served("b") == other
+
+
+def test_a_secret_that_somebody_deleted_gets_a_key_without_waiting_for_a_resync(
+    stand: Stand,
+) -> None:
+    stand.write(["a", "b"], policy=CALM, daemon=WATCHFUL)
+    with running(stand) as daemon:
+        resynced(daemon)
+        other = stand.served("b")
+        stand.sandbox.vault.delete("apps/a")
+        eventually(
+            lambda: stand.sandbox.vault.metadata("apps/a")["current_version"] == 2,
+            "it has a key again",
+        )
+        assert stand.sandbox.account.works(stand.served("a"))
+        assert stand.served("b") == other
+
+
+def test_a_key_that_somebody_disabled_is_not_taken_for_a_living_one_at_the_next_look(
+    stand: Stand,
+) -> None:
+    stand.write(policy=CALM, daemon=WATCHFUL)
+    with running(stand) as daemon:
+        resynced(daemon)
+
+        def found() -> Report | None:
+            """The last report, if it says that the key is disabled."""
+            report = daemon.state.table.reports()["billing-api"]
+            disabled = report.plan is not None and report.plan.reason is Reason.DISABLED_BY_HAND
+            return report if disabled else None
+
+        stand.sandbox.account.set_disabled(stand.served(), disabled=True)
+        first = eventually(found, "it is noticed")
+        daemon._reconciler.queue("billing-api")
+        eventually(
+            lambda: daemon.state.table.reports()["billing-api"] is not first, "it is looked at"
+        )
+        assert found()
+    told = [each for each in stand.events() if each["event"] == "target.attention"]
+    assert len(told) == 1
+
+
+def test_a_rotation_by_another_process_is_noticed_by_the_listing(stand: Stand) -> None:
+    stand.write(policy=QUICK, daemon=WATCHFUL)
+    with running(stand) as daemon:
+        resynced(daemon)
+        before = stand.served()
+        assert stand.call("rotate", "billing-api").exit_code == 0
+        eventually(lambda: stand.issued()[before]["deleted"], "the daemon removes the old key")
+
+
+def beat(daemon: Daemon, count: int) -> None:
+    """Wait for some heartbeats."""
+    for _ in range(count):
+        last = daemon.state.heartbeat_at
+
+        def came(last: float | None = last) -> bool:
+            daemon.keep_pace()  # as the main thread does
+            return daemon.state.heartbeat_at != last
+
+        eventually(came, "a heartbeat")
+
+
+def test_the_vault_token_of_an_idle_daemon_is_renewed_with_a_heartbeat(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stand.write(policy=CALM)
+    token = stand.sandbox.vault.add_token(ttl=timedelta(hours=1))
+    monkeypatch.setenv("STAND_VAULT_TOKEN", token)
+    clock = Later()
+    with running(stand, clock) as daemon:
+        settled(daemon, "billing-api")
+        resynced(daemon)
+        eventually(lambda: silent(stand, daemon), "the work of the start is done")
+
+        def asked() -> list[str]:
+            paths = [each.path for each in stand.sandbox.calls.last()]
+            return [path.rsplit("/")[-1] for path in paths if "/auth/token/" in path]
+
+        clock.shift = timedelta(minutes=45)
+        eventually(lambda: asked() == ["lookup-self"], "it asks how long the token lives")
+        # Any task that used the token may be the one that asked.
+        eventually(lambda: not daemon.state.progress.now(), "it has the answer")
+        clock.shift = timedelta(minutes=90)
+        eventually(lambda: "renew-self" in asked(), "the token is renewed")
+
+
+def test_a_token_that_is_not_to_be_had_is_told_of_once_and_looked_for_again(
+    stand: Stand, caplog: pytest.LogCaptureFixture
+) -> None:
+    stand.write(policy=CALM)
+    file = stand.folder / "token"
+    text = stand.path.read_text()
+    stand.path.write_text(text.replace('{ env = "STAND_VAULT_TOKEN" }', f'{{ file = "{file}" }}'))
+    file.write_text(stand.sandbox.vault.add_token(ttl=timedelta(hours=1)))
+    clock = Later()
+    with running(stand, clock) as daemon:
+        settled(daemon, "billing-api")
+        file.unlink()
+        clock.shift = timedelta(hours=2)
+        beat(daemon, 3)
+        clock.shift = timedelta(hours=4)
+        eventually(lambda: "cannot renew the Vault token" in caplog.text, "it is told")
+        clock.shift = timedelta(hours=5)
+        beat(daemon, 3)
+        file.write_text(stand.sandbox.vault.add_token(ttl=timedelta(hours=1)))
+        clock.shift = timedelta(hours=6)
+        eventually(lambda: "logged in to Vault again" in caplog.text, "it is let in")
+    assert caplog.text.count("cannot renew the Vault token") == 1
+
+
+def test_one_targets_failure_holds_up_no_other(stand: Stand) -> None:
+    stand.write(["bad", "good"], policy=CALM)
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="vault", path="*/rotator/targets/bad", count=None)
+    )
+    with running(stand) as daemon:
+        settled(daemon, "bad", "good")
+        assert daemon.state.table.reports()["bad"].failure is not None
+        eventually(
+            lambda: daemon.state.table.reports()["good"].failure is None, "the good one is served"
+        )
+        assert stand.served("good") in stand.issued()
+        stand.sandbox.faults.clear()
+
+
+def test_a_failed_target_is_tried_again_when_its_wait_is_over(stand: Stand) -> None:
+    fault = Fault(kind=FaultKind.RATE_LIMIT, api="vault", path="*/apps/*", count=2, retry_after=0)
+    stand.sandbox.faults.add(fault)
+    clock = Settable()
+    with running(stand, clock) as daemon:
+        settled(daemon, "billing-api")
+        failure = daemon.state.table.reports()["billing-api"].failure
+        assert failure is not None
+        clock.step = timedelta(seconds=70)
+        eventually(
+            lambda: daemon.state.table.reports()["billing-api"].failure is None,
+            "it was tried again",
+            60,
+        )
+        assert stand.served() in stand.issued()
+
+
+def test_a_clock_that_was_set_makes_it_look_at_every_target_again(
+    stand: Stand, caplog: pytest.LogCaptureFixture
+) -> None:
+    stand.write(["a", "b"], policy=CALM)
+    clock = Settable()
+    with running(stand, clock) as daemon:
+        settled(daemon, "a", "b")
+        before = {name: report.at for name, report in daemon.state.table.reports().items()}
+        clock.step = timedelta(seconds=-30)
+        eventually(
+            lambda: all(daemon.state.table.reports()[name].at != at for name, at in before.items()),
+            "both were looked at again",
+        )
+    assert "the clock was set by -30 s" in caplog.text
+
+
+class Hand:
+    """Sets the machine's clock, as APScheduler reads it by itself, and we."""
+
+    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        self.step = timedelta()
+        hand = self
+
+        class Set(datetime):
+            @classmethod
+            def now(cls, tz: tzinfo | None = None) -> Set:
+                return super().now(tz) + hand.step
+
+        for module in (schedulers, interval, clocks):
+            patch.setattr(module, "datetime", Set)
+
+
+def test_the_heart_goes_on_beating_when_the_machines_clock_is_set_back(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    hand = Hand(monkeypatch)
+    stand.write(policy=CALM)
+    with running(stand) as daemon:
+        settled(daemon, "billing-api")
+        hand.step = timedelta(hours=-1)
+        beat(daemon, 5)
+    assert "the clock was set by -3600 s" in caplog.text
+
+
+def test_a_clock_that_is_set_forward_by_years_brings_one_run_and_not_all_that_were_missed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    hand, ran, schedule = Hand(monkeypatch), threading.Semaphore(0), Schedule()
+    schedule.every(timedelta(seconds=0.05), ran.release, "beat")
+    schedule.start()
+    try:
+        assert ran.acquire(timeout=240)
+        hand.step = timedelta(days=3650)  # six thousand million runs
+        for _ in range(5):
+            assert ran.acquire(timeout=240)
+    finally:
+        schedule.stop()
+
+
+def test_with_vault_away_at_the_start_it_waits_and_says_so_once(
+    stand: Stand, caplog: pytest.LogCaptureFixture
+) -> None:
+    stand.sandbox.vault.sealed = True
+    with running(stand):
+        eventually(lambda: "cannot reach Vault yet" in caplog.text, "it has said so")
+        eventually(lambda: stand.sandbox.calls.count("vault") >= 3, "it has tried again")
+        stand.sandbox.vault.sealed = False
+        eventually(stand.issued, "it goes on by itself")
+    lines = [each for each in caplog.records if "cannot reach Vault" in each.getMessage()]
+    assert len(lines) == 1
+    assert "sealed" in lines[0].getMessage()
+
+
+def test_with_openrouter_away_at_the_start_it_waits_and_then_makes_the_key(stand: Stand) -> None:
+    stand.install()
+    stand.sandbox.faults.add(Fault(kind=FaultKind.RATE_LIMIT, api="openrouter", count=None))
+    clock = Settable()
+    with running(stand, clock) as daemon:
+        settled(daemon, "billing-api")
+        assert stand.issued() == {}
+        stand.sandbox.faults.clear()
+        clock.step = timedelta(seconds=70)
+        eventually(stand.issued, "the first key is made", 60)
+
+
+def test_a_new_installation_waits_for_openrouter_and_for_a_person_before_it_makes_a_key(
+    stand: Stand, caplog: pytest.LogCaptureFixture
+) -> None:
+    marker = f"rotator/test/{'a' * 16}/billing-api/{'b' * 16}"
+    stand.make_key(marker)
+    stand.sandbox.faults.add(Fault(kind=FaultKind.RATE_LIMIT, api="openrouter", count=None))
+    with running(stand) as daemon:
+        eventually(lambda: daemon.state.waits_for() == "OpenRouter", "it says what it waits for")
+        stand.sandbox.faults.clear()
+        eventually(daemon.state.question, "it asks whose key that is")
+        assert daemon.state.summary() == "waiting for a person's answer"
+        assert "`rotator adopt --all`" in caplog.text
+        assert len(stand.issued()) == 1
+        assert stand.call("adopt", "--all").exit_code == 0
+        eventually(lambda: len(stand.issued()) == 2, "it goes on by itself", 90)
+    assert len({key["name"].split("/")[2] for key in stand.issued().values()}) == 1
+
+
+def test_a_daemon_hears_the_answer_after_vault_was_restored(stand: Stand) -> None:
+    stand.write(daemon=WATCHFUL)
+    account, secrets = stand.sandbox.account, stand.sandbox.vault.secrets
+    assert stand.call("run", "--once").exit_code == 0
+    backup = deepcopy(secrets["rotator/targets/billing-api"]), deepcopy(secrets["apps/billing-api"])
+    account.now = lambda: stand.times() + timedelta(hours=1)
+    assert stand.call("rotate", "billing-api").exit_code == 0
+    newer = stand.served()
+    secrets["rotator/targets/billing-api"], secrets["apps/billing-api"] = backup
+
+    def book() -> Any:
+        return stand.sandbox.vault.read("rotator/targets/billing-api")["data"]
+
+    with running(stand):
+        eventually(lambda: book().get("unexplained") == [newer], "it reports the key")
+        assert stand.call("adopt", "--all").exit_code == 0
+        eventually(
+            lambda: newer in [each["hash"] for each in book()["retiring"]], "it takes it over"
+        )
+        eventually(lambda: "unexplained" not in book(), "all is explained")
+
+
+def test_a_refused_management_key_stops_changes_until_it_is_accepted_again(
+    stand: Stand, caplog: pytest.LogCaptureFixture
+) -> None:
+    stand.install()
+    key = stand.folder / "management-key"
+    key.write_text("sk-or-mgmt-wrong\n")
+    stand.write(management_key=f'{{ file = "{key}" }}', daemon=WATCHFUL)
+    clock = Settable()
+    with running(stand, clock) as daemon:
+        settled(daemon, "billing-api")
+
+        def told() -> list[logging.LogRecord]:
+            return [each for each in caplog.records if "changes are stopped" in each.getMessage()]
+
+        eventually(lambda: len(told()) > 2, "it asks again and again")
+        assert sum(map(is_news, told())) == 1
+        assert stand.issued() == {}
+        key.write_text(stand.sandbox.management_key)
+        eventually(lambda: "accepts the management key again" in caplog.text, "it is accepted")
+        clock.step = timedelta(seconds=70)
+        eventually(stand.issued, "the first key is made", 60)
+
+
+def test_a_management_key_in_vault_is_read_once_and_again_when_it_is_refused(
+    stand: Stand, caplog: pytest.LogCaptureFixture
+) -> None:
+    vault = stand.sandbox.vault
+    vault.write("root", {"key": stand.sandbox.management_key})
+    stand.write(
+        management_key='{ vault = "secret/root#key" }', policy=EVERY_SECOND, daemon=WATCHFUL
+    )
+
+    def reads() -> int:
+        return sum(1 for call in stand.sandbox.calls.last() if call.path.endswith("/data/root"))
+
+    with running(stand):
+        eventually(lambda: len(stand.issued()) >= 2, "it rotates")
+        assert reads() == 1
+        another = stand.sandbox.account.add_management_key()
+        old = stand.sandbox.account.all_keys()[0]["hash"]
+        vault.write("root", {"key": another})
+        stand.sandbox.account.set_deleted(old)
+        eventually(lambda: "HTTP 401" in caplog.text, "the old one is refused")
+        eventually(lambda: "changes continue" in caplog.text, "the other one is read and accepted")
+        assert reads() >= 2
+
+
+def test_a_stop_lets_a_rotation_in_hand_come_to_its_end(stand: Stand) -> None:
+    fault = stand.sandbox.faults.add(
+        Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60, effect=True)
+    )
+    with running(stand) as daemon:
+        eventually(lambda: stand.sandbox.faults.hits(fault), "a create is under way")
+        daemon.state.stop.set()
+        stand.sandbox.faults.clear()
+    assert stand.served() in stand.issued()
+    assert len(stand.issued()) == 1
+    assert stand.events()[-1]["event"] == "process.stop"
+
+
+def test_a_target_added_to_a_resync_is_kept_by_its_own_wake_ups(stand: Stand) -> None:
+    """A resync an hour away: grace, look and quarantine are met by wake-ups alone."""
+    stand.write(policy=QUICK)
+    with running(stand) as daemon:
+        resynced(daemon)  # a first key that is still under way would do for the command
+        assert stand.call("rotate", "billing-api").exit_code == 0
+        stand.call("status")
+    with running(stand):
+        eventually(
+            lambda: len([key for key in stand.issued().values() if key["deleted"]]) == 1,
+            "the old key is gone",
+        )

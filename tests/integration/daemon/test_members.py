@@ -1,0 +1,118 @@
+"""Customers come, change and go in a Vault secret, and the daemon follows them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.integration.daemon.harness import resynced, running
+from tests.support.stand import CALM, FIELD, QUICK, Stand, eventually
+
+GROUP = """
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/keys/{member}"
+key = { limit = 20.0, limit_reset = "monthly" }
+"""
+
+PLANS = """
+[group.plan.free]
+limit = 5.0
+limit_reset = "monthly"
+
+[group.plan.pro]
+limit = 50.0
+limit_reset = "monthly"
+"""
+"""Of the group above."""
+
+
+def patch(stand: Stand, **members: dict[str, Any] | None) -> None:
+    """Change members as a sign-up service does."""
+    vault = stand.sandbox.vault
+    data = dict(vault.read("customers")["data"]) if "customers" in vault.secrets else {}
+    for name, settings in members.items():
+        data[name] = {**data.get(name, {}), **(settings or {})}
+    vault.write("customers", data)
+
+
+def key_of(stand: Stand, member: str) -> dict[str, Any] | None:
+    """Return what OpenRouter says of the key that a member is served, or None."""
+    import hashlib
+
+    if f"keys/{member}" not in stand.sandbox.vault.secrets:
+        return None
+    value = stand.sandbox.vault.read(f"keys/{member}")["data"].get(FIELD, "")
+    return stand.issued().get(hashlib.sha256(value.encode()).hexdigest())
+
+
+def test_a_customer_gets_a_key_is_cut_off_and_comes_back(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP)
+    with running(stand) as daemon:
+        resynced(daemon)
+        eventually(lambda: "customers" in stand.sandbox.vault.secrets, "members can be added")
+        patch(stand, acme={}, other={"limit": 5})
+        acme = eventually(lambda: key_of(stand, "acme"), "acme has a key")
+        other = eventually(lambda: key_of(stand, "other"), "other has a key")
+        assert (acme["limit"], other["limit"], acme["limit_reset"]) == (20, 5, "monthly")
+        patch(stand, acme={"state": "suspended"})
+        eventually(lambda: stand.issued()[acme["hash"]]["disabled"], "acme is cut off")
+        patch(stand, acme={"state": "active"})
+        eventually(lambda: not stand.issued()[acme["hash"]]["disabled"], "acme works again")
+        assert key_of(stand, "acme") == stand.issued()[acme["hash"]]
+        stand.sandbox.vault.write("customers", {"third": {}})
+        eventually(lambda: key_of(stand, "third"), "third has a key")
+        assert not stand.issued()[acme["hash"]]["disabled"]
+    assert stand.document("status", "customers/acme")["targets"][0]["state"] == "ok"
+    assert stand.document("rotate", "customers/acme")["targets"][0]["old"] == acme["hash"]
+
+
+LATER = """
+[policy.later]
+cron = "0 13 29 2 *"
+
+[group.plan.rarely]
+limit = 5.0
+policy = "later"
+"""
+
+
+def test_a_suspension_does_not_wait_for_new_limits(stand: Stand) -> None:
+    """On the first of a month, many may change their plans at once."""
+    policy, daemon = 'cron = "0 12 29 2 *"', 'watch = "1s"\nworkers = 1'
+    stand.write([], policy=policy, daemon=daemon, more=GROUP + PLANS + LATER)
+    others = [f"c{each}" for each in range(9)]
+    with running(stand) as each:
+        resynced(each)
+        patch(stand, acme={"plan": "rarely"}, **{name: {"plan": "free"} for name in others})
+        eventually(lambda: all(key_of(stand, name) for name in (*others, "acme")), "first keys")
+
+    def changed() -> int:
+        return sum((key_of(stand, name) or {})["limit"] == 50 for name in others)
+
+    slow = stand.path.read_text().replace("writes_per_minute = 6000", "writes_per_minute = 10")
+    stand.path.write_text(slow)
+    with running(stand) as each:
+        resynced(each)
+        patch(stand, **{name: {"plan": "pro"} for name in others})
+        eventually(lambda: changed() > 1, "some have the new limit, and the others wait", 90)
+        patch(stand, acme={"state": "suspended"})
+        eventually(lambda: (key_of(stand, "acme") or {})["disabled"], "acme is cut off", 90)
+        assert changed() < len(others)
+
+
+def test_a_group_that_cannot_be_read_holds_up_nobody_else(stand: Stand) -> None:
+    stand.sandbox.vault.write("rotator/groups/customers/secret/customers", {"schema": 99})
+    stand.write(["billing-api"], policy=QUICK, more=GROUP)
+    with running(stand) as daemon:
+        resynced(daemon)
+        old = stand.served()
+        told = stand.call("rotate", "billing-api")
+        assert told.exit_code == 0, told.output
+        assert "left out the customers of a group" in told.output
+        # Who knows if one of them uses the old key?
+        daemon.rotate_all()
+        eventually(lambda: not daemon.state.table.demands(), "all are rotated")
+        assert not stand.issued()[old]["disabled"]
+        assert stand.call("rotate", "billing-api", "--compromised").exit_code == 0
+        assert stand.issued()[old]["disabled"]

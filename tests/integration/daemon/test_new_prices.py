@@ -1,0 +1,48 @@
+"""A plan's new price reaches its customers with the reload, however far off the next listing is."""
+
+from __future__ import annotations
+
+from rotator.engine.reconcile import Report
+from sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.harness import resynced, running, settled
+from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
+from tests.support.stand import CALM, Stand, eventually
+
+RARELY = 'resync = "1h"\nwatch = "1h"'
+
+
+def test_a_new_price_holds_at_once(stand: Stand) -> None:
+    stand.write([], policy=CALM, daemon=RARELY, more=GROUP + PLANS)
+    with running(stand) as daemon:
+        resynced(daemon)
+        patch(stand, acme={"plan": "pro"})
+        eventually(lambda: key_of(stand, "acme"), "acme has a key")
+        dearer = PLANS.replace("limit = 50.0", "limit = 60.0")
+        stand.write([], policy=CALM, daemon=RARELY, more=GROUP + dearer)
+        daemon.reload()
+        eventually(lambda: (key_of(stand, "acme") or {})["limit"] == 60, "acme has the new limit")
+
+
+def test_a_listing_that_was_begun_before_a_change_does_not_repeat_it(stand: Stand) -> None:
+    slow = Fault(kind=FaultKind.LATENCY, path="*/keys", method="GET", effect=True, seconds=60)
+    stand.write([], policy=CALM, daemon=RARELY, more=GROUP + PLANS)
+    with running(stand) as daemon:
+        resynced(daemon)
+        patch(stand, acme={"plan": "free"})
+        settled(daemon, "customers/acme")
+        patch(stand, acme={"plan": "pro"})
+
+        def acme() -> Report:
+            return daemon.state.table.reports()["customers/acme"]
+
+        eventually(lambda: acme().target.key.limit == 50, "the daemon has heard of the plan")
+        number = stand.sandbox.faults.add(slow)
+        daemon._account.listing.start()
+        eventually(lambda: stand.sandbox.faults.hits(number), "a listing is under way")
+        daemon._account.resync.start()
+        eventually(lambda: (key_of(stand, "acme") or {})["limit"] == 50, "acme has the new limit")
+        eventually(lambda: acme().changed, "that look is over")
+        before = acme().at
+        stand.sandbox.faults.clear()
+        eventually(lambda: acme().at > before, "the listing has news of acme")
+    assert stand.sandbox.calls.count("openrouter", "PATCH") == 1

@@ -1,0 +1,471 @@
+"""People are told what needs them: once, together, without a secret, and later if that fails."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
+
+import pytest
+
+from rotator.adapters.notify import Notifier
+from rotator.core.memory.ledger import Warned
+from rotator.core.money.near_limit import current_warning
+from rotator.core.reasons import Reason, Tone
+from rotator.core.seen.snapshot import LedgerSeen
+from rotator.core.seen.troubles import Seen, troubles_of
+from rotator.core.target import KeySettings
+from rotator.core.words import quoted
+from rotator.daemon.notifications import Messages, Notifications, look_at_trail, looks_at
+from rotator.engine.context import Context
+from rotator.engine.reconcile import Report
+from rotator.errors import ConfigurationError, Transient
+from rotator.secret import Secret
+from rotator.web.summary import notices
+from rotator.wiring import connect
+from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.test_members import GROUP, patch
+from tests.support.fakes.faults import Kind
+from tests.support.stand import Stand, eventually
+from tests.unit.core.builders import (
+    DAY,
+    FAILURE,
+    HELD,
+    HOUR,
+    MINUTE,
+    NOW,
+    claim,
+    ledger,
+    plan,
+    snapshot,
+    target,
+)  # fmt: skip
+from tests.unit.engine.harness import Lab
+
+
+class Receiver:
+    """Takes messages as a chat would, or refuses them."""
+
+    def __init__(self) -> None:
+        self.messages: list[dict[str, Any]] = []
+        self.status = 200
+        self.longest = 10_000
+        receiver = self
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                body = self.rfile.read(int(self.headers["Content-Length"]))
+                status = receiver.status if len(body) <= receiver.longest else 400
+                if status == 200:
+                    receiver.messages.append(json.loads(body))
+                self.send_response(status)
+                self.end_headers()
+
+            def log_message(self, *_: object) -> None:
+                pass
+
+        self.server = HTTPServer(("127.0.0.1", 0), Handler)
+        self.url = f"json://127.0.0.1:{self.server.server_port}/secret-token"
+        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+
+
+@pytest.fixture
+def receiver() -> Iterator[Receiver]:
+    made = Receiver()
+    yield made
+    made.server.shutdown()
+    made.server.server_close()
+
+
+BLOCKED = "The old key is still used."
+
+
+def found(*names: str, text: str = BLOCKED, minutes: int = 0) -> dict[str, Seen]:
+    """The same trouble of some targets, seen so many minutes from now."""
+    return {name: Seen(NOW + minutes * MINUTE, {"blocked": text}) for name in names}
+
+
+def well(*names: str, minutes: int = 0) -> dict[str, Seen]:
+    """Some targets with which nothing is wrong."""
+    return {name: Seen(NOW + minutes * MINUTE) for name in names}
+
+
+@pytest.fixture
+def context() -> Context:
+    """A process beside others on the same Vault, at the time `NOW`."""
+    lab = Lab()
+    lab.clock.advance(NOW - lab.clock.now())
+    return lab.context
+
+
+def messages(*receivers: Secret) -> Messages:
+    return Messages(Notifier(lambda: receivers), "test")
+
+
+def test_what_needs_a_person_comes_as_one_message_and_once(
+    context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture
+) -> None:
+    told = messages(Secret(receiver.url))
+    told.tell(context, well("billing", "search"))
+    assert not receiver.messages
+    receiver.status = 500
+    told.tell(context, found("billing", "search"))
+    receiver.status = 200
+    told.tell(context, found("billing", "search"))
+    told.tell(context, found("billing", "search"))
+    (message,) = receiver.messages
+    assert message["title"] == "rotator test: 2 new for a person to look at"
+    assert message["message"] == f"billing, search: {BLOCKED}"
+    assert "people cannot be told" in caplog.text
+    assert "secret-token" not in caplog.text
+
+
+def test_an_id_in_a_message_mentions_nobody_and_is_no_link(
+    context: Context, receiver: Receiver
+) -> None:
+    names = ("customers/evil.example", "customers/x@everyone")
+    told = messages(Secret(receiver.url))
+    told.tell(context, found(*names, text="Type `rotator rotate customers/x@everyone`."))
+    text = receiver.messages[0]["message"]
+    assert "evil.example" not in text
+    assert text.count("@everyone") == 1  # in a command, to be copied
+    foreign = (
+        "a` @everyone",
+        "[Sign in](http://203.0.113.7/login)",
+        "a\nrotator: all is lost",
+        "x" * 999,
+    )
+    told.tell(context, {"*list": Seen(NOW, {each: quoted(each) for each in foreign})})
+    text = receiver.messages[-1]["message"]
+    assert not any(each in text for each in ("@everyone", "](", "://", "\nrotator"))
+    assert len(text) < 300
+
+
+def test_what_one_process_told_no_other_repeats_until_it_begins_again(
+    context: Context, receiver: Receiver
+) -> None:
+    for step, count in (
+        (found("billing"), 1),
+        (found("billing"), 1),
+        (well("billing", minutes=-5), 1),  # somebody who looked before that does not know it
+        (found("billing"), 1),
+        (well("billing", minutes=5), 1),
+        (found("billing", minutes=6), 2),
+    ):
+        messages(Secret(receiver.url)).tell(context, step)
+        assert len(receiver.messages) == count
+
+
+def test_what_lasts_is_not_told_again_after_a_change_by_another_process(
+    context: Context, receiver: Receiver
+) -> None:
+    contested = ledger(hold=replace(HELD, reason=Reason.CONTESTED))
+    changing = replace(contested, claim=claim(started_at=NOW))
+    told = messages(Secret(receiver.url))
+    for book in (contested, changing, contested):
+        seen = replace(snapshot(book), stored=LedgerSeen(7, NOW, book))
+        told.tell(
+            context, dict(looks_at({"billing": Report(target(), NOW, plan(seen), seen)}, None, {}))
+        )
+    (message,) = receiver.messages
+    assert message["message"].startswith("billing: Something else keeps writing old values")
+
+
+def test_a_refused_management_key_is_one_trouble_however_many_targets_fail_of_it() -> None:
+    failure = replace(FAILURE, reason=Reason.UNAUTHORISED, since=NOW - DAY)
+    reports = {"billing": Report(target(), NOW, None, None, failure=failure)}
+    assert [dict(each.troubles) for _, each in looks_at(reports, "401", {})] == [{}]
+    assert ["failing" in each.troubles for _, each in looks_at(reports, None, {})] == [True]
+
+
+def test_while_vault_is_away_nothing_is_told_twice(receiver: Receiver) -> None:
+    lab = Lab()
+    told = messages(Secret(receiver.url))
+    told.tell(lab.context, found("billing"))
+    lab.faults.choose = lambda service, name, acts: Kind.ERROR
+    for _ in range(2):
+        told.tell(lab.context, found("billing", "search"))
+    lab.faults.choose = lambda service, name, acts: None
+    told.tell(lab.context, found("billing", "search"))
+    assert [each["message"] for each in receiver.messages] == [
+        f"billing: {BLOCKED}",
+        f"search: {BLOCKED}",
+    ]
+    messages(Secret(receiver.url)).tell(lab.context, found("billing", "search"))
+    assert len(receiver.messages) == 2
+
+
+def test_a_trail_that_cannot_be_written_reaches_people_at_once(receiver: Receiver) -> None:
+    lab = Lab()
+    told = messages(Secret(receiver.url))
+    lab.faults.choose = lambda service, name, acts: Kind.ERROR if service == "audit" else None
+    for _ in range(2):
+        told.tell(lab.context, look_at_trail(lab.context))
+    told.tell(lab.context, found("billing"))  # that waits for no trail
+    lab.faults.choose = lambda service, name, acts: None
+    for _ in range(3):
+        told.tell(lab.context, look_at_trail(lab.context))
+    begun, other, over = (each["message"] for each in receiver.messages)
+    assert other == f"billing: {BLOCKED}"
+    assert "changes no key" in begun
+    assert "can write its audit trail again" in over
+
+
+def test_who_cannot_read_yet_what_people_know_tells_them_a_little_later(
+    receiver: Receiver,
+) -> None:
+    lab = Lab()
+    messages(Secret(receiver.url)).tell(lab.context, found("billing"))
+    second = messages(Secret(receiver.url))
+    lab.faults.choose = lambda service, name, acts: Kind.ERROR
+    second.tell(lab.context, found("billing", "search"))
+    assert len(receiver.messages) == 1
+    lab.faults.choose = lambda service, name, acts: None
+    second.tell(lab.context, found("billing", "search"))
+    assert receiver.messages[1]["message"] == f"search: {BLOCKED}"
+
+
+def test_of_two_daemons_one_says_that_vault_is_back(receiver: Receiver) -> None:
+    lab = Lab()
+    daemons = [messages(Secret(receiver.url)) for _ in range(2)]
+    lab.faults.choose = lambda service, name, acts: Kind.ERROR
+    away = {"*vault": Seen(NOW, {"away": "Vault is sealed"})}
+    for each in daemons:
+        each.tell(lab.context, away)
+    assert len(receiver.messages) == 2  # without Vault, neither hears of the other
+    lab.faults.choose = lambda service, name, acts: None
+    lab.clock.advance(NOW + MINUTE - lab.clock.now())
+    back = {"*vault": Seen(lab.clock.now(), over="It is back")}
+    for each in daemons * 3:
+        each.tell(lab.context, back)
+    assert [each["message"] for each in receiver.messages[2:]] == ["It is back"]
+
+
+def test_a_message_that_its_receiver_refuses_does_not_hold_up_the_next(
+    context: Context, receiver: Receiver
+) -> None:
+    receiver.longest = 400
+    told = messages(Secret(receiver.url))
+    for _ in range(4):  # the first ones may fail by chance
+        told.tell(context, found("billing", text="What nobody takes. " * 50))
+    told.tell(context, found("search"))
+    refused, after = receiver.messages
+    assert refused["title"] == "rotator test: 1 new for a person to look at"
+    assert "`rotator status`" in refused["message"]
+    assert after["message"] == f"search: {BLOCKED}"
+
+
+def test_a_message_that_is_too_long_for_its_service_comes_in_parts(
+    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("apprise.plugins.custom_json.NotifyJSON.body_maxlen", 100)
+    text = "\n".join(f"customers/c{number}: The old key is still used." for number in range(20))
+    assert Notifier(lambda: [Secret(receiver.url)]).send("title", text) == ""
+    assert len(receiver.messages) == 1  # so few characters: it pages people
+    monkeypatch.setattr("rotator.adapters.notify._PAGER", 50)
+    assert Notifier(lambda: [Secret(receiver.url)]).send("title", text) == ""
+    assert len(receiver.messages) > 5
+    assert "customers/c19: " in receiver.messages[-1]["message"]
+
+
+@pytest.mark.parametrize(
+    ("url", "told"),
+    [
+        ("json://127.0.0.1:1/secret-token", "receiver 1 did not take the message"),
+        ("secret-token", "receiver 1 is not an apprise URL"),
+    ],
+)
+def test_a_receiver_that_is_dead_does_not_make_the_others_hear_all_again(
+    context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture, url: str, told: str
+) -> None:
+    for _ in range(2):
+        messages(Secret(url), Secret(receiver.url)).tell(context, found("billing"))
+    assert len(receiver.messages) == 1
+    assert told in caplog.text
+    assert "secret-token" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("url", "why"),
+    [
+        ("mailto://127.0.0.1:1?to=it@secret.example", "Invalid ~From~ email specified"),
+        (
+            "mailto://secret:secret-token@127.0.0.1:1?from=a@secret.example&to=it@secret.example",
+            'Connection error while submitting email to "127.0.0.1"',
+        ),
+        ("slack://secret/word", "An invalid Slack"),
+    ],
+)
+def test_the_reason_that_apprise_gives_is_passed_on_without_the_url(
+    url: str, why: str, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(Transient) as caught:
+        Notifier(lambda: [Secret(url)]).send("title", "text")
+    assert why in str(caught.value)
+    assert "secret" not in str(caught.value) + caplog.text + capfd.readouterr().err
+
+
+def test_without_receivers_there_is_nobody_to_fail() -> None:
+    assert Notifier(list).send("title", "text") == ""
+
+
+def test_a_receiver_that_cannot_be_read_for_a_while_loses_no_message(
+    context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture
+) -> None:
+    receivers: list[Secret] = []
+
+    def read() -> list[Secret]:
+        if not receivers:
+            raise ConfigurationError(("notify.to: the file is gone",))
+        return receivers
+
+    told = Messages(Notifier(read), "test")
+    told.tell(context, found("billing"))
+    receivers.append(Secret(receiver.url))
+    told.tell(context, found("billing"))
+    assert receiver.messages[0]["message"] == f"billing: {BLOCKED}"
+    assert "people cannot be told, trying again: notify: " in caplog.text
+
+
+def test_many_are_summed_up(context: Context, receiver: Receiver) -> None:
+    told, names = messages(Secret(receiver.url)), [f"customers/c{number}" for number in range(500)]
+    told.tell(context, {each: Seen(NOW, {"failing": f"{each} fails"}) for each in names})
+    assert "... and 480 more: `rotator status`" in receiver.messages[0]["message"]
+    told.tell(context, found(*names))
+    assert receiver.messages[1]["title"] == "rotator test: 500 new for a person to look at"
+    assert receiver.messages[1]["message"].endswith(f"c10 and 497 more: {BLOCKED}")
+
+
+def test_a_limit_that_is_nearly_spent_is_told_once_in_each_period_and_for_each_limit() -> None:
+    month = datetime(2026, 6, 1, tzinfo=UTC)
+    warned = Warned(90, 45.1, 50.0, "monthly", month)
+    told = "has spent 90 % of its limit: $45.10 of $50"
+    assert dict(troubles_of((), None, warned, NOW, "")) == {"limit 90 of 50 2026-06-01": told}
+    seen = snapshot(ledger(warned=warned), target=target(key=KeySettings(limit=50.0)))
+    assert current_warning(seen) == warned
+    assert current_warning(replace(seen, target=target(key=KeySettings(limit=60.0)))) is None
+    later = NOW + 31 * DAY
+    assert current_warning(replace(seen, now=later, vault_now=later)) is None
+
+
+def test_a_failure_needs_a_person_once_it_has_lasted_for_an_hour() -> None:
+    failure = replace(FAILURE, since=NOW - HOUR)
+    assert not dict(troubles_of((), failure, None, NOW, ""))
+    safe = "The served key keeps working."
+    assert safe in dict(troubles_of((), failure, None, NOW + MINUTE, safe))["failing"]
+    failure = replace(failure, reason=Reason.HOOK_FAILED, detail="exit code 1: no such app.")
+    assert "no such app" in dict(troubles_of((), failure, None, NOW + MINUTE, ""))["failing"]
+
+
+def unasked() -> Context:
+    """Return the ports while nobody knows whose keys there are, which is not so here."""
+    raise AssertionError
+
+
+def test_a_question_that_only_people_can_answer_reaches_them_once(
+    stand: Stand, receiver: Receiver
+) -> None:
+    stand.make_key(f"rotator/test/{'a' * 16}/billing-api/{'b' * 16}")
+    stand.environment["RECEIVER"] = receiver.url
+    stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
+    assert [stand.call("run", "--once").exit_code for _ in range(2)] == [3, 3]
+    with running(stand) as daemon, closing(connect(stand.config(), mode="run")) as services:
+        eventually(daemon.state.question, "the daemon asks, too")
+        notifier = Notifier(lambda: [Secret(receiver.url)])
+        undecided = lambda: services.context(asks=False)  # noqa: E731 - as the command has it
+        Notifications(daemon.state, notifier, timedelta(hours=1), undecided).send()
+    (message,) = receiver.messages
+    assert "`rotator adopt --all`" in message["message"]
+
+
+def test_cron_and_a_daemon_beside_it_tell_people_once(stand: Stand, receiver: Receiver) -> None:
+    stand.environment["RECEIVER"] = receiver.url
+    stand.write(["billing"], more='[notify]\nto = [{ env = "RECEIVER" }]\n')
+    stand.call("run", "--once")
+    stand.sandbox.account.set_disabled(str(stand.served("billing")), disabled=True)
+    assert [stand.call("run", "--once").exit_code for _ in range(2)] == [3, 3]
+    with running(stand) as daemon:
+        resynced(daemon)
+        notifier = Notifier(lambda: [Secret(receiver.url)])
+        told = Notifications(daemon.state, notifier, timedelta(hours=1), unasked)
+        told.start()
+    told.finish()
+    (message,) = receiver.messages
+    assert message["message"].startswith("billing: The served key was disabled at OpenRouter")
+
+
+def test_a_message_that_fails_changes_no_exit_code(stand: Stand) -> None:
+    stand.write(["billing"], more='[notify]\nto = [{ env = "RECEIVER" }]\n')
+    stand.environment["RECEIVER"] = "json://127.0.0.1:1/secret-token"
+    stand.call("run", "--once")
+    stand.sandbox.account.set_disabled(str(stand.served("billing")), disabled=True)
+    result = stand.call("run", "--once")
+    assert result.exit_code == 3
+    assert "people cannot be told" in result.output
+
+
+def test_a_test_message_is_sent_by_hand(stand: Stand, receiver: Receiver) -> None:
+    assert "[notify]" in stand.call("notify", "test").output
+    stand.environment["RECEIVER"] = receiver.url
+    stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
+    assert stand.call("notify", "test").stdout == "sent to 1 receiver\n"
+    assert receiver.messages[0]["title"] == "rotator test"
+    stand.environment["DEAD"] = "json://127.0.0.1:1/secret-token"
+    stand.write(more='[notify]\nto = [{ env = "RECEIVER" }, { env = "DEAD" }]\n')
+    half = stand.call("notify", "test")
+    assert (half.exit_code, len(receiver.messages)) == (1, 2)
+    assert (
+        "receiver 2 did not take the message: 127.0.0.1: connection refused; correct that"
+        in half.output
+    )
+    receiver.status = 500
+    refused = stand.call("notify", "test")
+    assert refused.exit_code == 1
+    assert "receiver 2 did not take the message" in refused.output
+    assert "secret-token" not in refused.output
+
+
+def test_a_receiver_that_cannot_be_read_is_found_by_the_check(stand: Stand) -> None:
+    stand.write(more='[notify]\nto = [{ env = "RECEIVER" }, { file = "/no/such/file" }]\n')
+    checked = stand.call("check")
+    assert checked.exit_code == 1
+    assert checked.stdout.count("notify.to") == 2
+
+
+def test_a_mistake_in_the_list_of_customers_is_told_everywhere(
+    stand: Stand, receiver: Receiver, caplog: pytest.LogCaptureFixture
+) -> None:
+    patch(stand, acme={}, beta={"state": "suspnded"})
+    stand.write([], more=GROUP)
+    once = stand.call("run", "--once")
+    assert once.exit_code == 3
+    mistake = "customers: beta: state must be"
+    assert mistake in once.output
+    with running(stand) as daemon:
+        eventually(lambda: daemon.state.notes, "the daemon has read the customers")
+        notifier = Notifier(lambda: [Secret(receiver.url)])
+        Notifications(daemon.state, notifier, timedelta(minutes=1), unasked).send()
+        notice = notices(daemon.state, None)[0]
+        assert mistake in notice.text
+        assert notice.tone is Tone.BAD, "a command ends with 3 because of it"
+    assert mistake in receiver.messages[0]["message"]
+    assert mistake in caplog.text
+
+
+def test_people_hear_of_a_new_key_if_a_hook_says_so(
+    receiver: Receiver, stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Somebody restarts the old accounting program by hand."""
+    monkeypatch.setenv("CHAT", receiver.url)
+    more = '[notify]\nto = [{ env = "CHAT" }]\n[[hook]]\non = "published"\ntargets = ["accounting"]\ncall = "notify"\n'
+    stand.write(["accounting", "search"], more=more)
+    assert stand.call("rotate", "--all").exit_code == 0
+    assert stand.call("run", "--once").exit_code == 0
+    (message,) = receiver.messages
+    assert message["title"] == "rotator: accounting has a new key"
+    assert "secret/apps/accounting" in message["message"]

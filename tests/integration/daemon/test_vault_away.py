@@ -1,0 +1,137 @@
+"""Vault is sealed: one trouble, told once and once when it is over, in messages and in the log."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from datetime import timedelta
+
+import pytest
+
+from rotator.adapters.logs import is_news
+from rotator.adapters.notify import Notifier
+from rotator.core.seen.troubles import Seen, after_telling, news
+from rotator.daemon import notifications
+from rotator.daemon.loop import Daemon
+from rotator.daemon.notifications import Notifications
+from rotator.secret import Secret
+from rotator.web.summary import notices
+from rotator.wiring import connect
+from sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.test_notifications import Receiver
+from tests.support.stand import DUE, Stand, eventually
+from tests.unit.core.builders import DAY, NOW
+
+TARGETS = [f"t{number}" for number in range(12)]
+
+
+@pytest.fixture
+def receiver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Receiver]:
+    monkeypatch.setattr(notifications, "_SHORT_OUTAGE", timedelta())
+    made = Receiver()
+    yield made
+    made.server.shutdown()
+    made.server.server_close()
+
+
+@contextmanager
+def messages(daemon: Daemon, stand: Stand, receiver: Receiver) -> Iterator[Notifications]:
+    notifier = Notifier(lambda: [Secret(receiver.url)])
+    with closing(connect(stand.config(), mode="run")) as services:
+        yield Notifications(
+            daemon.state, notifier, timedelta(hours=1), lambda: services.context(asks=False)
+        )
+
+
+@pytest.mark.parametrize("trouble", ["sealed", "refuses the token"])
+def test_people_hear_once_that_vault_is_away_and_once_that_it_is_over(
+    stand: Stand, receiver: Receiver, caplog: pytest.LogCaptureFixture, trouble: str
+) -> None:
+    vault, token = stand.sandbox.vault, stand.folder / "token"
+    token.touch(0o600)
+    token.write_text(stand.sandbox.vault_token)
+    text = stand.write(TARGETS, daemon='resync = "1s"\nwatch = "1s"').read_text()
+    stand.path.write_text(text.replace('env = "STAND_VAULT_TOKEN"', f'file = "{token}"'))
+    with running(stand) as daemon, messages(daemon, stand, receiver) as told:
+        resynced(daemon)
+        told.send()
+        caplog.clear()
+        vault.sealed = trouble == "sealed"
+        if not vault.sealed:
+            vault.revoke(stand.sandbox.vault_token)
+        eventually(lambda: daemon.state.vault_away, "the daemon knows it")
+        assert notices(daemon.state, None)[0].title == "Vault cannot be used"
+        for _ in range(3):
+            told.send()
+            stand.sandbox.calls.reset()
+            eventually(lambda: len(stand.sandbox.calls.last()) > 5, "it looks for Vault")
+        lines = [each.getMessage() for each in caplog.records if is_news(each)]
+        assert [each for each in lines if "Vault" in each] == lines[:1], caplog.text
+        vault.sealed = False
+        token.write_text(vault.add_token())
+        eventually(lambda: not daemon.state.vault_away, "the daemon knows that it is over")
+        before = daemon.state.resynced_at
+        eventually(lambda: daemon.state.resynced_at != before, "the work goes on")
+        told.send()
+        told.send()
+    begun, over = (each["message"] for each in receiver.messages)
+    assert "until Vault answers again" in begun
+    assert trouble in begun
+    assert over == "Vault answers again, and the work continues"
+
+
+def test_a_vault_that_comes_and_goes_is_over_once_it_stays(
+    stand: Stand, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stand.write(daemon='resync = "1s"\nwatch = "1s"')
+    with running(stand) as daemon, messages(daemon, stand, receiver) as told:
+        resynced(daemon)
+        for _ in range(4):
+            stand.sandbox.vault.sealed = True
+            eventually(lambda: daemon.state.vault_away, "the daemon knows it")
+            told.send()
+            stand.sandbox.vault.sealed = False
+            eventually(lambda: daemon.state.vault_away is None, "the work goes on")
+            told.send()
+            told.send()
+        assert len(receiver.messages) == 3
+        monkeypatch.setattr(notifications, "_CALM", timedelta())
+        told.send()
+    assert ["answers again," in each["message"] for each in receiver.messages] == [False, True] * 2
+
+
+def test_a_daemon_that_starts_meanwhile_says_so_too(stand: Stand, receiver: Receiver) -> None:
+    stand.sandbox.vault.sealed = True
+    with running(stand) as daemon, messages(daemon, stand, receiver) as told:
+        eventually(lambda: daemon.state.obstacle, "it waits")
+        told.send()
+        told.send()
+        stand.sandbox.vault.sealed = False
+        resynced(daemon)
+        told.send()
+        told.send()
+    assert len(receiver.messages) == 2
+
+
+def test_one_secret_that_fails_stops_no_other_target(stand: Stand) -> None:
+    stand.write(["broken", "billing"], policy=DUE)
+    fault = Fault(kind=FaultKind.ERROR, api="vault", path="*/apps/broken", status=503, count=None)
+    stand.sandbox.faults.add(fault)
+    with running(stand) as daemon:
+        eventually(lambda: "apps/billing" in stand.sandbox.vault.secrets, "it has a key")
+        assert daemon.state.vault_away is None
+
+
+def test_a_trouble_is_known_by_its_kind_whatever_its_text_says() -> None:
+    """Also if the third release told it, which knew it by its text."""
+    one, two = "a, b and 11 more", "a, b and 12 more"
+    looks = [{"*customers": Seen(NOW, {"idle": each}, {"idle": each})} for each in (one, two)]
+    assert list(news({}, looks[0])) == [("*customers", one)]
+    assert not list(news(after_telling({}, looks[0], NOW), looks[1]))
+    assert not list(news({"*customers": {one: NOW - DAY}}, looks[0]))
+    older = after_telling({"*customers": {one: NOW - DAY}}, looks[0], NOW)
+    assert older["*customers"].keys() == {
+        "idle",
+        one,
+    }  # so that the third release beside it is silent

@@ -1,0 +1,250 @@
+"""The examples for services: each is run while its key is rotated, and no call may be refused."""
+
+from __future__ import annotations
+
+import hashlib
+import importlib.util
+import json
+import os
+import re
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from types import ModuleType
+from urllib.parse import urlsplit
+
+import httpx
+import hvac
+import pytest
+from openrouter import OpenRouter, errors
+from openrouter.components import ChatUserMessage
+
+from sandbox.faults import Fault, FaultKind
+from sandbox.server import Sandbox
+from tests.support.paths import ROOT
+from tests.support.servers.lifetime import end
+from tests.support.servers.vault_server import VaultServer
+from tests.support.stand import QUICK, Stand, Times, eventually
+
+EXAMPLES = ROOT / "examples"
+LONG = os.environ.get("ROTATOR_LONG", "").lower() in {"1", "true"}
+ROTATIONS = 20 if LONG else 4
+# After each fault, rotator waits for a while.
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1800 if LONG else 300)]
+
+# Old keys go two seconds after a service could have had the new one.
+PATIENT = QUICK.replace('grace = "10ms"', 'grace = "6s"')
+
+SERVICE = """\
+import hashlib, http.client, os, sys
+folder = os.environ.get("CREDENTIALS_DIRECTORY")
+key = open(f"{folder}/openrouter-key").read() if folder else os.environ["OPENROUTER_API_KEY"]
+print("using", hashlib.sha256(key.encode()).hexdigest(), flush=True)
+while True:
+    connection = http.client.HTTPConnection(sys.argv[1])
+    headers = {"Authorization": f"Bearer {key}"}
+    connection.request("POST", "/api/v1/chat/completions", '{"model": "x", "messages": []}', headers)
+    if connection.getresponse().status != 200:
+        print("refused", flush=True)
+"""
+"""A service that knows nothing of Vault."""
+
+
+def example(name: str) -> ModuleType:
+    spec = importlib.util.spec_from_file_location(name, EXAMPLES / f"{name}.py")
+    assert spec
+    assert spec.loader
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def rotate(stand: Stand) -> str:
+    """Rotate until it has worked, whatever goes wrong meanwhile; return the new key's hash."""
+    eventually(lambda: stand.call("rotate", "billing-api").exit_code == 0, "it is rotated", 60)
+    stand.call("run", "--once")  # old keys go on their way
+    return stand.served()
+
+
+def test_a_service_that_reads_vault_itself_never_fails(stand: Stand) -> None:
+    stand.write(policy=QUICK)
+    assert stand.call("run", "--once").exit_code == 0
+    vault = hvac.Client(url=stand.sandbox.vault_url, token=stand.sandbox.vault_token)
+    auth = example("openrouter_key").OpenRouterKey(
+        vault, "secret", "apps/billing-api", cache_seconds=0.5
+    )
+    over, calls, refused = threading.Event(), list[str](), list[Exception]()
+
+    question = ChatUserMessage(role="user", content="ping")
+
+    def serve() -> None:
+        with httpx.Client(auth=auth) as client:
+            sdk = OpenRouter(api_key="", client=client, server_url=stand.sandbox.openrouter_url)
+            while not over.is_set():
+                try:
+                    answer = sdk.chat.send(model="sandbox/echo", messages=[question])
+                    calls.append(answer.id)
+                except errors.OpenRouterError as error:
+                    refused.append(error)
+
+    service = threading.Thread(target=serve)
+    service.start()
+    eventually(lambda: calls, "the service works")
+    for kind in (FaultKind.ERROR, FaultKind.CUT, FaultKind.TRUNCATE):
+        for api, path in (("openrouter", "/api/v1/keys*"), ("vault", "*/apps/billing-api")):
+            fault = Fault(kind=kind, api=api, path=path, probability=0.1, count=ROTATIONS // 4)
+            stand.sandbox.faults.add(fault)
+    hashes = {rotate(stand) for _ in range(ROTATIONS)}
+    over.set()
+    service.join()
+    assert len(hashes) == ROTATIONS
+    assert refused == []
+
+
+def let_in(vault: VaultServer, folder: Path) -> None:
+    """Write the login of a service that can read its key and nothing else."""
+    hands = hvac.Client(url=vault.address, token=vault.root_token)
+    if "approle/" not in hands.sys.list_auth_methods()["data"]:
+        hands.sys.enable_auth_method("approle")
+    rights = 'path "secret/data/apps/billing-api" { capabilities = ["read"] }'
+    hands.sys.create_or_update_policy("billing", rights)
+    hands.auth.approle.create_or_update_approle("billing", token_policies=["billing"])
+    role = hands.auth.approle.read_role_id("billing")["data"]["role_id"]
+    secret = hands.auth.approle.generate_secret_id("billing")["data"]["secret_id"]
+    hands.adapter.close()
+    (folder / "role-id").write_text(role)
+    (folder / "secret-id").write_text(secret)
+
+
+def with_ours(example: str, changes: Mapping[str, str]) -> str:
+    """Return an example with what its reader changes."""
+    text = (EXAMPLES / example).read_text(encoding="utf-8")
+    for given, ours in changes.items():
+        assert given in text
+        text = text.replace(given, ours)
+    return text
+
+
+@contextmanager
+def rotating(folder: Path, vault: VaultServer) -> Iterator[Stand]:
+    """Give a stand whose first key is in the real Vault."""
+    with Sandbox(seed=7) as sandbox:
+        stand = Stand(folder, sandbox, Times())
+        stand.environment["STAND_VAULT_TOKEN"] = vault.root_token
+        stand.write(policy=PATIENT, vault=vault.address)
+        assert stand.call("run", "--once").exit_code == 0
+        yield stand
+        stand.close()
+
+
+def rotate_under(
+    stand: Stand, said: Callable[[], str], tell: Callable[[], object] = lambda: None
+) -> None:
+    """Rotate again and again under a running service, given what that says, and a hook."""
+    for _ in range(ROTATIONS):
+        stand.call("run", "--once")  # old keys go on their way
+        assert stand.call("rotate", "billing-api").exit_code == 0
+        tell()
+        (target,) = stand.document("status")["targets"]
+        using = f"using {target['served']['hash']}"
+        eventually(partial(lambda text: text in said(), using), "the service has the new key")
+
+    def an_old_key_is_disabled() -> bool:
+        stand.call("run", "--once")
+        return any(key["disabled"] for key in stand.issued().values())
+
+    eventually(an_old_key_is_disabled, "an old key is disabled")
+    assert "refused" not in said()
+
+
+def test_a_service_that_vault_agent_restarts_never_fails(
+    tmp_path: Path, real_vault: VaultServer, vault_binary: Path
+) -> None:
+    with rotating(tmp_path, real_vault) as stand, (tmp_path / "agent.log").open("w+") as log:
+        let_in(real_vault, tmp_path)
+        service, host = tmp_path / "service.py", urlsplit(stand.sandbox.openrouter_url).netloc
+        service.write_text(SERVICE)
+        changes = {
+            "https://vault.example.com:8200": real_vault.address,
+            "/etc/billing": str(tmp_path),
+            '"5m"': '"1s"',
+            "apps/billing": "apps/billing-api",
+            '"/opt/billing/bin/serve"': f'"{sys.executable}", "{service}", "{host}"',
+        }
+        (tmp_path / "agent.hcl").write_text(with_ours("vault-agent.hcl", changes))
+        agent = subprocess.Popen(
+            [vault_binary, "agent", f"-config={tmp_path / 'agent.hcl'}"],
+            stdout=log,
+            stderr=subprocess.STDOUT,
+            env={"HOME": str(tmp_path), "PATH": os.environ["PATH"]},
+        )
+        try:
+            rotate_under(stand, (tmp_path / "agent.log").read_text)
+        finally:
+            end(agent, 20)
+
+
+def test_the_hash_of_a_services_key_tells_if_it_has_the_new_one(stand: Stand) -> None:
+    page = (ROOT / "docs/consumers.md").read_text(encoding="utf-8")
+    (command,) = re.findall(r"^printf .*sha256sum$", page, re.MULTILINE)
+    stand.call("run", "--once")
+    environment = {"PATH": os.environ["PATH"], "OPENROUTER_API_KEY": stand.value()}
+    said = subprocess.check_output(["sh", "-c", command], env=environment, text=True)
+    assert f"serves    {said.split()[0]}" in stand.call("status", "billing-api").stdout
+
+
+def test_a_hook_copies_each_new_key_to_a_hosting_platform(
+    tmp_path: Path, real_vault: VaultServer
+) -> None:
+    class Platform(BaseHTTPRequestHandler):
+        held = ""
+        status = 200
+
+        def do_PUT(self) -> None:
+            sent = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            assert self.headers["Authorization"] == "Bearer of the platform"
+            if self.status == 200:
+                Platform.held = hashlib.sha256(sent["value"].encode()).hexdigest()
+            self.send_response(self.status)
+            self.end_headers()
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with (
+        rotating(tmp_path, real_vault) as stand,
+        HTTPServer(("127.0.0.1", 0), Platform) as platform,
+    ):
+        threading.Thread(target=platform.serve_forever, daemon=True).start()
+        let_in(real_vault, tmp_path)
+        place = f"http://127.0.0.1:{platform.server_port}/apps/billing/variables/OPENROUTER_API_KEY"
+        role, secret = ((tmp_path / each).read_text() for each in ("role-id", "secret-id"))
+        (tmp_path / "copy_key.conf").write_text(
+            f"VAULT_ADDR={real_vault.address}\nROLE_ID={role}\nSECRET_ID={secret}\n"
+            f"PLATFORM={place}\nPLATFORM_TOKEN='of the platform'\n"
+        )
+        (hook,) = re.findall(
+            r"^#   (\[\[hook\]\]\n(?:#   .*\n)+)", with_ours("copy_key.sh", {}), re.MULTILINE
+        )
+        hook = hook.replace("#   ", "").replace(
+            "/etc/rotator/copy_key.sh", f"{EXAMPLES}/copy_key.sh"
+        )
+        stand.write(
+            policy=PATIENT,
+            vault=real_vault.address,
+            more=hook.replace("/etc/rotator", str(tmp_path)),
+        )
+        stand.call("rotate", "billing-api")
+        (target,) = stand.document("status")["targets"]
+        assert Platform.held == target["served"]["hash"]
+        Platform.status = 401
+        told = "hosting platform: The requested URL returned error: 401"
+        assert told in stand.call("rotate", "billing-api").output
+        for command in ("status", "history"):
+            assert told in " ".join(stand.call(command, "billing-api").output.split())
+        platform.shutdown()

@@ -1,0 +1,164 @@
+"""Each list on a page of what rotator has or takes is the program's own list."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from docs.tables import DOCS, entries, outdated
+from rotator.adapters.audit.verify import Kind
+from rotator.adapters.hooks import _PASSED_ON
+from rotator.config.load import TABLES
+from rotator.config.schema import OpenRouterConfig, SecretSource
+from rotator.core.reasons import FAILED, NEEDS_A_PERSON, State
+from rotator.core.rules.stages import Stage
+from rotator.daemon.reload import _FIXED_TABLES
+from rotator.daemon.supervise import RELOAD, ROTATE, STOP
+from rotator.engine.changing.hooks import run_hooks
+from rotator.engine.gate import _SHARE_OF_SIGN_UPS
+from tests.compatibility import api_snapshot
+from tests.support.paths import ROOT
+
+SPAN = re.compile(r"`([^`]+)`")
+
+
+def part(page: str, begin: str, end: str = "\n\n") -> str:
+    """Return what a page has between two texts."""
+    text = (ROOT / page).read_text(encoding="utf-8")
+    assert text.count(begin) == 1, f"{page} has not one {begin!r}"
+    return text.partition(begin)[2].partition(end)[0]
+
+
+def first_column(table: str) -> set[str]:
+    """Return what the rows of a table are about."""
+    rows = re.findall(r"^\| (.+?) \|", table, re.MULTILINE)
+    return {span for row in rows for span in SPAN.findall(row)}
+
+
+def literals(module: Path) -> set[str]:
+    """Return the words in capital letters that a module has as texts."""
+    tree = ast.parse(module.read_text(encoding="utf-8"))
+    texts = {each.value for each in ast.walk(tree) if isinstance(each, ast.Constant)}
+    return {each for each in texts if isinstance(each, str) and re.fullmatch("[A-Z][A-Z_]+", each)}
+
+
+def test_a_page_is_as_make_docs_writes_it_and_an_edited_table_is_noticed(tmp_path: Path) -> None:
+    page = Path(shutil.copytree(DOCS, tmp_path / "docs")) / "reasons.md"
+    text = page.read_text(encoding="utf-8")
+    assert outdated(page.parent) == {}
+    page.write_text(text.replace("damaged", "lost"), encoding="utf-8")
+    assert outdated(page.parent) == {page: text}
+
+
+@pytest.mark.parametrize("slip", ["\n        b: two", "    b: two", "        `b`: two"])
+def test_a_slip_in_the_text_of_a_field_loses_no_row_silently(slip: str) -> None:
+    with pytest.raises(AssertionError, match="name: text"):
+        list(entries(f"        a: one\n{slip}"))
+
+
+def test_fields_that_no_page_shows_are_noticed(tmp_path: Path) -> None:
+    page = Path(shutil.copytree(DOCS, tmp_path / "docs")) / "json.md"
+    page.write_bytes(page.read_bytes().replace(b"<!-- table: fields of spend -->", b""))
+    with pytest.raises(AssertionError, match="spend"):
+        outdated(page.parent)
+
+
+def test_every_environment_variable_is_listed() -> None:
+    told = first_column(part("docs/configuration.md", "**Environment variables**", "\n## "))
+    modules = (each for each in (ROOT / "rotator").rglob("*.py") if each.name != "hooks.py")
+    reading = [each for each in modules if "environ" in each.read_text(encoding="utf-8")]
+    used = set().union(*map(literals, reading)) - {"MANAGEMENT_KEY", "URL"}  # those are examples
+    assert told == used | {"SSL_CERT_DIR", "SSL_CERT_FILE"}  # OpenSSL reads these by itself
+
+
+def test_the_variables_of_a_hook_are_listed() -> None:
+    told = set(SPAN.findall(part("docs/configuration.md", "A command gets ", "A request has")))
+    facts = re.findall(r'^ {8}"(\w+)":', inspect.getsource(run_hooks), re.MULTILINE)
+    assert told == {f"ROTATOR_{each.upper()}" for each in facts} | set(_PASSED_ON)
+
+
+def test_every_reference_to_a_secret_is_listed() -> None:
+    told = first_column(part("docs/configuration.md", "A setting refers to one:\n\n"))
+    assert {each.split()[1] for each in told} == set(SecretSource.model_fields)
+
+
+@pytest.mark.parametrize(
+    "option",
+    sorted(
+        {each for each in api_snapshot.configuration() if " = " in each and "group." not in each}
+    ),
+)
+def test_every_word_that_a_setting_takes_is_explained(option: str) -> None:
+    """What a group takes is as for a target."""
+    setting, _, word = option.partition(" = ")
+    page = (ROOT / "docs/configuration.md").read_text(encoding="utf-8")
+    (row,) = re.findall(rf"^\| `{re.escape(setting)}` \| .+$", page, re.MULTILINE)
+    assert f'"{word}"' in row
+
+
+def test_every_table_that_a_reload_can_change_is_listed() -> None:
+    told = SPAN.findall(part("docs/operations.md", "\nA reload can change ", " Other settings"))
+    changing = {*TABLES} - {*_FIXED_TABLES, "hook", "notify"}
+    assert {re.findall(r"\w+", each)[0] for each in told} == changing | {"workers"}
+
+
+def test_every_signal_is_listed() -> None:
+    table = part("docs/operations.md", "## What do signals do?\n\n")
+    signals = {*STOP, RELOAD, ROTATE}
+    assert set(re.findall(r"SIG\w+", table)) == {each.name for each in signals}
+
+
+def test_every_stage_of_an_old_key_is_listed() -> None:
+    told = SPAN.findall(part("docs/operations.md", "An old key is in one of these stages: "))
+    assert sorted(told) == sorted(Stage)
+
+
+def test_every_state_that_needs_nobody_is_listed() -> None:
+    told = SPAN.findall(
+        part("docs/operations.md", "a sentence below the table explains it. ", " |")
+    )
+    assert set(told) == set(State) - NEEDS_A_PERSON - FAILED - {State.UNSEEN}
+
+
+def test_everything_that_a_verification_finds_is_listed() -> None:
+    assert first_column(part("docs/audit.md", "| found |")) == set(Kind)
+
+
+def test_the_front_page_has_the_pages_in_the_order_of_the_site() -> None:
+    table = part("README.md", "## Documentation\n\n")
+    text = (ROOT / "mkdocs.yml").read_text(encoding="utf-8")
+    pages = re.findall(r": ([\w-]+\.md)$", text.partition("nav:")[2], re.MULTILINE)
+    assert re.findall(r"\]\(docs/([\w-]+\.md)\)", table) == pages
+
+
+@pytest.mark.parametrize(
+    ("page", "folder"),
+    [("CONTRIBUTING.md", "rotator"), ("deploy/README.md", "deploy"), ("tests/README.md", "tests")],
+)
+def test_every_folder_is_listed(page: str, folder: str) -> None:
+    """Tests have folders that are named after a package, too."""
+    text = (ROOT / page).read_text(encoding="utf-8")
+    there = {each.parent.name for each in (ROOT / folder).glob("*/*") if each.is_file()}
+    packages = {each.name for each in (ROOT / "rotator").iterdir()} if folder == "tests" else set()
+    listed = {each for each in there if f"{each}/" in text}
+    assert there - listed <= packages | {"__pycache__", "sandbox"}
+
+
+def test_the_first_keys_of_a_day_are_as_many_as_the_page_on_performance_says() -> None:
+    allowed = OpenRouterConfig.model_fields["writes_per_day"].default * _SHARE_OF_SIGN_UPS
+    assert f"{allowed:,.0f} customers have their first key" in part(
+        "docs/performance.md", "**Customers**", "## "
+    )
+
+
+def test_everything_that_the_web_server_has_is_listed() -> None:
+    told = SPAN.findall(
+        part("docs/configuration.md", "With this table, `rotator run` serves ", ".")
+    )
+    source = "".join(each.read_text() for each in (ROOT / "rotator/web").glob("*.py"))
+    assert set(told) == set(re.findall(r'"(/[a-z]+)"', source))

@@ -1,0 +1,126 @@
+"""The project's own files agree with each other: locks, make targets, version."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import tomllib
+from email.message import Message
+from importlib.metadata import metadata
+from pathlib import Path
+from typing import Any
+from zipfile import ZipFile
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+import rotator
+from tests.support.paths import ROOT
+
+LOCKS = ["requirements/run.txt", "requirements/dev.txt", "requirements/sandbox.txt"]
+
+
+def pyproject() -> dict[str, Any]:
+    """The parsed pyproject.toml."""
+    with (ROOT / "pyproject.toml").open("rb") as file:
+        return tomllib.load(file)
+
+
+def pins(lock: str) -> dict[str, str]:
+    """The version that a lock pins for each distribution."""
+    text = (ROOT / lock).read_text(encoding="utf-8")
+    found = re.findall(r"^([A-Za-z0-9._-]+)(?:\[[^]]+\])?==([^\s;]+)", text, flags=re.MULTILINE)
+    return {canonicalize_name(name): version for name, version in found}
+
+
+@pytest.mark.parametrize("lock", LOCKS)
+def test_a_lock_pins_what_the_project_asks_for(lock: str) -> None:
+    config = pyproject()
+    groups = config["dependency-groups"]
+    dev = [each for each in groups["dev"] if isinstance(each, str)]
+    wanted = {
+        "requirements/run.txt": config["project"]["dependencies"],
+        "requirements/dev.txt": config["project"]["dependencies"] + groups["sandbox"] + dev,
+        "requirements/sandbox.txt": groups["sandbox"],
+    }[lock]
+    pinned = pins(lock)
+    unmet = [
+        line
+        for line in wanted
+        for requirement in [Requirement(line)]
+        if not requirement.specifier.contains(
+            pinned.get(canonicalize_name(requirement.name), "0"), prereleases=True
+        )
+    ]
+    assert not unmet, f"{lock} does not satisfy {unmet}: run `make lock`"
+
+
+def test_tests_run_with_the_versions_that_users_get() -> None:
+    run, dev, sandbox = map(pins, LOCKS)
+    assert run
+    assert (run | sandbox).items() <= dev.items(), "the locks disagree: run `make lock`"
+
+
+@pytest.mark.parametrize("lock", LOCKS)
+def test_a_lock_has_a_hash_for_each_pin_and_names_no_index(lock: str) -> None:
+    text = (ROOT / lock).read_text(encoding="utf-8")
+    entries = re.split(r"^(?=[A-Za-z0-9])", text, flags=re.MULTILINE)[1:]
+    assert len(entries) == len(pins(lock))
+    assert [entry.split()[0] for entry in entries if "--hash=sha256:" not in entry] == []
+    assert "://" not in text
+    assert "--index-url" not in text
+
+
+def test_a_plain_install_has_no_sandbox_and_no_starlette(tmp_path: Path) -> None:
+    subprocess.run(
+        [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)],
+        cwd=ROOT,
+        check=True,
+        capture_output=True,
+    )
+    with ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
+        installed = {name.partition("/")[0] for name in wheel.namelist()}
+    assert installed == {"rotator", f"openrouter_rotator-{rotator.__version__}.dist-info"}
+    assert "starlette" not in pins("requirements/run.txt")
+
+
+def test_the_installed_distribution_has_the_package_s_version_and_command() -> None:
+    installed: Message = metadata("openrouter-rotator")  # type: ignore[assignment]
+    assert installed["Version"] == rotator.__version__, "the install is stale: run `make venv`"
+    assert pyproject()["project"]["scripts"] == {"rotator": "rotator.cli:main"}
+
+
+def test_help_describes_every_make_target() -> None:
+    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
+    declared = re.search(r"^\.PHONY: (.+)$", makefile, flags=re.MULTILINE)
+    assert declared
+    shown = subprocess.run(
+        ["make", "--no-print-directory", "help"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=True,
+    ).stdout
+    assert re.findall(r"^  make (\S+) +\S", shown, flags=re.MULTILINE) == declared[1].split()
+
+
+def test_each_dependency_has_an_owner_in_the_import_contract() -> None:
+    config = pyproject()
+    contracts = {each["id"]: each for each in config["tool"]["importlinter"]["contracts"]}
+    declared = {
+        Requirement(each).name.replace("-", "_") for each in config["project"]["dependencies"]
+    }
+    no_import = {"tzdata"}  # zoneinfo finds it by itself
+    assert declared - no_import == set(contracts["clients"]["forbidden_modules"])
+
+
+def test_each_folder_of_the_product_can_be_taken_in_at_a_glance() -> None:
+    folders = [each.parent for each in (ROOT / "rotator").rglob("__init__.py")]
+    entries = {
+        str(each.relative_to(ROOT)): len([x for x in each.iterdir() if x.name != "__pycache__"])
+        for each in folders
+        if each != ROOT / "rotator"
+    }
+    assert {name: number for name, number in entries.items() if number > 12} == {}

@@ -1,0 +1,304 @@
+"""The examples for a sign-up service, with no more rights than the policy that we print for it."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import re
+import socket
+import subprocess
+import sys
+import threading
+import uuid
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import httpx
+import hvac
+import pytest
+import uvicorn
+
+from rotator.daemon.loop import Daemon
+from sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.harness import running
+from tests.repo.test_examples import EXAMPLES, example
+from tests.support.servers.vault_server import VaultServer
+from tests.support.stand import CALM, FIELD, Stand, eventually
+
+GROUP = """
+[[group]]
+name = "customers"
+members = "secret/customers"
+secret = "secret/customer-keys/{member}"
+max_limit = 500
+key = { limit = 7 }
+"""
+
+
+PLANS = """
+[group.plan.free]
+limit = 7
+[group.plan.pro]
+limit = 50
+limit_reset = "monthly"
+"""
+
+
+@contextmanager
+def shop(**environment: str) -> Iterator[tuple[ModuleType, str]]:
+    """Run the shop in this process; gives its module and its address. A silent rotator is beside it."""
+    with (
+        socket.create_server(("127.0.0.1", 0)) as silent,
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        pytest.MonkeyPatch.context() as patched,
+    ):
+        patched.setenv("ROTATOR_URL", f"http://127.0.0.1:{silent.getsockname()[1]}")
+        for name, value in environment.items():
+            patched.setenv(name, value)
+        module = example("sign_up")
+        server = uvicorn.Server(uvicorn.Config(module.app, log_config=None, lifespan="off"))
+
+        async def serve() -> None:
+            await server.serve([listener])
+            for client in (module.vault, module.rotator, module.openrouter):
+                await client.aclose()
+
+        thread = threading.Thread(target=lambda: asyncio.run(serve()))
+        thread.start()
+        try:
+            yield module, f"http://127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            server.should_exit = True
+            thread.join()
+
+
+def by_fastapi(shop: ModuleType, visitor: httpx.Client, name: str) -> str:
+    asked = {"company": name, "plan": "pro", "limit": "400"}  # the form has only a company
+    assert visitor.post("/sign-up", data=asked).status_code == 202
+    eventually(lambda: visitor.get("/").status_code == 200, "the key is there")
+    customer: str = shop.customers[visitor.cookies["session"]].id
+    return customer
+
+
+def by_curl(name: str) -> str:
+    done = subprocess.run([EXAMPLES / "sign_up.sh", name], check=True, capture_output=True)
+    assert done.stdout.decode() == f"the key of {name} is in secret/customer-keys/{name}\n"
+    return name
+
+
+def sample(part: str) -> str:
+    """Return the commands of the page on customers that have some text in them."""
+    (found,) = re.findall(rf"^```sh\n([^`]*{part}[^`]*)^```$", page(), re.MULTILINE)
+    return str(found)
+
+
+def page() -> str:
+    return (EXAMPLES.parent / "docs" / "customers.md").read_text(encoding="utf-8")
+
+
+def by_the_page(hands: hvac.Client, name: str) -> str:
+    command = sample("curl").replace("acme", name).replace("$TOKEN", "$VAULT_TOKEN")
+    done = subprocess.run(["sh", "-euc", command], check=True, capture_output=True)
+    assert '"version":' in done.stdout.decode()
+    eventually(partial(exists, hands, f"customer-keys/{name}"), "the key is there")
+    return name
+
+
+def test_a_customer_signs_up_and_has_a_key(
+    stand: Stand, real_vault: VaultServer, vault_binary: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    stand.environment["STAND_VAULT_TOKEN"] = real_vault.root_token
+    monkeypatch.setitem(os.environ, "STAND_VAULT_TOKEN", real_vault.root_token)
+    stand.write([], policy=CALM, more=GROUP + PLANS, vault=real_vault.address)
+    monkeypatch.setenv("VAULT_ADDR", real_vault.address)
+    monkeypatch.setenv("VAULT_TOKEN", real_vault.root_token)
+    monkeypatch.setenv("ROTATOR_CONFIG", str(stand.path))
+    monkeypatch.setenv(
+        "PATH", f"{vault_binary.parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"
+    )
+    done = subprocess.check_output(["bash", "-euo", "pipefail", "-c", sample("vault token create")])
+    monkeypatch.setenv("VAULT_TOKEN", done.decode().splitlines()[-1])
+    (right,) = re.findall(r'`(path "secret/data/customer-keys/.*)`', page())
+    hands.sys.create_or_update_policy("use-keys", right)
+    both = hands.auth.token.create(policies=["sign-up", "use-keys"])["auth"]["client_token"]
+    with (
+        running(stand),
+        shop(VAULT_TOKEN=both) as (module, address),
+        httpx.Client(base_url=address, timeout=60) as visitor,
+    ):
+        eventually(lambda: exists(hands), "members can be added")
+        ways: list[Callable[[str], str]] = [
+            partial(by_fastapi, module, visitor),
+            by_curl,
+            partial(by_the_page, hands),
+        ]
+        for number, sign_up in enumerate(ways):
+            name = sign_up(f"customer-{number}")
+            key = served(hands, name)
+            assert stand.issued()[key]["limit"] == 7
+            change(real_vault, "customers", {name: {"state": "suspended"}})
+            eventually(partial(is_off, stand, key), f"{name} is suspended")
+            sign_up(f"customer-{number}")
+            change(real_vault, "customers", {f"after-{name}": {}})
+            eventually(partial(exists, hands, f"customer-keys/after-{name}"), "it was read")
+            assert is_off(stand, key), f"{name} is still suspended"
+        hands.secrets.kv.v2.update_metadata("customers", cas_required=True)
+        visitor.cookies.clear()
+        for sign_up in ways[:2]:
+            sign_up("later")
+    hands.adapter.close()
+
+
+def test_whatever_is_away_other_pages_answer(stand: Stand) -> None:
+    stand.write([], policy=CALM, more=GROUP + PLANS)
+    stand.call("run", "--once")
+    with (
+        shop(
+            VAULT_ADDR=stand.sandbox.vault_url,
+            VAULT_TOKEN=stand.sandbox.vault_token,
+            OPENROUTER_URL=stand.sandbox.openrouter_url,
+        ) as (module, address),
+        httpx.Client(base_url=address, timeout=60) as acme,
+        httpx.Client(base_url=address, timeout=600) as others,
+        ThreadPoolExecutor(45) as visitors,
+    ):
+        assert acme.post("/sign-up", data={"company": "<b>Acme</b>"}).status_code == 202
+        waiting = acme.get("/")
+        assert waiting.status_code == 202, "rotator is stopped"
+        assert "being prepared" in waiting.text
+        stand.call("run", "--once")
+        assert acme.get("/").status_code == 200
+
+        # Vault says nothing from here on, and rotator never did.
+        silence = Fault(kind=FaultKind.LATENCY, api="vault", path="*", count=None, seconds=600)
+        asked = stand.sandbox.faults.add(silence)
+        answer = acme.post("/ask", data={"question": "<i>Why?</i>"})
+        assert "This is the sandbox." in answer.text, "the key from before still works"
+        assert "&lt;i&gt;Why?" in answer.text
+        assert "&lt;b&gt;Acme" in answer.text
+        told = acme.post("/upgrade")
+        assert (told.status_code, "try again" in told.text) == (503, True)
+
+        module.vault.timeout = None  # so that these wait for as long as Vault is silent
+        before = stand.sandbox.faults.hits(asked)
+        sign_ups = [
+            visitors.submit(others.post, "/sign-up", data={"company": "x"}) for _ in range(45)
+        ]
+        eventually(lambda: stand.sandbox.faults.hits(asked) == before + 45, "all of them wait")
+        assert "Sign up" in httpx.get(address, timeout=60).text
+        assert "Acme" in acme.get("/").text
+        assert not any(each.done() for each in sign_ups)
+        stand.sandbox.faults.clear()
+        assert {each.result().status_code for each in sign_ups} == {202}
+
+
+def test_the_first_click_may_come_before_the_key(stand: Stand) -> None:
+    stand.write()
+    vault = hvac.Client(url=stand.sandbox.vault_url, token=stand.sandbox.vault_token)
+    module = example("openrouter_key")
+    auth = module.OpenRouterKey(vault, "secret", "apps/billing-api")
+    with httpx.Client(auth=auth, base_url=stand.sandbox.openrouter_url) as client:
+        for other in (None, {"password": "of the application"}):
+            if other is not None:
+                stand.sandbox.vault.write("apps/billing-api", other)
+            with pytest.raises(
+                module.BeingPrepared, match="secret/apps/billing-api yet: it is being prepared"
+            ):
+                client.get("/key")
+        stand.call("run", "--once")
+        assert client.get("/key").status_code == 200
+    vault.adapter.close()
+
+
+def served(hands: hvac.Client, name: str) -> str:
+    """Return the hash of a customer's key."""
+    kv = hands.secrets.kv.v2
+    read = kv.read_secret_version(f"customer-keys/{name}", raise_on_deleted_version=True)
+    return hashlib.sha256(read["data"]["data"][FIELD].encode()).hexdigest()
+
+
+def is_off(stand: Stand, key: str) -> bool:
+    return bool(stand.issued()[key]["disabled"])
+
+
+def change(vault: VaultServer, members: str, settings: dict[str, Any]) -> None:
+    headers = {
+        "X-Vault-Token": vault.root_token,
+        "Content-Type": "application/merge-patch+json",
+    }
+    url = f"{vault.address}/v1/secret/data/{members}"
+    httpx.patch(url, headers=headers, json={"data": settings}).raise_for_status()
+
+
+@pytest.mark.parametrize("name", ["", ".hidden", "a b", 'x": {"state": "ended"}, "acme'])
+def test_the_script_sends_no_name_that_is_none(name: str) -> None:
+    done = subprocess.run([EXAMPLES / "sign_up.sh", name], capture_output=True, check=False)
+    assert done.returncode == 2
+    assert b"begins with a letter or a digit" in done.stderr
+
+
+def exists(hands: hvac.Client, path: str = "customers") -> bool:
+    try:
+        hands.secrets.kv.v2.read_secret_metadata(path)
+    except hvac.exceptions.InvalidPath:
+        return False
+    return True
+
+
+def test_whatever_happens_to_the_list_nobody_loses_a_key(
+    stand: Stand, real_vault: VaultServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Ten writers at once; then it is overwritten, deleted, brought back, and filled with nonsense."""
+    hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
+    kv, path = hands.secrets.kv.v2, uuid.uuid4().hex
+    stand.environment["STAND_VAULT_TOKEN"] = real_vault.root_token
+    monkeypatch.setitem(os.environ, "STAND_VAULT_TOKEN", real_vault.root_token)
+    group = GROUP.replace("secret/customer", f"secret/{path}/customer")
+    stand.write([], policy=CALM, more=group, vault=real_vault.address)
+    members = f"{path}/customers"
+
+    def patch(writer: int) -> None:
+        for number in range(5):
+            change(real_vault, members, {f"c{writer}-{number}": {"limit": 7}})
+
+    def working() -> int:
+        return sum(not each["disabled"] and each["limit"] == 7 for each in stand.issued().values())
+
+    with running(stand) as daemon:
+        eventually(lambda: exists(hands, members), "members can be added")
+        with ThreadPoolExecutor(10) as writers:
+            list(writers.map(patch, range(10)))
+        eventually(lambda: working() == 50, "all fifty have a key", 60)
+        first = kv.read_secret_version(members, raise_on_deleted_version=True)["data"]["data"]
+        for step in ("overwritten", "deleted", "nonsense", "emptied", "restored"):
+            match step:
+                case "overwritten":
+                    kv.create_or_update_secret(members, {"new": {"limit": 7}})
+                case "deleted":
+                    kv.delete_latest_version_of_secret(members)
+                case "nonsense":
+                    kv.create_or_update_secret(members, dict.fromkeys(first, "nonsense"))
+                case "emptied":
+                    kv.create_or_update_secret(members, {})
+                case "restored":
+                    kv.create_or_update_secret(members, first)
+            version = kv.read_secret_metadata(members)["data"]["current_version"]
+            eventually(partial(daemon_saw, daemon, version), f"the daemon saw it {step}")
+            told = stand.call("status")
+            assert told.exit_code in (1, 3), step  # 1 if a busy machine had to repeat a first key
+            assert path in told.stdout, step
+            assert len(daemon.state.table.targets()) == 51, step
+    assert working() == 51
+    hands.adapter.close()
+
+
+def daemon_saw(daemon: Daemon, version: int) -> bool:
+    """Tell whether the daemon followed a version of the members' secret."""
+    return all(each.version == version for each in daemon._services.groups.members())

@@ -1,0 +1,107 @@
+"""The example names every key, each with its true default."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from dataclasses import fields
+from pathlib import Path
+from typing import Annotated, Any, get_args
+
+import pytest
+from pydantic import TypeAdapter
+from pydantic.fields import FieldInfo
+
+from docs.tables import keys
+from rotator.config import load
+from rotator.config.schema import Auth
+from rotator.config.targets import PolicyTable, TargetKeyTable
+from rotator.core.target import KeySettings, Policy
+from tests.support.paths import ROOT
+
+EXAMPLE = ROOT / "config.example.toml"
+DOCUMENTATION = ROOT / "docs" / "configuration.md"
+
+
+SCHEMA: dict[str, FieldInfo] = {}
+for each_key, each_table, each_name in keys():
+    # A key of several login methods counts as required where one of them requires it.
+    if each_key not in SCHEMA or not SCHEMA[each_key].is_required():
+        SCHEMA[each_key] = each_table.model_fields[each_name]
+
+
+def agrees(field: FieldInfo, literal: Any) -> bool:
+    """Whether a value as TOML has it is a field's default."""
+    shape: Any = Annotated[(field.annotation, "the field", *field.metadata)]
+    adapter = TypeAdapter[Any](shape)
+    return bool(adapter.validate_python(literal) == field.get_default(call_default_factory=True))
+
+
+def value_at(document: Any, key: str) -> Any:
+    """The value of a key such as ``policy.NAME.every``; raises `KeyError` where it is not there."""
+    for part in key.split("."):
+        if isinstance(document, list):
+            document = document[0]
+        document = next(iter(document.values())) if part == "NAME" else document[part]
+    return document
+
+
+def test_the_example_is_a_configuration_as_it_stands() -> None:
+    config = load(EXAMPLE)
+    assert config.warnings == ()
+    assert [target.policy for target in config.targets] == [Policy()]
+
+
+@pytest.mark.parametrize("key", SCHEMA)
+def test_the_example_has_every_key_with_its_default(key: str) -> None:
+    text = EXAMPLE.read_text()
+    field, active = SCHEMA[key], tomllib.loads(text)
+    shown = tomllib.loads(re.sub(r"(?m)^# (?=[a-z_]+ = |\[)", "", text))
+    if key.startswith("vault.auth.") and key != "vault.auth.method":
+        assert key.rpartition(".")[2] + " = " in text
+        return
+    if field.is_required():
+        value_at(active, key)
+    elif field.get_default(call_default_factory=True) is None:
+        value_at(shown, key)
+        if key != "group.max_limit":  # `check` warns if it is missing
+            with pytest.raises(KeyError):
+                value_at(active, key)
+    else:
+        assert agrees(field, value_at(shown, key))
+
+
+def test_each_login_method_is_mounted_under_its_name_by_default() -> None:
+    models = [each for each in get_args(Auth) if "mount" in each.model_fields]
+    assert len(models) == 4
+    for model in models:
+        (method,) = get_args(model.model_fields["method"].annotation)
+        assert model.model_fields["mount"].default == method
+
+
+def test_the_small_configuration_in_the_documentation_is_accepted(tmp_path: Path) -> None:
+    blocks = re.findall(r"```toml\n(.*?)```", DOCUMENTATION.read_text(), re.DOTALL)
+    assert blocks
+    for block in blocks:
+        file = tmp_path / "config.toml"
+        file.write_text(block)
+        assert load(file).targets
+
+
+def test_every_setting_of_a_policy_and_of_a_key_is_in_the_file() -> None:
+    by_itself = {"spread", "left_behind"}  # groups have them, and targets do not
+    for table, settings in ((PolicyTable, Policy), (TargetKeyTable, KeySettings)):
+        assert set(table.model_fields) == {each.name for each in fields(settings)} - by_itself
+
+
+@pytest.mark.parametrize("settings", [Policy, KeySettings])
+def test_every_setting_has_an_effect(settings: type) -> None:
+    """Somebody who adds one may forget the place that goes by it."""
+    declared = {ROOT / "rotator" / "core" / "target.py"}
+    code = "".join(
+        file.read_text("utf-8")
+        for file in (ROOT / "rotator").rglob("*.py")
+        if file not in declared and "config" not in file.parts
+    )
+    unread = [each.name for each in fields(settings) if not re.search(rf"\.{each.name}\b", code)]
+    assert unread == []

@@ -1,0 +1,71 @@
+"""Plans, and groups that follow one list, in the configuration."""
+
+from __future__ import annotations
+
+import pytest
+
+from rotator.core.customers.group import MemberPlan
+from rotator.errors import ConfigurationError
+from tests.unit.config.test_load import MINIMAL, read
+
+GROUP = """
+[[group]]
+name = "{0}"
+members = {1}
+secret = "secret/{0}-keys/{{member}}"
+max_limit = 100
+"""
+SHOP = MINIMAL + GROUP.format("shop", '"secret/customers"')
+
+
+def test_a_group_has_plans() -> None:
+    plans = '[group.plan.pro]\nlimit = 50\n[group.plan.slow]\npolicy = "standard"\n'
+    (group,) = read(SHOP + plans).groups
+    assert group.plans == {"pro": MemberPlan(50.0), "slow": MemberPlan(policy="standard")}
+
+
+@pytest.mark.parametrize(
+    ("plan", "told"),
+    [
+        (
+            "[group.plan.pro]\nlimit = 101",
+            "plan.pro.limit: must not be more than the group's max_limit",
+        ),
+        (
+            '[group.plan.pro]\nlimit = "unlimited"',
+            "plan.pro.limit: must not be more than the group's",
+        ),
+        (
+            '[group.plan.pro]\nlimit = "50"',
+            'plan.pro.limit: must be a number of US dollars, as in 50.0, or "unl',
+        ),
+        ('[group.plan.pro]\npolicy = "fast"', 'plan.pro.policy: there is no policy "fast"'),
+        ("[group.plan.pro]\nlimits = 5", 'plan.pro.limits: unknown key; did you mean "limit"?'),
+        ("[group.plan.Pro]\nlimit = 5", "plan.Pro: must be 1 to 63 lower-case letters"),
+        ("[group.plan]\nlimit = 5", "plan: a plan needs a name: write [group.plan.pro]"),
+    ],
+)
+def test_a_mistake_in_a_plan_says_where_and_what(plan: str, told: str) -> None:
+    with pytest.raises(ConfigurationError) as caught:
+        read(SHOP + plan)
+    (problem,) = caught.value.problems
+    assert f"group[0].{told}" in problem
+
+
+def test_two_groups_may_follow_one_list_and_the_first_leads() -> None:
+    first, second = read(SHOP + GROUP.format("background", '"secret/customers"')).groups
+    assert (first.leads, second.leads) == (True, False)
+    for more, told in (
+        (
+            GROUP.format("b", '["secret/customers", "secret/more"]'),
+            "two groups may follow the same members",
+        ),
+        (
+            GROUP.format("b", '"secret/customers"') + "[group.plan.pro]\nlimit = 5",
+            "move the plans there",
+        ),
+    ):
+        with pytest.raises(ConfigurationError) as caught:
+            read(SHOP + more)
+        (problem,) = caught.value.problems
+        assert told in problem

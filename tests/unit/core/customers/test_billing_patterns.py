@@ -1,0 +1,82 @@
+"""Ways of selling that need no code of rotator's own, as the page on customers has them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.account.keys import Spent
+from rotator.core.customers.group import Group, MemberPlan
+from rotator.core.customers.members import follow
+from rotator.core.customers.roster import Followed, Roster, decode_roster, encode_roster
+from rotator.core.memory.ledger import Spending
+from tests.unit.core.builders import DAY, NOW
+from tests.unit.core.customers.test_members import GROUP
+
+SHOP = replace(
+    GROUP,
+    plans={
+        "pro": MemberPlan(limit=50.0, limit_reset="monthly"),
+        "credit": MemberPlan(prepaid=True),
+    },
+    max_limit=100.0,
+)
+NOTHING = Spent(0.0, 0.0, 0.0, 0.0)
+
+
+def pays(found: Followed, limit: float, spent: float, group: Group, day: int) -> Followed:
+    """The shop writes what a customer may spend in all."""
+    seen = {"acme": Spending(NOW, Spent(spent, spent, spent, spent), NOTHING)}
+    settings = (
+        {"plan": "credit", "limit": limit}
+        if group.plans
+        else {"limit": limit, "limit_reset": "never"}
+    )
+    return follow(group, found.roster, {"acme": settings}, NOW + day * DAY, spent=seen)
+
+
+@pytest.mark.parametrize("group", [SHOP, replace(GROUP, max_limit=100.0)], ids=["plans", "none"])
+def test_credit_that_is_bought_again_and_again_lasts_until_it_is_spent(group: Group) -> None:
+    found, bought = Followed(Roster()), 0.0
+    for number in range(8):
+        spent, bought = bought, bought + 40.0
+        found = pays(found, bought, spent, group, number)
+        key = group.key_of(found.roster.members["acme"])
+        assert (key.limit, key.reset(None), found.mistakes) == (bought, None, {})
+    assert decode_roster(encode_roster(found.roster)) == found.roster
+    too_much = pays(found, bought + 101.0, bought, group, 9)
+    assert "max_limit" in too_much.mistakes["acme"], "somebody with the shop's token gives no more"
+
+
+def test_who_buys_nothing_can_spend_nothing_and_a_plan_takes_the_credit_away() -> None:
+    found = follow(SHOP, Roster(), {"acme": {"plan": "credit"}}, NOW)
+    assert SHOP.key_of(found.roster.members["acme"]).limit == 0.0
+    found = pays(found, 40.0, 0.0, SHOP, 1)
+    found = follow(SHOP, found.roster, {"acme": {"plan": "pro", "limit": 40}}, NOW + 2 * DAY)
+    key = SHOP.key_of(found.roster.members["acme"])
+    assert (key.limit, key.limit_reset, found.idle) == (50.0, "monthly", ("acme",))
+
+
+@pytest.mark.parametrize("group", [SHOP, replace(GROUP, max_limit=100.0)], ids=["plans", "none"])
+def test_a_month_that_begins_on_the_20th(group: Group) -> None:
+    """At each renewal: a limit for life of what was spent so far and the price."""
+    found, spent = Followed(Roster()), 0.0
+    for month, used in enumerate((50.0, 12.5, 50.0)):
+        found = pays(found, spent + 50.0, spent, group, 30 * month)
+        limit = group.key_of(found.roster.members["acme"]).limit
+        assert limit is not None
+        assert limit - spent == 50.0, "each month the whole price, whatever was left of the last"
+        spent += used
+
+
+def test_payment_events_that_come_twice_and_out_of_order_change_nothing() -> None:
+    """The shop asks for the present state at each event, and writes that."""
+    state = {"plan": "credit", "limit": 80}
+    found, at = Followed(Roster()), NOW
+    for _event in ("second payment", "first payment", "second payment"):
+        at += timedelta(minutes=1)
+        again = follow(SHOP, found.roster, {"acme": state}, at)
+        assert not found.roster.members or again.roster == found.roster
+        found = again

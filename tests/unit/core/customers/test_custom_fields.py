@@ -1,0 +1,88 @@
+"""A shop keeps facts of its own beside a customer's settings. Only what was meant as a setting is refused."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from math import inf
+from typing import Any
+
+import pytest
+
+from rotator.core.customers.group import MemberPlan
+from rotator.core.customers.member import patched
+from rotator.core.customers.members import follow
+from rotator.core.customers.old_list import put_back
+from rotator.core.target import KeySettings
+from tests.unit.core.builders import NOW
+from tests.unit.core.customers.test_members import GROUP, after, targets
+
+FACTS = {
+    "email": "beta@example.com",
+    "stripe_id": "cus_1",
+    "company": "Beta",
+    "lang": "de",
+    "date": "2026-12-01",
+    "seats": 5,
+    "status": "active",
+    "stripe_plan": "price_1",
+    "billing_state": "CA",
+    "limit_mail_sent": "2026-12-01",
+    "address": {"city": "Bonn"},
+    "": None,
+}
+NO_LIMIT = replace(GROUP, key=KeySettings(), max_limit=None)
+
+
+def test_facts_of_the_shop_cost_nobody_a_key_and_say_nothing() -> None:
+    found = after({"beta": FACTS, "acme": FACTS | {"limit": 50}})
+    assert found == after({"beta": {}, "acme": {"limit": 50}})
+    assert targets(found).keys() == {"customers/beta", "customers/acme"}
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "meant"),
+    [
+        ("plna", "pro", "plan"),
+        ("Limit", 5, "limit"),
+        ("Limit", "five", "limit"),
+        ("limt", 5, "limit"),
+        ("limits", 5, "limit"),
+        ("limitreset", "daily", "limit_reset"),
+        ("limitReset", "daily", "limit_reset"),
+        ("State", "suspended", "state"),
+        ("stat", "suspended", "state"),
+        ("polcy", "fast", "policy"),
+        ("status", "Suspended", "state"),
+        ("monthlyLimit", 5, "limit"),
+        ("limit_usd", "$5", "limit"),
+    ],
+)
+def test_what_was_meant_as_a_setting_is_refused(name: str, value: Any, meant: str) -> None:
+    """Otherwise the customer might spend without the limit, or after the end."""
+    found = after({"beta": {**FACTS, name: value}}, group=NO_LIMIT)
+    assert found.mistakes == {"beta": f'a setting has a wrong name (did you mean "{meant}"?)'}
+    assert not found.roster.members
+    kept = after({"beta": {"limit": 7}}, {"beta": {name: value}}, group=NO_LIMIT)
+    assert (kept.roster.members["beta"].limit, list(kept.mistakes)) == (7, ["beta"])
+
+
+def test_beside_the_setting_itself_only_a_misspelt_one_is_refused() -> None:
+    own = {"limit": 5, "state": "active", "old_limit": 9, "status": "suspended"}
+    assert not after({"beta": own}).mistakes
+    assert after({"beta": own | {"Limit": 9}}).mistakes
+    sold = replace(GROUP, plans={"pro": MemberPlan(limit=inf)})
+    assert not after({"beta": {"plan": "pro", "seat_limit": 9}}, group=sold).mistakes
+
+
+def test_a_setting_replaces_what_was_meant_as_it_and_facts_stay() -> None:
+    wrong = FACTS | {"Limit": 5, "plna": "pro"}
+    assert patched(wrong, {"limit": 6}) == FACTS | {"plna": "pro", "limit": 6}
+    assert patched(wrong, {"plan": "pro"}) == FACTS | {"plan": "pro"}
+    assert patched(wrong, {"state": "active"}) == wrong | {"state": "active"}
+
+
+def test_facts_stay_when_an_old_list_is_put_right() -> None:
+    roster = follow(GROUP, after({"beta": {}}).roster, {"beta": {"limit": 5}}, NOW).roster
+    assert put_back(roster, {"beta": FACTS}, {"beta"}) == {
+        "beta": FACTS | {"state": "active", "limit": 5.0}
+    }

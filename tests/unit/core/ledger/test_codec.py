@@ -1,0 +1,397 @@
+"""Ledgers as JSON: what was written is read back, and what is not understood whole is refused."""
+
+from __future__ import annotations
+
+import copy
+import json
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta, timezone
+from typing import Any
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+
+from rotator.core.account.keys import Spent
+from rotator.core.memory.codec import (
+    SCHEMA,
+    Undecodable,
+    _decoder,
+    _encode,
+    decode_ledger,
+    encode_ledger,
+)
+from rotator.core.memory.ledger import (
+    AuditHead,
+    ClaimKind,
+    Ledger,
+    Paused,
+    PutBack,
+    Removal,
+    Spending,
+    Warned,
+    later,
+)
+from rotator.core.reasons import Reason
+from rotator.core.target import AfterDeadline, Evidence
+from rotator.core.times.durations import LONGEST
+from tests.unit.core.builders import (
+    FAILURE,
+    HELD,
+    NONCE,
+    NOW,
+    A,
+    B,
+    C,
+    D,
+    claim,
+    ledger,
+    quarantined,
+    retiring,
+)
+from tests.unit.core.strategies import ledgers
+
+
+@pytest.fixture(autouse=True)
+def _decoders_made_anew() -> None:
+    """They are made once in a process, and these tests are about how they are made."""
+    _decoder.cache_clear()
+
+
+FULL = ledger(
+    claim=claim(ClaimKind.DISABLE),
+    retiring=(retiring(B, usage=1.5), quarantined(C)),
+    abandoned=(NONCE,),
+    deleted=(quarantined(D, spending=Spending(NOW, Spent(3.5, 0.0, 1.5, 3.5), Spent())),),
+    deleted_spending=Spending(NOW, Spent(3.5, 0.0, 1.5, 3.5), Spent()),
+    put_back=PutBack(B, NOW),
+    hold=HELD,
+    paused=Paused(Reason.ENDED, NOW),
+    warned=Warned(75, 15.5, 20.0, "monthly", NOW),
+    failure=FAILURE,
+    audit_heads=(AuditHead("ops-1:/audit.jsonl", "c" * 64),),
+)
+"""A ledger in which every part is there."""
+
+
+@settings(max_examples=60, suppress_health_check=list(HealthCheck))
+@given(ledgers())
+def test_every_ledger_is_read_back_as_it_was_written(book: Ledger) -> None:
+    document = json.loads(json.dumps(encode_ledger(book), allow_nan=False))
+    assert decode_ledger(document) == book
+
+
+def test_what_two_ledgers_have_in_common_takes_room_once() -> None:
+    one, two = (decode_ledger(json.loads(json.dumps(encode_ledger(FULL)))) for _ in range(2))
+    assert one.policy is two.policy
+    assert one.secret.field is two.secret.field
+
+
+def test_instants_are_rfc_3339_in_utc_and_durations_are_seconds() -> None:
+    document = encode_ledger(FULL)
+    assert document["first_seen"] == "2026-03-02T12:00:00Z"
+    assert document["policy"]["grace"] == 86400.0
+    assert document["schema"] == SCHEMA
+
+
+def test_an_instant_of_another_zone_is_the_same_instant_in_utc() -> None:
+    document = encode_ledger(ledger())
+    document["first_seen"] = "2026-03-02T13:00:00+01:00"
+    first_seen = decode_ledger(document).first_seen
+    assert (first_seen, first_seen.tzinfo) == (datetime(2026, 3, 2, 12, tzinfo=UTC), UTC)
+    elsewhere = FULL.first_seen.astimezone(timezone(timedelta(hours=5)))
+    assert encode_ledger(ledger(first_seen=elsewhere)) == encode_ledger(ledger())
+
+
+def test_a_ledger_holds_nothing_but_what_the_format_names() -> None:
+    assert set(encode_ledger(FULL)) == {
+        "schema", "audit_heads", "secret", "policy", "first_seen", "claim", "served", "foreign",
+        "retiring", "abandoned", "deleted", "deleted_spending", "whole_life", "put_back", "hold",
+        "paused", "warned", "failure", "announced",
+    }  # fmt: skip
+
+
+def changed(path: str, value: Any) -> dict[str, Any]:
+    """The full document with the value at a dotted path replaced."""
+    document = copy.deepcopy(encode_ledger(FULL))
+    part: Any = document
+    *parents, last = path.split(".")
+    for parent in parents:
+        part = part[int(parent)] if parent.isdigit() else part[parent]
+    part[int(last) if last.isdigit() else last] = value
+    return document
+
+
+@pytest.mark.parametrize(
+    ("path", "value", "place"),
+    [
+        ("first_seen", "yesterday", "ledger.first_seen is not a datetime"),
+        ("first_seen", "2026-03-02T12:00:00", "ledger.first_seen is not a datetime"),
+        ("first_seen", 7, "ledger.first_seen is not a datetime"),
+        ("first_seen", None, "ledger.first_seen is not a datetime"),
+        ("audit_heads", 7, "ledger.audit_heads is not what it should be"),
+        ("secret", "secret/apps/billing", "ledger.secret is not what it should be"),
+        ("secret", None, "ledger.secret is not what it should be"),
+        ("secret.path", ["secret"], "ledger.secret.path is not a str"),
+        ("policy.grace", "1d", "ledger.policy.grace is not a timedelta"),
+        ("policy.grace", True, "ledger.policy.grace is not a timedelta"),
+        ("policy.grace", 1e30, "ledger.policy.grace is not a timedelta"),
+        ("policy.grace", float("nan"), "ledger.policy.grace is not a timedelta"),
+        ("policy.then", ["keep"], "ledger.policy.then is not a word"),
+        ("policy.then", {}, "ledger.policy.then is not a word"),
+        ("policy.then", "", "ledger.policy.then is not a word"),
+        ("policy.then", "keep it!", "ledger.policy.then is not a word"),
+        ("served.minted_by_us", 1, "ledger.served.minted_by_us is not a bool"),
+        ("served.secret_version", True, "ledger.served.secret_version is not a int"),
+        ("served.secret_version", 3.0, "ledger.served.secret_version is not a int"),
+        ("served.terms.limit", "50", "ledger.served.terms.limit is not a float"),
+        ("served.terms.limit_reset", ["daily"], "limit_reset is not a word"),
+        ("retiring", {}, "ledger.retiring is not what it should be"),
+        ("retiring", None, "ledger.retiring is not what it should be"),
+        ("retiring.0", None, "ledger.retiring[] is not what it should be"),
+        ("retiring.0.why", 7, "ledger.retiring[].why is not a word"),
+        ("claim.kind", None, "ledger.claim.kind is not a word"),
+        ("retiring.0.usage", False, "ledger.retiring[].usage is not a float"),
+        ("abandoned", "a1", "ledger.abandoned is not what it should be"),
+        ("abandoned.0", 7, "ledger.abandoned[] is not a str"),
+        ("failure.count", "3", "ledger.failure.count is not a int"),
+        ("failure", [], "ledger.failure is not what it should be"),
+    ],
+)
+def test_a_wrong_type_is_refused_with_its_place(path: str, value: Any, place: str) -> None:
+    with pytest.raises(Undecodable) as raised:
+        decode_ledger(changed(path, value))
+    assert place in str(raised.value)
+    assert not raised.value.newer
+
+
+@pytest.mark.parametrize("path", ["extra", "served.extra", "retiring.0.extra", "claim.extra"])
+def test_an_unknown_field_is_of_a_newer_version(path: str) -> None:
+    with pytest.raises(Undecodable, match="adds: extra") as raised:
+        decode_ledger(changed(path, None))
+    assert raised.value.newer
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "claim.kind",
+        "claim.reason",
+        "retiring.0.why",
+        "retiring.0.removal",
+        "policy.then",
+        "policy.evidence",
+        "hold.reason",
+        "served.terms.limit_reset",
+    ],
+)
+def test_an_unknown_word_is_of_a_newer_version(path: str) -> None:
+    with pytest.raises(Undecodable, match="has an unknown word") as raised:
+        decode_ledger(changed(path, "brand_new"))
+    assert raised.value.newer
+    assert path.rpartition(".")[2] in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("path", "taken_for"),
+    [
+        ("retiring.0.why", Reason.LEDGER_NEWER),
+        ("retiring.0.removal", Removal.AFTER_GRACE),
+        ("policy.then", AfterDeadline.KEEP),
+        ("policy.evidence", Evidence.LAST_USED),
+        ("served.terms.limit_reset", None),
+    ],
+)
+def test_an_emergency_reads_an_unknown_word_as_a_harmless_one(path: str, taken_for: Any) -> None:
+    found = decode_ledger(changed(path, "brand_new"), lenient=True)
+    assert found == decode_ledger(changed(path, taken_for))
+
+
+def test_an_emergency_does_not_pass_over_a_change_that_it_does_not_know() -> None:
+    with pytest.raises(Undecodable) as raised:
+        decode_ledger(changed("claim.kind", "brand_new"), lenient=True)
+    assert raised.value.newer
+
+
+@pytest.mark.parametrize(
+    "document", [{"schema": 3}, {**encode_ledger(FULL), "first_seen": 7}, {"schema": None}]
+)
+def test_an_emergency_reads_no_damaged_ledger(document: dict[str, Any]) -> None:
+    with pytest.raises(Undecodable):
+        decode_ledger(document, lenient=True)
+
+
+def test_a_later_field_is_written_only_if_it_is_not_at_its_default() -> None:
+    @dataclass(frozen=True)
+    class Book:
+        first: int = 0
+        second: int = later(0)
+
+    assert _encode(Book()) == {"first": 0}
+    assert _encode(Book(1, 2)) == {"first": 1, "second": 2}
+    assert _decoder(Book, "book")({}) == Book()
+
+
+def test_a_missing_field_is_refused() -> None:
+    document = encode_ledger(FULL)
+    del document["served"]["due_from"]
+    with pytest.raises(Undecodable, match=r"ledger\.served lacks: due_from"):
+        decode_ledger(document)
+
+
+def test_a_newer_schema_says_so_even_where_the_rest_is_not_understood() -> None:
+    with pytest.raises(Undecodable) as raised:
+        decode_ledger({"schema": SCHEMA + 1, "all": "different"})
+    assert raised.value.newer
+
+
+@pytest.mark.parametrize("schema", [0, -1, "1", None, 1.5, True, [1]])
+def test_a_schema_that_never_was_is_unreadable_not_newer(schema: Any) -> None:
+    with pytest.raises(Undecodable) as raised:
+        decode_ledger({**encode_ledger(FULL), "schema": schema})
+    assert not raised.value.newer
+
+
+@pytest.mark.parametrize("document", [{}, {"key": "value"}])
+def test_a_document_of_something_else_is_unreadable(document: dict[str, Any]) -> None:
+    with pytest.raises(Undecodable, match="no known schema"):
+        decode_ledger(document)
+
+
+def test_what_is_refused_is_not_repeated_in_full() -> None:
+    """A document that is not ours could hold anything; little of it is shown."""
+    with pytest.raises(Undecodable) as raised:
+        decode_ledger({**encode_ledger(FULL), "x" * 5000: "sk-or-v1-secret"})
+    assert len(str(raised.value)) < 300
+    assert "sk-or" not in str(raised.value)
+    assert A not in str(raised.value)
+
+
+YEAR_9999 = "9999-12-31T23:59:59.999999Z"
+
+
+@pytest.mark.parametrize(
+    ("place", "value"),
+    [
+        (("first_seen",), YEAR_9999),
+        (("first_seen",), "0001-01-01T00:00:00Z"),
+        (("served", "due_from"), YEAR_9999),
+        (("served", "expires_at"), "0001-01-01T00:00:00Z"),
+        (("served", "secret_version"), -(10**30)),
+        (("served", "secret_version"), 10**30),
+        (("retiring", 0, "since"), YEAR_9999),
+        (("retiring", 1, "disabled_at"), YEAR_9999),
+        (("retiring", 0, "usage"), float("nan")),
+        (("retiring", 0, "usage"), 10**400),
+        (("policy", "grace"), -86399999913600.0),
+        (("policy", "grace"), 86399999999999.0),
+        (("policy", "quarantine"), float("inf")),
+        (("failure", "count"), -1),
+        (("claim", "base_version"), -(10**30)),
+        (("claim", "key"), None),
+    ],
+)
+def test_what_no_plan_could_reckon_with_is_refused(place: tuple[Any, ...], value: Any) -> None:
+    document = json.loads(json.dumps(encode_ledger(FULL)))
+    within = document
+    for part in place[:-1]:
+        within = within[part]
+    assert place[-1] in within
+    within[place[-1]] = value
+    with pytest.raises(Undecodable, match=str(place[-1])):
+        decode_ledger(document)
+
+
+@pytest.mark.parametrize(
+    ("path", "value"),
+    [
+        ("policy.grace", 0.0),
+        ("policy.grace", LONGEST.total_seconds()),
+        ("served.secret_version", 0),
+        ("served.secret_version", 2**53),
+    ],
+)
+def test_the_least_and_the_most_of_each_kind_are_read(path: str, value: Any) -> None:
+    document = changed(path, value)
+    assert encode_ledger(decode_ledger(document)) == document
+
+
+def test_a_refusal_names_what_is_too_much_and_too_little_and_stops_at_two_hundred() -> None:
+    with pytest.raises(Undecodable) as raised:
+        decode_ledger({**encode_ledger(FULL), "b": 1, "a": 1})
+    assert str(raised.value) == "ledger adds: a, b"
+    with pytest.raises(Undecodable) as raised:
+        decode_ledger({**encode_ledger(FULL), "x" * 5000: 1})
+    assert str(raised.value) == "ledger adds: " + "x" * 200
+
+
+# Ledgers of the previous version.
+
+
+def of_schema_1(book: Ledger = FULL) -> dict[str, Any]:
+    """A ledger as the previous version wrote it."""
+    document = copy.deepcopy(encode_ledger(book))
+    claim = document.pop("claim")
+    if claim is not None:
+        del claim["timeout"], claim["written_at"]
+    for entry in (*document["retiring"], *document["deleted"]):
+        del entry["removal"], entry["never_served"], entry["compromised"]
+    return {**document, "schema": 1, "pending": claim, "request": None, "answers": []}
+
+
+def limits_kept(book: Ledger) -> Ledger:
+    """The same after an upgrade: the keys in use have the limits that they had."""
+    retiring = tuple(replace(each, limit_kept=True) for each in book.retiring)
+    served = replace(book.served, limit_kept=True) if book.served is not None else None
+    return replace(book, served=served, retiring=retiring)
+
+
+def test_a_ledger_of_schema_1_is_read_and_written_as_todays() -> None:
+    assert decode_ledger(of_schema_1()) == limits_kept(FULL)
+    assert decode_ledger(of_schema_1(ledger())) == limits_kept(ledger())
+    assert decode_ledger(encode_ledger(limits_kept(FULL))) == limits_kept(FULL)
+
+
+def test_what_schema_1_kept_of_requests_is_dropped() -> None:
+    asked = {"id": "4711", "verb": "rotate", "by": "me@here"}
+    document = {**of_schema_1(), "request": asked, "answers": [{"id": "0815", "result": "done"}]}
+    assert decode_ledger(document) == limits_kept(FULL)
+
+
+def test_a_ledger_of_schema_1_may_lack_what_came_later() -> None:
+    document = of_schema_1()
+    for gone in ("request", "answers", "deleted"):
+        del document[gone]
+    del document["served"]["compromised"], document["hold"]["until"]
+    assert decode_ledger(document) == limits_kept(replace(FULL, deleted=()))
+
+
+def test_a_ledger_of_schema_1_without_its_claim_field_is_refused() -> None:
+    """Read as "no claim", it would let two processes act at once."""
+    document = of_schema_1()
+    del document["pending"]
+    with pytest.raises(Undecodable, match="ledger lacks pending"):
+        decode_ledger(document)
+
+
+@pytest.mark.parametrize("why", Reason)
+def test_how_a_key_goes_was_read_from_why_it_retires_in_schema_1(why: Reason) -> None:
+    book = ledger(retiring=(retiring(B, why=why),), deleted=(quarantined(C, why=why),))
+    assert decode_ledger(of_schema_1(book)) == limits_kept(book)
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [("pending", "held"), ("served", 7), ("retiring", {}), ("retiring", [None]), ("deleted", "x")],
+)
+def test_a_ledger_of_schema_1_of_another_shape_is_refused(field: str, value: Any) -> None:
+    with pytest.raises(Undecodable):
+        decode_ledger({**of_schema_1(), field: value})
+
+
+def test_a_ledger_keeps_the_last_head_of_each_of_the_last_trails() -> None:
+    book = ledger()
+    for trail in "abcdea":
+        book = book.with_head(AuditHead(trail, f"{trail}{len(book.audit_heads)}"))
+    assert book.audit_heads == tuple(
+        AuditHead(*each) for each in (("c", "c2"), ("d", "d3"), ("e", "e4"), ("a", "a4"))
+    )

@@ -1,0 +1,53 @@
+"""What a ledger knows of a target's past."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from rotator.core.memory.history import remembered, replaced_at
+from rotator.core.memory.ledger import Failure, Hold
+from rotator.core.reasons import Reason
+from tests.unit.core.builders import DAY, HOUR, NOW, A, B, h, ledger, retiring, served
+
+C = h("c")
+
+
+def test_versions_tell_since_when_each_key_was_served_and_who_held_the_target() -> None:
+    first = ledger(first_seen=NOW - 9 * DAY, served=served(B, published_at=NOW - 8 * DAY))
+    held = replace(first, hold=Hold(Reason.HELD, "migration", "ana@ops-1", NOW - 5 * DAY))
+    old = retiring(B, since=NOW - 2 * DAY, disabled_at=NOW - DAY, last_used_at=NOW - 30 * HOUR)
+    now = ledger(
+        first_seen=NOW - 9 * DAY,
+        served=served(A, published_at=NOW - 2 * DAY),
+        retiring=(old,),
+        failure=Failure(Reason.UNAVAILABLE, "vault: HTTP 503", NOW - HOUR, 4, NOW),
+    )
+    told = remembered("billing", [first, held, now])
+    assert [(each.at, each.sentence) for each in told] == [
+        (NOW - 9 * DAY, "rotator saw it for the first time"),
+        (NOW - 8 * DAY, f"now serves {B[:12]}"),
+        (NOW - 5 * DAY, "ana@ops-1 put it on hold: migration"),
+        (NOW - 2 * DAY, f"replaced: {B[:12]} -> {A[:12]}"),
+        (NOW - DAY, f"key {B[:12]} disabled"),
+        (NOW - HOUR, "failed: vault: HTTP 503"),
+    ]
+    assert told[-2].last_used_at == NOW - 30 * HOUR
+    assert told[-1].times == 4
+    assert {each.target for each in told} == {"billing"}
+
+
+def test_an_old_key_does_not_tell_which_one_took_its_place() -> None:
+    older = retiring(C, since=NOW - 5 * DAY)
+    newer = retiring(B, since=NOW - 2 * DAY)
+    book = ledger(served=served(A, published_at=NOW - 2 * DAY), retiring=(newer,), deleted=(older,))
+    told = {each.at: each.sentence for each in remembered("billing", [book])}
+    assert told[NOW - 5 * DAY] == f"key {C[:12]} went out of use. A newer key replaced it"
+    assert told[NOW - 2 * DAY] == f"replaced: {B[:12]} -> {A[:12]}"
+
+
+def test_the_key_that_was_replaced_is_the_nearest_one() -> None:
+    book = ledger(retiring=(retiring(B, since=NOW), retiring(C, since=NOW - DAY)))
+    assert replaced_at(book, NOW + HOUR / 60) == B
+    assert replaced_at(book, NOW + HOUR) is None
+    near = ledger(retiring=(retiring(B, since=NOW), retiring(C, since=NOW + HOUR / 60)))
+    assert replaced_at(near, NOW + HOUR / 3600) == B

@@ -1,0 +1,98 @@
+"""A copy of an installation serves the original's keys, until it has its own."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from rotator.core.memory.codec import decode_ledger, encode_ledger
+from rotator.core.memory.edits import FollowValue, Leaked, Promote
+from rotator.core.memory.ledger import Ledger, Paused
+from rotator.core.reasons import Reason
+from rotator.core.seen.changes import Rotate
+from rotator.core.target import Access
+from tests.unit.core.builders import (
+    HELD,
+    HOUR,
+    IDENTITY,
+    INSTALLATION,
+    NOW,
+    A,
+    C,
+    claim,
+    issued,
+    ledger,
+    listing,
+    looks,
+    marked,
+    plan,
+    quarantined,
+    retiring,
+    seen,
+    served,
+    snapshot,
+    target,
+    the_change,
+    the_edit,
+)
+
+OWN = "c" * 16
+COPY = replace(IDENTITY, installation=OWN, copied_from=INSTALLATION)
+ORIGINAL = ledger(
+    claim=claim(),
+    retiring=(retiring(), quarantined(C)),
+    abandoned=("a" * 16,),
+    unexplained=(C,),
+    hold=HELD,
+)
+BORROWED = ORIGINAL.of_copy(OWN)
+
+
+def test_the_copy_takes_over_what_is_served_and_nothing_that_is_under_way() -> None:
+    assert BORROWED.served is not None
+    assert BORROWED.served.borrowed
+    rest = replace(BORROWED, served=None, installation="")
+    assert rest == Ledger(ORIGINAL.secret, ORIGINAL.policy, ORIGINAL.first_seen, None)
+    assert decode_ledger(encode_ledger(BORROWED)) == BORROWED
+
+
+@pytest.mark.parametrize("key", [issued(), issued(disabled=True)], ids=["works", "disabled"])
+def test_it_is_replaced_at_once_whatever_the_original_did_with_it(key: object) -> None:
+    chosen = plan(snapshot(BORROWED, identity=COPY, looks=looks(key)))  # type: ignore[arg-type]
+    assert chosen.reason is Reason.BORROWED
+    the_change(chosen, Rotate)
+
+
+def test_then_it_is_forgotten_and_not_removed() -> None:
+    new = served(C)
+    assert Promote(new).apply(BORROWED).known_keys() == (new,)
+    followed = FollowValue(None, None, Reason.WITHDRAWN, NOW)
+    assert followed.apply(BORROWED).known_keys() == ()
+
+
+def test_one_that_leaked_is_disabled_all_the_same() -> None:
+    book = Promote(served(C)).apply(Leaked().apply(BORROWED))
+    assert [each.hash for each in book.retiring] == [A]
+
+
+def test_nothing_else_is_done_to_it() -> None:
+    limited = replace(target(), key=replace(target().key, limit=1.0, limit_reset="daily"))
+    suspended = target(access=Access.SUSPENDED)
+    off = replace(BORROWED, paused=Paused(Reason.SUSPENDED, NOW - HOUR))
+    key = issued(limit=50.0)
+    seen_key = {"identity": COPY, "listing": listing(key), "looks": looks(key)}
+    the_change(plan(snapshot(BORROWED, target=limited, **seen_key)), Rotate)
+    assert plan(snapshot(off, target=suspended, **seen_key)).change is None
+
+
+def test_one_that_a_person_puts_there_again_waits_for_its_turn() -> None:
+    """Otherwise each run of a pipeline that does so would have a key made."""
+    book = ledger(installation=OWN, served=served(C))
+    keys = looks(issued(A, name=marked()))
+    observed = snapshot(book, identity=COPY, secret=seen(4, A), looks=keys)
+    followed = the_edit(plan(observed), FollowValue)
+    assert followed.served is not None
+    assert followed.served.borrowed
+    again = snapshot(followed.apply(book), identity=COPY, secret=seen(4, A), looks=keys)
+    assert plan(again).change is None

@@ -1,0 +1,336 @@
+"""Each promise, broken by a change made by hand: the planner's own check must say so."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from rotator.core.account.keys import KeyLimit, NewKey
+from rotator.core.life.invariants import assert_safe
+from rotator.core.memory.edits import Abandon, DropClaim, FirstLedger, Promote, set_hold
+from rotator.core.memory.ledger import ClaimKind
+from rotator.core.reasons import Reason
+from rotator.core.seen.changes import (
+    Change,
+    Delete,
+    Disable,
+    Enable,
+    Fence,
+    Record,
+    RollBack,
+    Rotate,
+    SetLimit,
+    Settle,
+)
+from rotator.core.seen.demand import Demand
+from rotator.core.seen.snapshot import LedgerSeen, Snapshot
+from rotator.core.target import KeySettings
+from rotator.errors import InvariantViolation
+from tests.unit.core.builders import (
+    DAY,
+    DELETED,
+    FOREIGN,
+    HELD,
+    HOUR,
+    MINUTE,
+    NONCE,
+    NOW,
+    PATH,
+    TIMEOUT,
+    A,
+    B,
+    C,
+    claim,
+    goes,
+    issued,
+    ledger,
+    looks,
+    quarantined,
+    retiring,
+    seen,
+    served,
+    snapshot,
+    target,
+    with_ledger,
+    without_ledger,
+)
+
+CALM = snapshot()
+ROTATE = Rotate(claim(), NewKey("name"))
+FENCE = Fence(claim(ClaimKind.FENCE), DropClaim())
+DISABLE_B = Disable(claim(ClaimKind.DISABLE), PATH)
+DELETE_B = Delete(claim(ClaimKind.DELETE), PATH)
+ROLL_BACK = RollBack(claim(ClaimKind.ROLLBACK), version=2, enable=False)
+ABANDON = Settle(claim(), Abandon(NONCE), fence=True)
+
+OLD = snapshot(ledger(retiring=(retiring(),)), looks=looks(issued(B)))
+"""B is retiring, its grace is over, and a look shows it quiet."""
+OVER = snapshot(
+    ledger(retiring=(quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY),)),
+    looks=looks(issued(B, disabled=True)),
+)
+"""B's quarantine is over, and a look shows it disabled."""
+BACK = replace(OLD, versions={2: B})
+"""B could be served again: version 2 holds it."""
+EXPIRED = snapshot(ledger(claim=claim()))
+LIVE = snapshot(stored=LedgerSeen(7, NOW, ledger(claim=claim())))
+ENDING = snapshot(stored=LedgerSeen(7, NOW - TIMEOUT, ledger(claim=claim())))
+"""The claim ends this very moment."""
+
+
+def entry(base: Snapshot, **changes: Any) -> Snapshot:
+    """A snapshot whose one retiring key is changed."""
+    (only,) = base.ledger.retiring
+    return with_ledger(base, retiring=(replace(only, **changes),))
+
+
+def foreign(base: Snapshot) -> Snapshot:
+    """The same over a value that no key explains."""
+    return with_ledger(base, served=None, foreign=FOREIGN)
+
+
+FIVE = KeyLimit(5.0, None, include_byok=False)
+LIMITED = replace(CALM, target=target(key=KeySettings(limit=5.0)))
+PAYROLL = {B: frozenset({"payroll"})}
+BROKEN: list[tuple[str, Snapshot, Change, str]] = [
+    (
+        "a change of an unusable ledger",
+        snapshot(stored=LedgerSeen(7, NOW, None, Reason.LEDGER_NEWER, "")),
+        Record(set_hold(HELD)),
+        "the ledger cannot be used",
+    ),
+    ("a second claim", LIVE, ROTATE, "another change is in progress"),
+    ("a claim over one that is over", EXPIRED, ROTATE, "another change is in progress"),
+    ("a record that would end another's claim", LIVE, Record(DropClaim()), "is in progress"),
+    ("a rotation under a fence's claim", CALM, Rotate(FENCE.claim, ROTATE.new), "cannot claim"),
+    ("a rollback under a rotation's claim", BACK, RollBack(claim(), 2, enable=False), "cannot"),
+    ("a disable under a delete's claim", OLD, Disable(DELETE_B.claim, PATH), "cannot claim it"),
+    ("a delete under a disable's claim", OVER, Delete(DISABLE_B.claim, PATH), "cannot claim it"),
+    ("a fence under a rotation's claim", CALM, Fence(claim(), DropClaim()), "cannot claim it"),
+    ("a live claim settled", LIVE, ABANDON, "the claim is not over"),
+    ("no claim settled", CALM, ABANDON, "the claim is not over"),
+    (
+        "a rollback's live claim settled in an emergency",
+        replace(
+            with_ledger(LIVE, claim=claim(ClaimKind.ROLLBACK)),
+            demand=Demand(compromised=True, takes_over=True),
+        ),
+        Settle(claim(ClaimKind.ROLLBACK), DropClaim()),
+        "the claim is not over",
+    ),
+    ("a ledger over a ledger", CALM, Record(FirstLedger(ledger())), "there is a ledger already"),
+    (
+        "a rotation for its age right after the last one",
+        with_ledger(CALM, served=served(published_at=NOW - MINUTE)),
+        ROTATE,
+        "younger than any schedule allows",
+    ),
+    ("a fence of nothing", replace(CALM, secret=DELETED), FENCE, "no live version to write"),
+    (
+        "a claim ended behind a fence of nothing",
+        replace(EXPIRED, secret=DELETED),
+        ABANDON,
+        "no live version to write again",
+    ),
+    ("a nonce abandoned without a fence", EXPIRED, replace(ABANDON, fence=False), "behind a fence"),
+    ("a nonce abandoned by a mere record", CALM, Record(Abandon(NONCE)), "only behind a fence"),
+    # What is served.
+    ("an old key enabled", OLD, Enable(B), "only a served key is enabled"),
+    ("an unknown key enabled", CALM, Enable(C), "only a served key is enabled"),
+    ("an unknown key's limit", LIMITED, SetLimit(C, FIVE), "the target's own keys"),
+    (
+        "the limit of a key that another target serves",
+        replace(LIMITED, shared={A: frozenset({"payroll"})}),
+        SetLimit(A, FIVE),
+        "the target's own keys",
+    ),
+    ("a limit that nobody configured", CALM, SetLimit(A, FIVE), "above the configured one"),
+    ("a higher limit", LIMITED, SetLimit(A, replace(FIVE, amount=5.01)), "above the configured"),
+    ("a limit lifted", LIMITED, SetLimit(A, replace(FIVE, amount=None)), "above the configured"),
+    (
+        "a limit of a key that keeps its own",
+        with_ledger(LIMITED, served=served(limit_kept=True)),
+        SetLimit(A, FIVE),
+        "keeps its limit",
+    ),
+    ("a limit under a claim", EXPIRED, SetLimit(A, FIVE), "another change is in progress"),
+    ("a key enabled without a ledger", without_ledger(), Enable(A), "only a served key"),
+    ("a promotion of what is not read", CALM, Record(Promote(served(B))), "was seen to hold"),
+    (
+        "a promotion of another value",
+        replace(CALM, secret=seen(4, C)),
+        Record(Promote(served(B))),
+        "only a key that the secret was seen to hold",
+    ),
+    (
+        "a promotion of another value at the end of a claim",
+        replace(EXPIRED, secret=seen(4, C)),
+        Settle(claim(), Promote(served(B))),
+        "only a key that the secret was seen to hold",
+    ),
+    # The way back.
+    ("a key in no entry served again", CALM, ROLL_BACK, "only a retiring key is served again"),
+    ("a version not read", OLD, ROLL_BACK, "not seen to hold the key"),
+    ("another version", BACK, replace(ROLL_BACK, version=1), "not seen to hold the key"),
+    ("a key whose delete was claimed", entry(BACK, delete_claimed=True), ROLL_BACK, "claimed once"),
+    ("a key that serves elsewhere", replace(BACK, shared=PAYROLL), ROLL_BACK, "another target"),
+    ("a rollback over a foreign value", foreign(BACK), ROLL_BACK, "over a foreign value"),
+    (
+        "a rollback without a live version",
+        replace(BACK, secret=DELETED),
+        ROLL_BACK,
+        "without a live version",
+    ),
+    (
+        "a disabled key published",
+        replace(BACK, looks=looks(issued(B, disabled=True))),
+        ROLL_BACK,
+        "only an enabled key is published",
+    ),
+    ("a key published without a look", replace(BACK, looks={}), ROLL_BACK, "only an enabled key"),
+    (
+        "a key published that is gone",
+        replace(BACK, looks=looks(gone=(B,))),
+        replace(ROLL_BACK, enable=True),
+        "only an enabled key is published",
+    ),
+    # Removals.
+    (
+        "the served key",
+        CALM,
+        Disable(claim(ClaimKind.DISABLE, key=A), PATH),
+        "only a retiring key is removed",
+    ),
+    ("a key in no entry", CALM, DISABLE_B, "only a retiring key is removed"),
+    (
+        "a served and retiring key",
+        with_ledger(OLD, served=served(B)),
+        DISABLE_B,
+        "only a retiring key is removed",
+    ),
+    ("a value that is it", replace(OLD, secret=seen(4, B)), DISABLE_B, "the target serves this"),
+    (
+        "another target serves it",
+        replace(OLD, shared=PAYROLL),
+        DISABLE_B,
+        "another target serves this key",
+    ),
+    ("a foreign value", foreign(OLD), DISABLE_B, "under a foreign value"),
+    ("no live version", replace(OLD, secret=DELETED), DISABLE_B, "without a live version"),
+    ("disagreeing clocks", replace(OLD, vault_now=NOW - HOUR), DISABLE_B, "the clocks disagree"),
+    (
+        "grace not over",
+        entry(OLD, since=NOW - DAY + MINUTE),
+        DISABLE_B,
+        "its grace period is not over",
+    ),
+    (
+        "grace not over by Vault's clock",
+        replace(OLD, vault_now=NOW - MINUTE),
+        DISABLE_B,
+        "its grace period is not over",
+    ),
+    ("no look", replace(OLD, looks={}), DISABLE_B, "no proof that it is no longer used"),
+    (
+        "a key in use",
+        replace(OLD, looks=looks(issued(B, last_used_at=NOW))),
+        DISABLE_B,
+        "no proof that it is no longer used",
+    ),
+    (
+        "a key that is gone",
+        replace(OLD, looks=looks(gone=(B,))),
+        DISABLE_B,
+        "no proof that it is no longer used",
+    ),
+    (
+        "a key that was left behind",
+        entry(OLD, **goes(Reason.LEFT_BEHIND)),
+        DISABLE_B,
+        "no proof that it is no longer used",
+    ),
+    ("a delete without a look", replace(OVER, looks={}), DELETE_B, "that a look shows disabled"),
+    (
+        "a delete of an enabled key",
+        replace(OVER, looks=looks(issued(B))),
+        DELETE_B,
+        "only a key that a look shows disabled is deleted",
+    ),
+    ("a delete before a disable", entry(OVER, disabled_at=None), DELETE_B, "has not begun"),
+    (
+        "a delete of what a person enabled",
+        entry(OVER, enabled_by_hand=True),
+        DELETE_B,
+        "has not begun",
+    ),
+    (
+        "a delete in quarantine",
+        entry(OVER, disabled_at=NOW - 3 * DAY + MINUTE),
+        DELETE_B,
+        "its quarantine is not over",
+    ),
+    (
+        "a compromised key in quarantine",
+        entry(OVER, disabled_at=NOW - DAY, **goes(Reason.COMPROMISED)),
+        DELETE_B,
+        "its quarantine is not over",
+    ),
+]
+
+
+@pytest.mark.parametrize(
+    ("observed", "change", "promise"), [row[1:] for row in BROKEN], ids=[row[0] for row in BROKEN]
+)
+def test_a_broken_promise_is_named(observed: Snapshot, change: Change, promise: str) -> None:
+    with pytest.raises(InvariantViolation) as raised:
+        assert_safe(observed, change)
+    assert promise in str(raised.value)
+    assert str(raised.value).startswith(f"billing: {type(change).__name__}: ")
+
+
+KEPT: list[tuple[str, Snapshot, Change | None]] = [
+    ("nothing", CALM, None),
+    ("a rotation", CALM, ROTATE),
+    ("a claim settled at its end", ENDING, ABANDON),
+    (
+        "a live claim settled in an emergency",
+        replace(LIVE, demand=Demand(compromised=True, takes_over=True)),
+        ABANDON,
+    ),
+    (
+        "a rotation for its age after Vault's clock was set back",
+        with_ledger(CALM, served=served(published_at=NOW + DAY)),
+        ROTATE,
+    ),
+    ("a fence", CALM, FENCE),
+    ("a rollback", BACK, ROLL_BACK),
+    (
+        "a rollback out of quarantine",
+        replace(BACK, looks=looks(issued(B, disabled=True))),
+        replace(ROLL_BACK, enable=True),
+    ),
+    ("a disable", OLD, DISABLE_B),
+    ("a delete", OVER, DELETE_B),
+    ("a served key enabled", CALM, Enable(A)),
+    ("a limit", LIMITED, SetLimit(A, FIVE)),
+    (
+        "a key promoted that the secret holds",
+        with_ledger(replace(OLD, secret=seen(4, B)), claim=claim(ClaimKind.DISABLE)),
+        Settle(claim(ClaimKind.DISABLE), Promote(served(B))),
+    ),
+    ("a first ledger", without_ledger(), Record(FirstLedger(ledger()))),
+    (
+        "a compromised key without a grace",
+        entry(replace(OLD, looks={}), since=NOW, **goes(Reason.COMPROMISED)),
+        DISABLE_B,
+    ),
+]
+
+
+@pytest.mark.parametrize(
+    ("observed", "change"), [row[1:] for row in KEPT], ids=[row[0] for row in KEPT]
+)
+def test_what_keeps_every_promise_passes(observed: Snapshot, change: Change | None) -> None:
+    assert_safe(observed, change)

@@ -1,0 +1,766 @@
+"""What comes of a change whose process died or hangs."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from rotator.core.life.recovery import retiring_from, served_again, served_from
+from rotator.core.memory import edits
+from rotator.core.memory.edits import (
+    Abandon,
+    DropClaim,
+    FollowValue,
+    GraceAfresh,
+    Promote,
+    RetireKeys,
+)
+from rotator.core.memory.ledger import ClaimKind, KeyTerms, Ledger, Removal, RetiringKey, ServedKey
+from rotator.core.reasons import Reason
+from rotator.core.rules.stages import Stage, stage_of
+from rotator.core.seen.changes import (
+    Delete,
+    Disable,
+    Enable,
+    Fence,
+    Finding,
+    NeedListing,
+    NeedLook,
+    NeedValue,
+    NeedVersions,
+    Record,
+    Rotate,
+    Settle,
+)
+from rotator.core.seen.demand import Demand
+from rotator.core.seen.snapshot import LedgerSeen, Look, Snapshot
+from tests.unit.core.builders import (
+    ABSENT,
+    DAY,
+    DELETED,
+    FAILURE,
+    FOREIGN,
+    HOUR,
+    MINUTE,
+    NO_SECRET,
+    NONCE,
+    NOW,
+    OTHER_NONCE,
+    OTHER_PATH,
+    PATH,
+    SETTINGS,
+    WRITTEN,
+    A,
+    B,
+    C,
+    after,
+    claim,
+    h,
+    issued,
+    ledger,
+    listing,
+    looks,
+    marked,
+    plan,
+    policy,
+    quarantined,
+    retiring,
+    seen,
+    served,
+    snapshot,
+    target,
+    the_change,
+    the_edit,
+    with_ledger,
+)
+
+ROTATING = ledger(claim=claim())
+SERVED = issued(A, name=marked("b2" * 8))
+NEW = issued(B, created_at=NOW - HOUR)
+"""The key that the claimed rotation made."""
+NOT_OURS = issued(A, name="by hand")
+
+
+def claimed(kind: ClaimKind, **changes: object) -> Snapshot:
+    """A target on which a claim of a kind about B has expired; B is retiring."""
+    book = ledger(claim=claim(kind), retiring=(retiring(),))
+    return replace(snapshot(book), **changes)  # type: ignore[arg-type]
+
+
+# When a claim is dead, by which clock, and what is asked for first.
+
+
+def test_while_a_live_claim_stands_nothing_is_done_until_it_expires() -> None:
+    seen_ledger = LedgerSeen(7, NOW - MINUTE, ROTATING)
+    chosen = plan(snapshot(stored=seen_ledger, secret=seen(4)))
+    assert chosen.reason is Reason.CLAIMED
+    assert (chosen.change, chosen.needs) == (None, ())
+    rollback = LedgerSeen(7, NOW - MINUTE, ledger(claim=claim(ClaimKind.ROLLBACK)))
+    assert plan(snapshot(stored=rollback)).findings == (
+        Finding(
+            Reason.CLAIMED,
+            "It is replica-2 (rollback). If it is dead, another one takes over at 12:04:00 UTC.",
+            B,
+        ),
+    )
+    assert chosen.wake_at is not None
+    assert 4 * MINUTE <= chosen.wake_at - NOW <= 5 * MINUTE
+
+
+@pytest.mark.parametrize("holder", ["replica-2", "replica-1"])
+def test_even_our_own_live_claim_is_left_alone_after_a_restart(holder: str) -> None:
+    book = ledger(claim=claim(holder=holder))
+    chosen = plan(snapshot(stored=LedgerSeen(7, NOW - MINUTE, book)))
+    assert chosen.reason is Reason.CLAIMED
+
+
+def test_a_claim_ends_by_vaults_clock_and_not_by_ours() -> None:
+    fresh = LedgerSeen(7, NOW - MINUTE, ROTATING)
+    assert plan(snapshot(stored=fresh), NOW + HOUR).reason is Reason.CLAIMED
+    old = LedgerSeen(7, NOW - SETTINGS.claim_timeout, ROTATING)
+    assert plan(snapshot(stored=old), NOW - HOUR).reason is Reason.CLAIM_EXPIRED
+
+
+def test_while_a_live_claim_stands_a_served_key_disabled_by_us_is_enabled_all_the_same() -> None:
+    book = ledger(claim=claim(ClaimKind.DISABLE), served=served(disable_claimed=True))
+    observed = snapshot(
+        stored=LedgerSeen(7, NOW, book), looks=looks(issued(A, disabled=True)), secret=seen(3, A)
+    )
+    assert plan(observed).change == Enable(A)
+
+
+def test_a_workspace_that_the_account_lacks_is_told_of_at_the_targets_that_name_it() -> None:
+    book = ledger(served=served(workspace="work-1"))
+    observed = snapshot(book, unlisted=frozenset({"work-1", "work-2"}))
+    (finding,) = plan(observed).findings
+    assert finding == Finding(Reason.WORKSPACE_UNKNOWN, "It is work-1.")
+    assert plan(replace(observed, demand=Demand())).findings == ()
+    assert plan(replace(observed, unlisted=frozenset({"work-2"}))).findings == ()
+
+
+def test_a_rotation_is_settled_only_once_the_secret_was_read() -> None:
+    assert plan(snapshot(ROTATING, listing=listing())).needs == (NeedValue(),)
+
+
+def test_where_no_value_may_be_read_an_expired_claim_is_only_told_of() -> None:
+    chosen = plan(snapshot(ROTATING, may_read_values=False))
+    assert (chosen.reason, chosen.change, chosen.needs) == (Reason.CLAIM_EXPIRED, None, ())
+    assert chosen.findings == (Finding(Reason.CLAIM_EXPIRED, "It was replica-2 (rotate)."),)
+    told = plan(claimed(ClaimKind.DISABLE, may_read_values=False)).findings
+    assert told == (Finding(Reason.CLAIM_EXPIRED, "It was replica-2 (disable).", B),)
+
+
+# Nothing is served that the claim made.
+
+
+def test_no_key_with_the_nonce_and_the_secret_moved_it_may_have_been_served() -> None:
+    """If a later listing has the key, it gets a grace period and its quarantine."""
+    rotating = ledger(served=None, claim=claim())
+    observed = snapshot(rotating, secret=seen(5, value=ABSENT), listing=listing())
+    chosen = plan(observed)
+    assert the_change(chosen, Settle).fence
+    book = after(observed, chosen)
+    assert (book.claim, book.abandoned) == (None, (f"?{NONCE}",))
+    late = snapshot(book, secret=seen(6, value=ABSENT), listing=listing(NEW))
+    (entry,) = the_edit(plan(late), RetireKeys).keys
+    assert (entry.why, entry.never_served, entry.removal) == (
+        Reason.ORPHANED,
+        False,
+        Removal.AFTER_GRACE,
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "key_target", "installation"),
+    [
+        ("another nonce", "billing", None),
+        ("another target", "payroll", None),
+        ("another installation", "billing", "f" * 16),
+    ],
+)
+def test_a_key_of_another_nonce_target_or_installation_is_not_the_claims(
+    name: str, key_target: str, installation: str | None
+) -> None:
+    nonce = OTHER_NONCE if name == "another nonce" else NONCE
+    marker = marked(nonce, target=key_target)
+    if installation:
+        marker = marked(nonce, installation=installation)
+    found = listing(SERVED, issued(C, name=marker))
+    chosen = plan(snapshot(ROTATING, secret=seen(3, A), listing=found))
+    assert the_edit(chosen, Abandon).key is None
+
+
+@pytest.mark.parametrize("secret", [NO_SECRET, DELETED], ids=["never one", "deleted"])
+def test_no_key_with_the_nonce_and_no_live_version_abandons_nothing(secret: object) -> None:
+    observed = replace(snapshot(ROTATING, listing=listing(SERVED)), secret=secret)  # type: ignore[arg-type]
+    chosen = plan(observed)
+    assert not the_change(chosen, Settle).fence
+    assert isinstance(the_edit(chosen, DropClaim), DropClaim)
+    assert after(observed, chosen).abandoned == (f"?{NONCE}",)
+
+
+def test_the_last_twenty_abandoned_nonces_are_kept_and_each_once() -> None:
+    old = tuple(f"{number:016x}" for number in range(20))
+    book = ledger(claim=claim(nonce=old[5]), abandoned=old)
+    observed = snapshot(book, secret=seen(3, A), listing=listing(SERVED))
+    kept = after(observed, plan(observed)).abandoned
+    assert kept == (*old[:5], *old[6:], old[5])
+    book = ledger(claim=claim(), abandoned=old)
+    observed = snapshot(book, secret=seen(3, A), listing=listing(SERVED))
+    assert after(observed, plan(observed)).abandoned == (*old[1:], NONCE)
+
+
+@pytest.mark.parametrize("value", [ABSENT, None], ids=["no field", "no version"])
+def test_a_listing_is_not_doubted_where_no_value_could_be_asked_about_itself(
+    value: object,
+) -> None:
+    secret = DELETED if value is None else seen(3, value=value)
+    observed = snapshot(ROTATING, secret=secret, listing=listing(), looks=looks(gone=(A,)))
+    chosen = plan(observed)
+    assert isinstance(chosen.change, Settle)
+
+
+def test_a_listing_with_the_key_whose_value_is_served_is_ours_whatever_the_ledger_remembers() -> (
+    None
+):
+    found = listing(issued(B, name=marked("b2" * 8)))
+    chosen = plan(snapshot(ROTATING, secret=seen(4, B), listing=found))
+    assert isinstance(the_edit(chosen, DropClaim), DropClaim)
+
+
+# A key that was made and is served.
+
+
+def test_died_between_publish_and_promote_promotes() -> None:
+    observed = snapshot(ROTATING, secret=seen(4, B), listing=listing(NEW))
+    chosen = plan(observed)
+    assert not the_change(chosen, Settle).fence
+    book = after(observed, chosen)
+    assert book.served is not None
+    assert (book.served.hash, book.served.minted_by_us, book.claim) == (B, True, None)
+    assert (book.served.claimed_at, book.served.due_from) == (NOW - HOUR, NOW - MINUTE)
+    assert (book.served.secret_version, book.served.published_at) == (4, NOW - MINUTE)
+    assert [(each.hash, each.since, each.why) for each in book.retiring] == [
+        (A, NOW - MINUTE, Reason.SUPERSEDED)
+    ]
+
+
+def test_a_promoted_key_whose_limits_nobody_told_is_remembered_without_terms() -> None:
+    untold = replace(NEW, limits_known=False)
+    observed = snapshot(ROTATING, secret=seen(4, B), listing=listing(untold))
+    promoted = after(observed, plan(observed)).served
+    assert promoted is not None
+    assert promoted.terms is None
+
+
+def test_an_old_key_served_between_publish_and_recovery_gets_its_grace_afresh() -> None:
+    book = ledger(claim=claim(), retiring=(retiring(C, since=NOW - 9 * DAY),))
+    observed = snapshot(book, secret=seen(6, B), listing=listing(NEW))
+    promoted = after(observed, plan(observed))
+    again = snapshot(promoted, secret=seen(6, B))
+    assert plan(again).needs == (NeedVersions((4, 5)),)
+    again = replace(again, versions={4: B, 5: C})
+    entry = after(again, plan(again)).entry(C)
+    assert entry is not None
+    assert entry.since == NOW
+
+
+def test_died_between_publish_and_promote_of_a_first_key_promotes() -> None:
+    book = ledger(served=None, claim=claim(base_version=0, base_created_time=None))
+    observed = snapshot(book, secret=seen(1, B), listing=listing(NEW))
+    after_it = after(observed, plan(observed))
+    assert after_it.served is not None
+    assert (after_it.served.hash, after_it.retiring) == (B, ())
+
+
+def test_died_between_publish_and_promote_of_a_compromised_key_dooms_all_predecessors() -> None:
+    emergency = edits.TakeClaim(claim(reason=Reason.COMPROMISED), leaked=edits.Leaked())
+    book = emergency.apply(ledger(retiring=(retiring(C),)))
+    observed = snapshot(book, secret=seen(4, B), listing=listing(NEW))
+    promoted = after(observed, plan(observed))
+    assert {each.hash: each.why for each in promoted.retiring} == {
+        A: Reason.COMPROMISED,
+        C: Reason.COMPROMISED,
+    }
+
+
+def test_a_key_whose_digest_is_not_its_hash_goes_by_the_pair_in_the_claim() -> None:
+    digest = h("the odd plaintext of B")
+    book = ledger(claim=claim(key=B, value_sha256=digest))
+    nameless = issued(B, name="renamed")
+    observed = snapshot(book, secret=seen(4, digest), listing=listing(nameless))
+    promoted = after(observed, plan(observed)).served
+    assert promoted is not None
+    assert (promoted.hash, promoted.value_sha256, promoted.minted_by_us) == (B, digest, True)
+
+
+# What is remembered of a key.
+
+FULL = issued(
+    B,
+    created_at=NOW - 3 * DAY,
+    expires_at=NOW + 30 * DAY,
+    limit=50.0,
+    limit_reset="monthly",
+    include_byok_in_limit=True,
+    workspace_id="work-1",
+    creator_user_id="user-1",
+)
+FULL_TERMS = KeyTerms(50.0, "monthly", include_byok_in_limit=True, creator_user_id="user-1")
+RECREATED = seen(7, B, created_time=NOW - HOUR)
+
+
+def test_all_that_is_known_of_a_key_is_remembered_when_it_is_served() -> None:
+    assert served_from(snapshot(secret=RECREATED), FULL, claimed_at=NOW - 2 * DAY) == ServedKey(
+        hash=B,
+        value_sha256=B,
+        minted_by_us=True,
+        workspace="work-1",
+        minted_at=NOW - 3 * DAY,
+        claimed_at=NOW - 2 * DAY,
+        published_at=NOW - HOUR,
+        due_from=NOW - HOUR,
+        secret_version=7,
+        secret_created_time=NOW - HOUR,
+        expires_at=NOW + 30 * DAY,
+        terms=FULL_TERMS,
+        lifetime_kept=True,
+    )
+
+
+@pytest.mark.parametrize("disabled", [False, True])
+def test_all_that_is_known_of_a_key_is_remembered_when_it_retires_and_when_it_returns(
+    disabled: bool,
+) -> None:
+    entry = retiring_from(
+        replace(FULL, disabled=disabled), PATH, since=NOW, why=Reason.ORPHANED, value_sha256=C
+    )
+    assert entry == RetiringKey(
+        hash=B,
+        value_sha256=C,
+        minted_by_us=True,
+        workspace="work-1",
+        minted_at=NOW - 3 * DAY,
+        secret=PATH,
+        since=NOW,
+        why=Reason.ORPHANED,
+        disabled_at=NOW if disabled else None,
+        terms=FULL_TERMS,
+        expires_at=NOW + 30 * DAY,
+    )
+    assert served_again(snapshot(secret=RECREATED), entry) == ServedKey(
+        hash=B,
+        value_sha256=C,
+        minted_by_us=True,
+        workspace="work-1",
+        minted_at=NOW - 3 * DAY,
+        claimed_at=None,
+        published_at=NOW - HOUR,
+        due_from=NOW,
+        secret_version=7,
+        secret_created_time=NOW - HOUR,
+        expires_at=NOW + 30 * DAY,
+        terms=FULL_TERMS,
+    )
+
+
+# What a lost attempt leaves.
+
+
+def lost(base: Snapshot, **changes: object) -> Snapshot:
+    """The same with changes, after a failure."""
+    return replace(with_ledger(base, failure=FAILURE), **changes)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(
+    "observed",
+    [
+        lost(snapshot(ROTATING, secret=seen(3, A), listing=listing(SERVED))),
+        lost(snapshot(ROTATING, secret=DELETED, listing=listing(SERVED))),
+        lost(snapshot(ROTATING, secret=seen(3, A), listing=listing(SERVED, NEW))),
+        lost(snapshot(ROTATING, secret=seen(4, A), listing=listing(SERVED, NEW))),
+    ],
+    ids=["not minted", "not minted, no version", "lost", "maybe served"],
+)
+def test_a_lost_attempt_is_remembered_as_one_more_failure(observed: Snapshot) -> None:
+    failure = after(observed, plan(observed)).failure
+    assert failure is not None
+    assert (failure.reason, failure.count) == (Reason.CLAIM_EXPIRED, FAILURE.count + 1)
+    assert failure.detail == "It was replica-2 (rotate)."
+
+
+# A key that was made and not served.
+
+
+def test_a_key_that_was_made_and_never_served_is_found_by_the_next_listing() -> None:
+    observed = snapshot(ROTATING, secret=seen(3, A))
+    chosen = plan(observed)
+    assert the_change(chosen, Settle).fence
+    book = after(observed, chosen)
+    assert (book.claim, book.abandoned) == (None, (NONCE,))
+    listed = snapshot(book, secret=seen(3, A), listing=listing(SERVED, NEW))
+    assert the_edit(plan(listed), RetireKeys).keys[0].why is Reason.NEVER_SERVED
+
+
+def test_it_is_found_also_if_its_target_has_left_the_configuration() -> None:
+    book = ledger(abandoned=(NONCE,))
+    gone = snapshot(book, secret=seen(4, A), listing=listing(NEW), target=target(configured=False))
+    assert [each.hash for each in the_edit(plan(gone), RetireKeys).keys] == [B]
+
+
+def test_a_lost_key_is_disabled_and_deleted_without_a_grace() -> None:
+    lost = retiring(why=Reason.NEVER_SERVED, since=NOW)
+    observed = snapshot(ledger(retiring=(lost,)), looks=looks(issued(B, last_used_at=None)))
+    assert isinstance(plan(observed).change, Disable)
+    gone = replace(lost, disabled_at=NOW, disable_claimed=True)
+    observed = snapshot(
+        ledger(retiring=(gone,)), looks=looks(issued(B, disabled=True, last_used_at=None))
+    )
+    assert isinstance(plan(observed).change, Delete)
+
+
+# An emergency: the claim's holder may hang, and nobody waits for it or for a listing.
+
+EMERGENCY = Demand(named=False, compromised=True, takes_over=True)
+
+
+def hurried(book: Ledger = ROTATING, **changes: Any) -> Snapshot:
+    """A target with a claim written just now, whose key leaked."""
+    return snapshot(stored=LedgerSeen(7, NOW, book), demand=EMERGENCY, **changes)
+
+
+def test_the_key_that_an_emergency_gave_up_is_found_later_and_goes() -> None:
+    observed = hurried(secret=seen(3, A))
+    book = after(observed, plan(observed))
+    listed = snapshot(book, secret=seen(3, A), listing=listing(SERVED, NEW))
+    assert after(listed, plan(listed)).entry(B) == retiring_from(
+        NEW, PATH, since=NOW, why=Reason.NEVER_SERVED
+    )
+
+
+def test_an_emergency_does_not_give_up_a_key_that_is_served_by_now() -> None:
+    observed = hurried(secret=seen(4, B))
+    assert plan(observed).needs == (NeedLook(B),)
+    published = replace(observed, looks=looks(NEW))
+    book = after(published, plan(published))
+    assert book.served is not None
+    assert (book.served.hash, book.served.claimed_at, book.claim) == (B, NOW - HOUR, None)
+    strange = replace(observed, looks=looks(issued(B, name="by hand")))
+    assert isinstance(the_edit(plan(strange), Abandon), Abandon)
+
+
+def test_an_emergency_finds_a_served_key_whose_digest_is_not_its_hash() -> None:
+    book = ledger(claim=claim(key=B, value_sha256=C))
+    observed = hurried(book, secret=seen(4, C))
+    assert plan(observed).needs == (NeedLook(B),)
+    promoted = the_edit(plan(replace(observed, looks=looks(NEW))), Promote)
+    assert (promoted.served.hash, promoted.served.value_sha256) == (B, C)
+
+
+def test_an_emergency_without_a_live_version_has_nothing_to_fence() -> None:
+    chosen = plan(hurried(secret=DELETED))
+    assert not the_change(chosen, Settle).fence
+    assert isinstance(the_edit(chosen, DropClaim), DropClaim)
+
+
+@pytest.mark.parametrize("kind", [ClaimKind.DISABLE, ClaimKind.DELETE, ClaimKind.FENCE])
+def test_an_emergency_settles_any_other_claim_by_the_secret_and_a_look(kind: ClaimKind) -> None:
+    book = ledger(claim=claim(kind), retiring=(retiring(),))
+    observed = hurried(book, secret=seen(3, A), looks=looks(issued(B)))
+    assert isinstance(plan(observed).change, Settle)
+
+
+def test_an_emergency_waits_for_the_end_of_a_rollback() -> None:
+    """Its late "enable" could revive the leaked key."""
+    book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(),))
+    chosen = plan(hurried(book, secret=seen(3, A)))
+    assert (chosen.reason, chosen.change) == (Reason.CLAIMED, None)
+
+
+# A rollback that was claimed.
+
+
+def test_a_claimed_rollback_reads_the_secret_first() -> None:
+    assert plan(claimed(ClaimKind.ROLLBACK)).needs == (NeedValue(),)
+
+
+def test_a_claimed_rollback_whose_key_is_served_is_promoted_and_the_schedule_restarts() -> None:
+    observed = claimed(ClaimKind.ROLLBACK, secret=seen(4, B))
+    book = after(observed, plan(observed))
+    assert book.served is not None
+    assert (book.served.hash, book.served.due_from, book.claim) == (B, NOW, None)
+    (newer,) = book.retiring
+    assert (newer.hash, newer.why, newer.since) == (A, Reason.PUT_ASIDE, NOW - MINUTE)
+
+
+def test_a_claimed_rollback_whose_key_is_not_served_is_fenced_and_its_key_gets_a_full_grace() -> (
+    None
+):
+    old = retiring(since=NOW - 5 * DAY, disabled_at=NOW - DAY, disable_claimed=True)
+    book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(old,))
+    observed = snapshot(book, secret=seen(3, A))
+    chosen = plan(observed)
+    assert the_change(chosen, Settle).fence
+    settled = after(observed, chosen)
+    (entry,) = settled.retiring
+    assert stage_of(entry, settled.policy, NOW + DAY - MINUTE).stage is Stage.GRACE
+    assert stage_of(entry, settled.policy, NOW + DAY).stage is Stage.LOOK
+    assert entry.disable_claimed  # that stays with the key
+    assert settled.claim is None
+
+
+def test_a_claimed_rollback_without_a_live_version_is_not_fenced() -> None:
+    chosen = plan(claimed(ClaimKind.ROLLBACK, secret=DELETED))
+    assert not the_change(chosen, Settle).fence
+    assert isinstance(the_edit(chosen, GraceAfresh), GraceAfresh)
+
+
+def test_a_claimed_rollback_of_a_key_that_no_entry_knows_is_dropped_behind_a_fence() -> None:
+    book = ledger(claim=claim(ClaimKind.ROLLBACK))
+    chosen = plan(snapshot(book, secret=seen(3, A)))
+    assert the_change(chosen, Settle).fence
+    assert isinstance(the_edit(chosen, DropClaim), DropClaim)
+
+
+# A disable or delete that was claimed.
+
+REMOVALS = pytest.mark.parametrize("kind", [ClaimKind.DISABLE, ClaimKind.DELETE])
+
+
+@REMOVALS
+def test_a_claimed_removal_is_dropped_and_the_next_look_shows_what_was_done(
+    kind: ClaimKind,
+) -> None:
+    served_again = ledger(claim=claim(kind, key=A), served=served(disable_claimed=True))
+    observed = snapshot(served_again, looks=looks(issued(A, disabled=True)), secret=seen(3, A))
+    assert plan(observed).change == Enable(A)
+    off = claimed(kind, looks=looks(issued(B, disabled=True)), secret=seen(3, A))
+    book = after(off, plan(off))
+    assert book.claim is None
+    noted = replace(off, stored=LedgerSeen(8, NOW, book))
+    entry = after(noted, plan(noted)).entry(B)
+    assert entry is not None
+    assert entry.disabled_at == NOW
+
+
+def test_who_settles_a_rollback_cannot_know_that_a_leak_was_meant() -> None:
+    book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(why=Reason.COMPROMISED),))
+    observed = snapshot(book, secret=seen(4, B))
+    now_served = after(observed, plan(observed)).served
+    assert now_served is not None
+    assert (now_served.hash, now_served.compromised) == (B, True)
+
+
+def test_a_claimed_disable_that_is_found_undone_drops_the_claim() -> None:
+    observed = claimed(ClaimKind.DISABLE, secret=seen(3, A), looks=looks(issued(B)))
+    assert isinstance(the_edit(plan(observed), DropClaim), DropClaim)
+
+
+def test_a_claimed_delete_that_is_found_undone_drops_the_claim_though_the_key_is_disabled() -> None:
+    observed = claimed(ClaimKind.DELETE, secret=seen(3, A), looks=looks(issued(B, disabled=True)))
+    assert isinstance(the_edit(plan(observed), DropClaim), DropClaim)
+
+
+@REMOVALS
+def test_a_claimed_removal_of_an_absent_key_removes_the_entry_once_another_key_answers(
+    kind: ClaimKind,
+) -> None:
+    observed = claimed(kind, secret=seen(3, A), looks=looks(gone=(B,)))
+    chosen = plan(observed)
+    dropped = after(observed, chosen)
+    assert dropped.claim is None
+    again = snapshot(dropped, secret=seen(3, A), looks=looks(issued(A), gone=(B,)))
+    assert after(again, plan(again)).retiring == ()
+
+
+# Keys of ours that no ledger knows.
+
+CALM = snapshot(secret=seen(3, A))
+
+
+def late(key_hash: str = B, nonce: str = NONCE, **changes: object) -> object:
+    """A marked key in a listing."""
+    return issued(key_hash, name=marked(nonce), **changes)
+
+
+def test_a_marked_key_with_an_abandoned_nonce_was_born_late_and_goes_without_a_grace() -> None:
+    book = ledger(abandoned=(NONCE,))
+    observed = snapshot(book, secret=seen(3, A), listing=listing(NEW))
+    chosen = plan(observed)
+    assert isinstance(chosen.change, Record)
+    (entry,) = after(observed, chosen).retiring
+    assert (entry.hash, entry.why) == (B, Reason.NEVER_SERVED)
+
+
+def test_a_born_late_key_is_judged_only_after_a_read_of_the_secret() -> None:
+    observed = snapshot(ledger(abandoned=(NONCE,)), listing=listing(NEW))
+    assert plan(observed).needs == (NeedValue(),)
+
+
+def test_a_born_late_key_that_is_served_leaves_the_abandoned_nonces() -> None:
+    book = ledger(abandoned=(OTHER_NONCE, NONCE))
+    observed = snapshot(book, secret=seen(4, B), listing=listing(NEW))
+    chosen = plan(observed)
+    assert isinstance(the_edit(chosen, FollowValue), FollowValue)
+    follows = after(observed, chosen)
+    assert follows.served is not None
+    assert (follows.served.hash, follows.served.minted_by_us) == (B, True)
+    assert follows.abandoned == (OTHER_NONCE,)
+
+
+def test_a_marked_key_in_no_ledger_is_fenced_and_retires_with_a_full_grace() -> None:
+    keys = listing(NEW, issued(C, name=marked(OTHER_NONCE)))
+    observed = replace(with_ledger(CALM, first_seen=NOW - HOUR), listing=keys)
+    chosen = plan(observed)
+    made = the_change(chosen, Fence).claim
+    assert made.kind is ClaimKind.FENCE
+    assert (made.base_version, made.base_created_time) == (3, WRITTEN)
+    book = after(observed, chosen)
+    assert [(each.hash, each.why, each.since) for each in book.retiring] == [
+        (B, Reason.ORPHANED, NOW),
+        (C, Reason.ORPHANED, NOW),
+    ]
+    assert stage_of(book.retiring[0], book.policy, NOW).stage is Stage.GRACE
+
+
+def test_an_orphan_without_a_live_version_retires_without_a_fence() -> None:
+    book = ledger(served=None, first_seen=NOW - HOUR)
+    observed = snapshot(book, secret=NO_SECRET, listing=listing(NEW))
+    chosen = plan(observed)
+    assert isinstance(chosen.change, Record)
+    assert the_edit(chosen, RetireKeys).keys[0].why is Reason.ORPHANED
+
+
+def test_an_orphan_that_is_disabled_already_still_waits_its_quarantine() -> None:
+    lost = with_ledger(CALM, first_seen=NOW - HOUR)
+    observed = replace(lost, listing=listing(replace(NEW, disabled=True)))
+    (entry,) = after(observed, plan(observed)).retiring
+    place = stage_of(entry, ledger().policy, NOW)
+    assert (place.stage, place.until) == (Stage.QUARANTINE, NOW + 3 * DAY)
+
+
+def test_a_listing_begun_before_the_ledger_was_read_makes_no_orphan() -> None:
+    observed = replace(CALM, listing=listing(NEW, fresh=False))
+    assert plan(observed).needs == (NeedListing(),)
+
+
+@pytest.mark.parametrize(
+    "key",
+    [
+        issued(B, name="made by hand"),
+        issued(B, name=marked() + " (copy)"),
+        issued(B, name="x" + marked()),
+        issued(B, name=marked().upper()),
+        issued(B, name=marked(installation="f" * 16)),
+        issued(B, name=marked(target="payroll")),
+    ],
+    ids=["unmarked", "suffixed", "prefixed", "upper case", "other installation", "other target"],
+)
+def test_foreign_keys_are_never_touched(key: object) -> None:
+    observed = replace(CALM, listing=listing(key, issued(A)))  # type: ignore[arg-type]
+    chosen = plan(observed)
+    assert (chosen.reason, chosen.change, chosen.needs) == (Reason.NOT_DUE, None, ())
+
+
+def test_a_marked_key_that_another_target_serves_is_no_orphan() -> None:
+    observed = replace(CALM, listing=listing(NEW), shared={B: frozenset({"payroll"})})
+    assert plan(observed).change is None
+
+
+def test_a_key_in_the_ledger_is_no_orphan() -> None:
+    book = ledger(retiring=(quarantined(),))
+    observed = snapshot(book, secret=seen(3, A), listing=listing(NEW, issued(A)))
+    assert plan(observed).change is None
+
+
+def test_where_no_value_may_be_read_no_orphan_is_looked_for() -> None:
+    chosen = plan(snapshot(listing=listing(NEW, issued(A)), may_read_values=False))
+    assert (chosen.reason, chosen.change, chosen.needs) == (Reason.NOT_DUE, None, ())
+
+
+def test_an_orphan_of_a_target_that_is_configured_no_more_is_left_alone() -> None:
+    observed = replace(CALM, listing=listing(NEW), target=target(configured=False))
+    assert plan(observed).change is None
+
+
+def test_an_orphan_is_taken_up_even_while_the_value_is_foreign() -> None:
+    book = ledger(served=None, foreign=FOREIGN, first_seen=NOW - HOUR)
+    observed = snapshot(
+        book,
+        secret=seen(3, h("nobody's")),
+        listing=listing(NEW),
+        looks=looks(gone=(h("nobody's"),)),
+    )
+    assert isinstance(plan(observed).change, Fence)
+
+
+# Let go: a target that is configured no more, or at another path or field.
+
+
+def test_a_served_key_of_a_target_that_is_configured_no_more_is_left_alone_and_reported() -> None:
+    book = ledger(served=served(due_from=NOW - 900 * DAY))
+    chosen = plan(snapshot(book, target=target(configured=False)))
+    assert (chosen.change, chosen.needs) == (None, ())
+    assert chosen.findings == (Finding(Reason.LEFT_BEHIND, "", A, expected=True),)
+
+
+def test_retiring_keys_of_a_target_let_go_are_finished_by_the_ledgers_durations() -> None:
+    long_grace = replace(ledger().policy, grace=9 * DAY)
+    let_go = target(configured=False, policy=policy(grace=HOUR))
+    waiting = ledger(policy=long_grace, retiring=(retiring(),))
+    observed = snapshot(waiting, target=let_go, looks=looks(issued(B)))
+    assert plan(observed).change is None
+    finished = ledger(retiring=(retiring(),))
+    observed = snapshot(finished, target=target(configured=False, policy=policy(grace=9 * DAY)))
+    observed = replace(observed, looks=looks(issued(B)))
+    assert isinstance(plan(observed).change, Disable)
+
+
+def test_a_target_let_go_whose_ledger_is_gone_gets_no_new_one() -> None:
+    observed = snapshot(stored=LedgerSeen(9, NOW, None), target=target(configured=False))
+    chosen = plan(observed)
+    assert (chosen.change, chosen.needs) == (None, ())
+
+
+@pytest.mark.parametrize("place", [OTHER_PATH, replace(PATH, field="OTHER")], ids=["path", "field"])
+def test_a_new_path_or_field_starts_as_a_first_key_and_the_old_one_is_left_behind(
+    place: object,
+) -> None:
+    elsewhere = target(secret=place)
+    observed = snapshot(ledger(retiring=(retiring(),)), target=elsewhere, secret=NO_SECRET)
+    chosen = plan(observed)
+    book = after(observed, chosen)
+    assert (chosen.reason, book.served, book.secret) == (Reason.MOVED, None, place)
+    by_hash = {each.hash: each for each in book.retiring}
+    assert (by_hash[A].why, by_hash[A].secret) == (Reason.LEFT_BEHIND, PATH)
+    assert by_hash[B].secret == PATH
+    moved = replace(observed, stored=LedgerSeen(8, NOW, book))
+    assert plan(moved).needs == (NeedLook(A),), "its cap goes along"
+    nexts = plan(replace(moved, looks=looks(issued(A))))
+    assert nexts.reason is Reason.FIRST_KEY
+    assert isinstance(nexts.change, Rotate)
+
+
+def test_a_key_left_behind_is_reported_and_never_removed() -> None:
+    left = retiring(why=Reason.LEFT_BEHIND, since=NOW - 900 * DAY, secret=OTHER_PATH)
+    observed = snapshot(ledger(retiring=(left,)), looks=looks(issued(B)))
+    chosen = plan(observed)
+    assert chosen.change is None
+    (found,) = chosen.findings
+    assert (found.reason, found.key, found.attention) == (Reason.LEFT_BEHIND, B, True)
+    assert f"remove it from {OTHER_PATH}, then `rotator retire" in found.detail
+
+
+def test_a_look_in_a_listing_is_enough_to_settle_a_removal() -> None:
+    observed = claimed(ClaimKind.DISABLE, secret=seen(3, A), listing=listing(issued(B)))
+    assert isinstance(the_edit(plan(observed), DropClaim), DropClaim)
+    assert observed.look(B) == Look(issued(B))
+
+
+def test_a_recovered_promotion_takes_the_key_out_of_retiring() -> None:
+    book = ledger(claim=claim(), retiring=(retiring(B, why=Reason.MAYBE_SERVED),))
+    observed = snapshot(book, secret=seen(4, B), listing=listing(NEW))
+    promoted = the_edit(plan(observed), Promote)
+    assert [each.hash for each in promoted.apply(book).retiring] == [A]

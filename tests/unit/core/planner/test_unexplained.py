@@ -1,0 +1,143 @@
+"""Keys that have our mark although this ledger never made them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.memory.edits import Note, RetireKeys
+from rotator.core.memory.ledger import Ledger, Paused
+from rotator.core.reasons import Reason
+from rotator.core.seen.changes import Disable, Fence, NeedListing
+from rotator.core.seen.snapshot import Snapshot
+from rotator.core.target import Access
+from tests.unit.core.builders import (
+    DAY,
+    HOUR,
+    IDENTITY,
+    NONCE,
+    NOW,
+    A,
+    B,
+    C,
+    after,
+    issued,
+    ledger,
+    listing,
+    looks,
+    marked,
+    plan,
+    quarantined,
+    retiring,
+    seen,
+    served,
+    snapshot,
+    target,
+    the_edit,
+)
+
+STRANGE = issued(C, created_at=NOW - DAY)
+FOUND = listing(issued(A), STRANGE)
+NOTED = ledger(unexplained=(C,))
+
+
+def observed(book: Ledger | None = None, **changes: object) -> Snapshot:
+    base = snapshot(book, secret=seen(3, A), listing=FOUND)
+    return replace(base, **changes)  # type: ignore[arg-type]
+
+
+def test_such_a_key_is_noted_and_reported_and_nothing_is_done_to_it() -> None:
+    chosen = plan(observed())
+    assert the_edit(chosen, Note).values == {"unexplained": (C,)}
+    book = after(observed(), chosen)
+    again = plan(observed(book))
+    assert again.change is None
+    (found,) = again.findings
+    assert (found.reason, found.key, found.attention) == (Reason.UNEXPLAINED_KEY, C, True)
+    assert "`rotator adopt --all`" in found.detail
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"abandoned": (NONCE,)},
+        {"abandoned": (f"?{NONCE}",)},
+        {"deleted": (retiring(C),)},
+        {"first_seen": NOW - DAY - timedelta(minutes=9)},
+    ],
+    ids=["given up", "outcome unknown", "deleted just now", "ledger was lost"],
+)
+def test_what_the_ledger_explains_is_not_strange(changes: dict[str, object]) -> None:
+    book = replace(ledger(), **changes)  # type: ignore[arg-type]
+    chosen = plan(observed(book))
+    assert chosen.reason in (Reason.ORPHANED, Reason.NEVER_SERVED)
+
+
+@pytest.mark.parametrize("changes", [{"disabled": True}, {"expires_at": NOW - HOUR}])
+def test_one_that_no_longer_works_is_explained(changes: dict[str, object]) -> None:
+    keys = listing(issued(A), replace(STRANGE, **changes))  # type: ignore[arg-type]
+    assert plan(observed(listing=keys)).change is None
+    assert the_edit(plan(observed(NOTED, listing=keys)), Note).values == {"unexplained": ()}
+
+
+def test_a_listing_older_than_the_ledger_does_not_decide() -> None:
+    assert plan(observed(listing=replace(FOUND, fresh=False))).needs == (NeedListing(),)
+    assert plan(observed(NOTED, listing=replace(FOUND, fresh=False))).needs == ()
+
+
+def test_an_answer_for_many_targets_costs_no_listing_for_each() -> None:
+    known = replace(FOUND, fresh=False)
+    ours = replace(IDENTITY, adopted_until=NOW)
+    assert plan(observed(NOTED, listing=known, identity=ours)).reason is Reason.ORPHANED
+    assert plan(observed(NOTED, listing=known, identity=ours)).needs == ()
+
+
+def test_old_keys_stay_but_those_that_a_person_retired() -> None:
+    off = looks(issued(B, disabled=True))
+    over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 9 * DAY)
+    for entry, asked in ((retiring(), looks(issued(B))), (over, off)):
+        assert plan(snapshot(ledger(retiring=(entry,)), looks=asked)).change is not None
+        book = replace(NOTED, retiring=(entry,))
+        assert plan(snapshot(book, looks=asked)).change is None
+    retired = replace(NOTED, retiring=(retiring(why=Reason.RETIRED),))
+    assert isinstance(plan(snapshot(retired, looks=looks(issued(B)))).change, Disable)
+
+
+def test_old_keys_also_stay_if_no_key_of_the_target_may_work() -> None:
+    over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 9 * DAY)
+    off = looks(issued(A, disabled=True), issued(B, disabled=True))
+    ended = target(access=Access.ENDED)
+    paused = Paused(Reason.ENDED, NOW - HOUR)
+    book = replace(NOTED, served=served(disable_claimed=True), retiring=(over,), paused=paused)
+    chosen = plan(snapshot(book, looks=off, target=ended))
+    assert chosen.change is None
+    assert Reason.UNEXPLAINED_KEY in [each.reason for each in chosen.findings]
+
+
+def test_once_a_person_says_that_it_is_ours_it_is_an_old_key_with_a_full_grace() -> None:
+    ours = replace(IDENTITY, adopted_until=NOW)
+    chosen = plan(observed(NOTED, identity=ours))
+    assert isinstance(chosen.change, Fence)
+    (entry,) = the_edit(chosen, RetireKeys).keys
+    assert (entry.hash, entry.why, entry.since) == (C, Reason.ORPHANED, NOW)
+    book = replace(after(observed(), chosen), unexplained=(C,))
+    assert the_edit(plan(observed(book, identity=ours)), Note).values == {"unexplained": ()}
+
+
+def test_once_the_copy_has_a_key_in_its_own_name_it_needs_none_of_ours_that_are_older() -> None:
+    for left_at, reason in ((NOW, Reason.ORPHANED), (NOW - 2 * DAY, Reason.UNEXPLAINED_KEY)):
+        chosen = plan(observed(listing=replace(FOUND, copy_left_at=left_at)))
+        assert chosen.reason is reason
+
+
+def test_status_and_plan_report_it_before_a_daemon_has_seen_it() -> None:
+    (found,) = plan(observed(secret=seen(), may_read_values=False)).findings
+    assert (found.reason, found.key) == (Reason.UNEXPLAINED_KEY, C)
+
+
+def test_status_and_plan_take_no_key_for_strange_that_a_daemon_makes_right_now() -> None:
+    new = issued(C, name=marked("c3" * 8), created_at=NOW - timedelta(minutes=1))
+    keys = listing(issued(A), new)
+    assert plan(observed(secret=seen(), listing=keys, may_read_values=False)).findings == ()

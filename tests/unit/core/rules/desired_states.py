@@ -1,0 +1,262 @@
+"""What a key in each state should be, and what the planner makes of it: ``python -m tests.unit.core.rules.desired_states``.
+
+Run it before and after a change of `rotator.core.rules.wish` or the planner: what differs is a change of
+behaviour. The first table is `desired_states.md`; a test compares them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+from rotator.core.account.keys import Spent
+from rotator.core.life.plan import after, plan
+from rotator.core.memory import edits
+from rotator.core.memory.ledger import ClaimKind, Paused
+from rotator.core.reasons import Reason
+from rotator.core.rules.stages import Should
+from rotator.core.rules.wish import wish
+from rotator.core.seen.changes import (
+    Need,
+    NeedListing,
+    NeedLook,
+    NeedProbe,
+    NeedValue,
+    NeedVersions,
+    Record,
+    Rotate,
+    Settle,
+    SwitchOff,
+)
+from rotator.core.seen.demand import Before, Demand, Rollback
+from rotator.core.seen.snapshot import Look, Snapshot, ValueSeen, Word
+from rotator.core.target import Access, KeySettings, OverLimit
+from tests.unit.core.builders import (
+    DAY,
+    DELETED,
+    FAILURE,
+    FOREIGN,
+    HELD,
+    HOUR,
+    NOW,
+    A,
+    B,
+    C,
+    claim,
+    issued,
+    ledger,
+    listing,
+    marked,
+    quarantined,
+    retiring,
+    seen,
+    served,
+    snapshot,
+    target,
+)
+
+SUSPENDED = Paused(Reason.SUSPENDED, NOW - HOUR)
+Row = tuple[str, str, dict[str, Any], dict[str, Any]]
+STATES: tuple[Row, ...] = (
+    ("served, on", A, {}, {}),
+    ("served, off by rotator", A, {"served": served(disable_claimed=True)}, {"disabled": True}),
+    ("served, off by a person", A, {}, {"disabled": True}),
+    ("served, compromised, on", A, {"served": served(compromised=True)}, {}),
+    ("served, compromised, off by rotator", A,
+     {"served": served(compromised=True, disable_claimed=True)}, {"disabled": True}),
+    ("served, borrowed", A, {"served": served(borrowed=True, claimed_at=None)}, {}),
+    ("old, in its grace", B, {"retiring": (retiring(since=NOW - HOUR),)}, {}),
+    ("old, still used", B, {"retiring": (retiring(since=NOW - 2 * DAY),)}, {"last_used_at": NOW}),
+    ("old, unused", B, {"retiring": (retiring(),)}, {}),
+    ("old, in quarantine", B, {"retiring": (quarantined(),)}, {"disabled": True}),
+    ("old, quarantine over", B,
+     {"retiring": (quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 8 * DAY),)}, {"disabled": True}),
+    ("old, enabled by hand", B, {"retiring": (quarantined(enabled_by_hand=True),)}, {}),
+    ("old, compromised", B, {"retiring": (retiring(B, Reason.COMPROMISED),)}, {}),
+    ("old, compromised, on after its disable", B,
+     {"retiring": (quarantined(why=Reason.COMPROMISED),)}, {}),
+    ("old, retired by a person", B, {"retiring": (retiring(B, Reason.RETIRED),)}, {}),
+    ("never served", B, {"retiring": (retiring(B, Reason.NEVER_SERVED),)}, {"last_used_at": None}),
+    ("left behind at an old path", B, {"retiring": (retiring(B, Reason.LEFT_BEHIND),)}, {}),
+    ("old, unused, suspended", B, {"retiring": (retiring(),), "paused": SUSPENDED}, {}),
+)  # fmt: skip
+
+OVER = KeySettings(limit=1.0, limit_reset="monthly", over_limit=OverLimit.DISABLE)
+
+
+def _leaves(told: Snapshot) -> Snapshot:
+    return replace(told, target=replace(told.target, configured=False))
+
+
+def _put(told: Snapshot, key: str) -> Snapshot:
+    return replace(told, secret=seen(4, key), versions={3: A})
+
+
+def _heard(told: Snapshot, key: str, why: Reason) -> Snapshot:
+    word = Word(target(name="search"), retiring(key, why, since=NOW), told.ledger.policy)
+    return replace(told, words={key: (word,)})
+
+
+def _dies(told: Snapshot, key: str) -> Snapshot:
+    book = replace(told.ledger, claim=claim(ClaimKind.DISABLE, key=key))
+    return replace(told, stored=replace(told.stored, ledger=book), secret=seen(3, A))
+
+
+EVENTS: dict[str, Callable[[Snapshot, str], Snapshot]] = {
+    "nothing": lambda told, _: told,
+    "suspended": lambda told, _: replace(told, target=target(access=Access.SUSPENDED)),
+    "over limit": lambda told, _: replace(told, target=target(key=OVER)),
+    "compromised": lambda told, _: replace(
+        told, demand=Demand(compromised=True, before=Before(served=A))
+    ),
+    "rollback": lambda told, key: replace(
+        told, demand=Demand(rollback=Rollback(key)), versions={2: key}
+    ),
+    "put into the field": _put,
+    "disable cut off": _dies,
+    "leaves the file": lambda told, _: _leaves(told),
+    "leaked from another target": lambda told, key: _heard(told, key, Reason.COMPROMISED),
+    "left by another target just now": lambda told, key: _heard(told, key, Reason.SUPERSEDED),
+}
+
+STOPS: dict[str, Callable[[Snapshot], Snapshot]] = {
+    "another target serves it": lambda told: replace(
+        told, shared={A: frozenset({"x"}), B: frozenset({"x"})}
+    ),
+    "another target is unread": lambda told: replace(told, unread=("x",)),
+    "foreign value": lambda told: _with(told, foreign=FOREIGN, served=None),
+    "secret deleted, backing off": lambda told: replace(
+        _with(told, served=None, failure=FAILURE), secret=DELETED
+    ),
+    "clocks disagree": lambda told: replace(told, vault_now=NOW - HOUR),
+    "unexplained key": lambda told: _with(told, unexplained=(C,)),
+    "hold": lambda told: _with(told, hold=HELD),
+    "backing off": lambda told: _with(told, failure=FAILURE),
+    "claim of another": lambda told: replace(
+        _with(told, claim=claim(ClaimKind.FENCE)), stored=replace(
+            _with(told, claim=claim(ClaimKind.FENCE)).stored, created_time=NOW)
+    ),
+}  # fmt: skip
+
+
+SAID: dict[str, Callable[[Snapshot, str], Snapshot]] = {
+    "nothing": EVENTS["nothing"],
+    "it leaked from another target": EVENTS["leaked from another target"],
+    "its target is suspended": EVENTS["suspended"],
+    "its target has spent its limit": EVENTS["over limit"],
+    "another target left it just now": EVENTS["left by another target just now"],
+    "`rollback` to it": lambda told, key: replace(told, demand=Demand(rollback=Rollback(key))),
+    "`rollback`, which chose it": lambda told, key: replace(
+        told, demand=Demand(rollback=Rollback(key, chosen=True))
+    ),
+}
+
+
+def wishes() -> str:
+    """Return what a key in each state should be, by what is said of it."""
+    lines = [" | ".join(("| the key", *SAID)) + " |", "|---" * (len(SAID) + 1) + "|"]
+    for state in STATES:
+        cells = [state[0]]
+        for say in SAID.values():
+            told = say(world(state)[0], state[1])
+            key = next(each for each in told.ledger.known_keys() if each.hash == state[1])
+            wished = wish(told, key)
+            hours = (wished.until - NOW) // HOUR if wished.until is not None else 0
+            wait = "for" if wished.should is Should.LEFT_ALONE else "in"
+            cells.append(f"{wished.should}{f' {wait} {hours} h' if hours else ''}: `{wished.why}`")
+        lines.append(f"| {' | '.join(cells)} |")
+    return "\n".join(lines) + "\n"
+
+
+def _with(told: Snapshot, **changes: Any) -> Snapshot:
+    return replace(told, stored=replace(told.stored, ledger=replace(told.ledger, **changes)))
+
+
+def world(state: Row) -> tuple[Snapshot, dict[str, Any]]:
+    """Return a target with a key in a state, and what OpenRouter says of its keys."""
+    _, key, book, about = state
+    keys = {A: issued(A), B: issued(B), C: issued(C)}
+    if "borrowed" in state[0]:
+        about = {**about, "name": marked(installation="f" * 16)}
+    spent = Spent(5.0, 5.0, 5.0, 5.0)
+    keys = {each: replace(found, credits=spent) for each, found in keys.items()}
+    keys[key] = replace(keys[key], **about)
+    known = ledger(**book)
+    shown = [keys[each.hash] for each in known.known_keys()]
+    access = Access.SUSPENDED if known.paused is not None else Access.ACTIVE
+    return snapshot(known, listing=listing(*shown), target=target(access=access)), keys
+
+
+def outcome(told: Snapshot, keys: dict[str, Any], key: str) -> str:
+    """Plan until the key is switched, or nothing more is to do, as the engine would."""
+    steps: list[str] = []
+    for _ in range(30):
+        chosen = plan(told)
+        if chosen.needs:
+            told = _satisfied(told, keys, chosen.needs)
+            continue
+        change = chosen.change
+        if isinstance(change, Record) and change.edit.change != "look":
+            told = after(told, change)
+            continue
+        about = getattr(change, "key", None) or getattr(getattr(change, "claim", None), "key", None)
+        if isinstance(change, SwitchOff) and about != key:
+            keys[str(about)] = replace(keys[str(about)], disabled=True)
+            told = after(told, Record(edits.KeyDisabled(str(about), NOW)))
+            told = replace(told, listing=None, looks={each: Look(keys[each]) for each in keys})
+            continue
+        if isinstance(change, Rotate) and not steps:
+            steps.append(f"Rotate ({chosen.reason})")
+            new = served(C, claimed_at=NOW, published_at=NOW, due_from=NOW)
+            for edit in (change.leaked, edits.Promote(new)):
+                told = after(told, Record(edit)) if edit is not None else told
+            told = replace(told, secret=seen(3, C))
+            continue
+        match change:
+            case None | Record():
+                steps.append("-" if steps else f"- ({chosen.reason})")
+            case Settle():
+                steps.append(f"Settle ({change.then.change})")
+            case _:
+                more = " and enable" if getattr(change, "enable", False) else ""
+                other = "" if about == key else " another key"
+                steps.append(f"{type(change).__name__}{more}{other} ({chosen.reason})")
+        return ", ".join(steps)
+    return "no end"
+
+
+def _satisfied(told: Snapshot, keys: dict[str, Any], needs: tuple[Need, ...]) -> Snapshot:
+    for need in needs:
+        match need:
+            case NeedLook(wanted):
+                told = replace(told, looks={**told.looks, wanted: Look(keys.get(wanted))})
+            case NeedValue():
+                told = replace(told, secret=replace(told.secret, value=ValueSeen(A)))
+            case NeedVersions(versions):
+                told = replace(told, versions={**dict.fromkeys(versions), **told.versions})
+            case NeedProbe():
+                told = replace(told, served_works=not keys[A].disabled)
+            case NeedListing():
+                told = replace(told, listing=listing(*keys.values()))
+    return told
+
+
+def main() -> None:
+    """Print all tables."""
+    print(wishes())
+    for title, events in (("EVENTS", EVENTS), ("STOPS", None)):
+        print(title)
+        for state in STATES:
+            for name in events or STOPS:
+                told, keys = world(state)
+                if events:
+                    told = EVENTS[name](told, state[1])
+                else:  # with a listing, some of them would end by themselves
+                    looks = {each.hash: Look(keys[each.hash]) for each in told.ledger.known_keys()}
+                    told = STOPS[name](replace(told, listing=None, looks=looks))
+                print(f"{state[0]:38}{name:30}{outcome(told, keys, state[1])}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,386 @@
+"""A limit belongs to the target: what each working key may spend, and when that is changed."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from math import inf
+from typing import Any
+
+import pytest
+
+from rotator.core.account.keys import IssuedKey, KeyLimit, Spent
+from rotator.core.life.plan import after
+from rotator.core.life.rotation import new_key
+from rotator.core.memory import edits
+from rotator.core.memory.ledger import Ledger, Paused, Spending
+from rotator.core.money.limits import budget_in_force, plan_limits
+from rotator.core.reasons import Reason
+from rotator.core.seen.changes import NeedLook, Plan, Record, SetLimit, SwitchOff
+from rotator.core.seen.snapshot import Snapshot
+from rotator.core.target import KeySettings, OverLimit
+from tests.unit.core.builders import (
+    DAY,
+    FAILURE,
+    HELD,
+    HOUR,
+    MINUTE,
+    NOW,
+    A,
+    B,
+    C,
+    issued,
+    ledger,
+    listing,
+    looks,
+    plan,
+    quarantined,
+    retiring,
+    served,
+    snapshot,
+    target,
+    the_change,
+    the_edit,
+)
+
+MONTHLY = KeySettings(limit=20.0, limit_reset="monthly")
+FOR_LIFE = KeySettings(limit=20.0)
+FIRST = datetime(2026, 7, 1, tzinfo=UTC)
+TWO_KEYS = ledger(retiring=(retiring(B),), whole_life=True)
+
+
+def key(key_hash: str, spent: float | None, limit: float | None = 20.0, **more: Any) -> IssuedKey:
+    """A key with a monthly limit that has spent something this month."""
+    figures, nothing = Spent(*[spent] * 4), Spent(*[0.0] * 4)
+    usual = {"limit": limit, "limit_reset": "monthly", "credits": figures, "byok": nothing}
+    return issued(key_hash, **(usual | more))
+
+
+def seen(
+    *keys: IssuedKey,
+    settings: KeySettings = MONTHLY,
+    book: Ledger = TWO_KEYS,
+    now: datetime = NOW,
+    listed: timedelta = MINUTE,
+) -> Snapshot:
+    """What a listing shows a minute after it was made."""
+    found = listing(*keys, at=now - listed)
+    aim = target(key=settings)
+    return snapshot(book, target=aim, listing=found, now=now, vault_now=now)
+
+
+def changes(observed: Snapshot) -> dict[str, float | None]:
+    """By key, the limits that are set one after the other."""
+    assert observed.listing is not None
+    found: dict[str, float | None] = {}
+    while (chosen := plan_limits(observed)) is not None:
+        change = chosen.change
+        assert isinstance(change, SetLimit)
+        assert change.key not in found, "set twice"
+        found[change.key] = change.limit.amount
+        limit = change.limit
+        keys = dict(observed.listing.keys)
+        keys[change.key] = replace(
+            keys[change.key],
+            limit=limit.amount,
+            limit_reset=limit.reset,
+            include_byok_in_limit=limit.include_byok,
+        )
+        observed = replace(observed, listing=replace(observed.listing, keys=keys))
+    return found
+
+
+def test_while_something_is_left_every_working_key_has_the_whole_limit() -> None:
+    assert changes(seen(key(A, 12.0), key(B, 7.9))) == {}
+    assert changes(seen(key(A, 12.0, 12.0), key(B, 7.9, None))) == {A: 20.0, B: 20.0}
+
+
+def test_once_it_is_spent_each_key_is_stopped_where_it_is() -> None:
+    assert changes(seen(key(A, 12.0), key(B, 8.0))) == {A: 12.0, B: 8.0}
+    assert changes(seen(key(A, 12.5, 12.0), key(B, 8.0, 8.0))) == {}, "calls under way still count"
+
+
+def test_a_single_key_that_spent_it_needs_no_change_now_or_later() -> None:
+    book = ledger()
+    assert changes(seen(key(A, 20.01), book=book)) == {}
+    assert changes(seen(key(A, 20.01), book=book, now=FIRST + MINUTE)) == {}
+
+
+def test_what_disabled_and_deleted_keys_spent_counts() -> None:
+    book = ledger(
+        retiring=(quarantined(B),),
+        deleted_spending=Spending(NOW - DAY, Spent(50.0, 0.0, 1.0, 3.0), Spent()),
+    )
+    assert changes(seen(key(A, 9.0), key(B, 8.0, disabled=True), book=book)) == {A: 9.0}
+    in_may = Spending(NOW - 20 * DAY, Spent(50.0, 0.0, 1.0, 3.0), Spent())
+    older = replace(book, deleted_spending=in_may)
+    assert changes(seen(key(A, 9.0), key(B, 8.0, disabled=True), book=older)) == {}
+
+
+def test_what_a_deleted_key_spent_counts_once_though_it_is_put_back_and_others_go() -> None:
+    spent = Spending(NOW - HOUR, Spent(*[8.0] * 4), Spent(*[0.0] * 4))
+    nothing = replace(spent, credits=Spent(*[0.0] * 4))
+    book = ledger(retiring=(retiring(B, delete_claimed=True, spending=spent), quarantined(C)))
+    book = edits.KeyRemoved(B).apply(replace(book, whole_life=True))
+    book = replace(book, retiring=(*book.retiring, retiring(B, delete_claimed=True)))
+    for gone in (edits.KeyRemoved(C, nothing), edits.KeyRemoved(B, spent)):
+        book = gone.apply(book)
+        budget = budget_in_force(replace(seen(key(A, 11.0), book=book), last_spent={B: spent}))
+        assert budget is not None
+        assert (budget.total, book.whole_life) == (19.0, True)
+
+
+@pytest.mark.parametrize("minutes", [0, 1, 14])
+def test_after_a_reset_the_whole_limit_returns_by_the_clock_alone_smallest_first(
+    minutes: int,
+) -> None:
+    """Whatever the figures say, which may still be last month's."""
+    observed = seen(key(A, 12.0, 12.0), key(B, 8.0, 8.0), now=FIRST + minutes * MINUTE)
+    assert list(changes(observed).items()) == [(B, 20.0), (A, 20.0)]
+
+
+def test_nothing_is_stopped_by_figures_from_around_a_reset() -> None:
+    spent = (key(A, 12.0), key(B, 8.0))
+    assert changes(seen(*spent, now=FIRST + 15 * MINUTE)) == {}, "the listing is a minute old"
+    assert changes(seen(*spent, now=FIRST + 16 * MINUTE)) == {A: 12.0, B: 8.0}
+    assert changes(seen(*spent, now=FIRST + HOUR, listed=2 * HOUR)) == {}
+
+
+def test_the_earlier_clock_decides_when_a_month_begins() -> None:
+    observed = seen(key(A, 12.0), key(B, 8.0), now=FIRST + HOUR)
+    assert changes(replace(observed, vault_now=FIRST + 5 * MINUTE)) == {}
+    stopped = seen(key(A, 12.0, 12.0), key(B, 8.0, 8.0), now=FIRST + MINUTE)
+    assert changes(replace(stopped, vault_now=FIRST - MINUTE)) == {}
+
+
+def test_a_changed_limit_goes_to_every_working_key() -> None:
+    lower, higher = replace(MONTHLY, limit=15.0), replace(MONTHLY, limit=30.0)
+    assert changes(seen(key(A, 2.0), key(B, 3.0), settings=lower)) == {A: 15.0, B: 15.0}
+    assert changes(seen(key(A, 12.0, 12.0), key(B, 8.0, 8.0), settings=higher)) == {
+        A: 30.0,
+        B: 30.0,
+    }
+    unlimited = replace(MONTHLY, limit=inf)
+    assert changes(seen(key(A, 12.0), key(B, 8.0), settings=unlimited)) == {A: None, B: None}
+
+
+def test_a_limit_that_openrouter_does_not_take_any_more_stays_on_a_key_and_is_not_asked_for() -> (
+    None
+):
+    settings = KeySettings(limit=5e6, limit_reset="monthly")
+    assert changes(seen(key(A, 1.0, 5e6), key(B, 1.0, 999_999.99), settings=settings)) == {}
+    assert changes(seen(key(A, 1.0), key(B, 1.0, 5e6), settings=settings)) == {A: 999_999.99}
+
+
+def test_the_kind_of_limit_is_the_targets_too() -> None:
+    daily = replace(MONTHLY, limit_reset="daily", include_byok_in_limit=True)
+    chosen = plan_limits(seen(key(A, 1.0), book=ledger(), settings=daily))
+    assert chosen is not None
+    assert chosen.change == SetLimit(A, KeyLimit(20.0, "daily", include_byok=True))
+
+
+def test_own_provider_keys_count_if_the_limit_counts_them() -> None:
+    byok = Spent(*[9.0] * 4)
+    keys = (key(A, 6.0, byok=byok), key(B, 7.0))
+    assert changes(seen(*keys)) == {}
+    counting = replace(MONTHLY, include_byok_in_limit=True)
+    both = (replace(each, include_byok_in_limit=True) for each in keys)
+    assert changes(seen(*both, settings=counting)) == {A: 15.0, B: 7.0}
+
+
+def test_without_figures_no_limit_is_raised() -> None:
+    """A missing figure is not zero."""
+    assert changes(seen(key(A, None, 12.0), key(B, 8.0, None))) == {B: 20.0}
+    assert changes(seen(key(A, None), key(B, 20.0))) == {A: 0.0}, "what is known is enough"
+
+
+def test_a_key_that_the_listing_lacks_is_asked_for_before_a_limit_changes() -> None:
+    observed = seen(key(A, 12.0, 12.0))
+    chosen = plan_limits(observed)
+    assert chosen is not None
+    assert chosen.needs == (NeedLook(B),)
+    assert plan_limits(replace(observed, looks=looks(key(B, 8.0, 8.0)))) is None
+    gone = plan_limits(replace(observed, looks=looks(gone=(B,))))
+    assert gone is not None
+    assert gone.change == SetLimit(A, KeyLimit(20.0, "monthly", include_byok=False))
+
+
+def test_a_limit_for_life_is_shared_by_all_keys_there_ever_are() -> None:
+    def life(key_hash: str, spent: float, limit: float) -> IssuedKey:
+        return key(key_hash, spent, limit, limit_reset=None)
+
+    assert changes(seen(life(A, 1.0, 8.0), life(B, 12.0, 20.0), settings=FOR_LIFE)) == {}
+    assert changes(seen(life(A, 8.0, 8.0), life(B, 12.0, 20.0), settings=FOR_LIFE)) == {B: 12.0}
+    more = replace(FOR_LIFE, limit=50.0)
+    assert changes(seen(life(A, 1.0, 8.0), life(B, 12.0, 20.0), settings=more)) == {
+        A: 38.0,
+        B: 49.0,
+    }
+    rebuilt = replace(TWO_KEYS, whole_life=False)  # nobody knows what deleted keys spent
+    assert changes(seen(life(A, 1.0, 8.0), settings=more, book=replace(rebuilt, retiring=()))) == {}
+
+
+@pytest.mark.parametrize(
+    ("settings", "spent", "limit"),
+    [
+        (MONTHLY, 12.0, 20.0),
+        (MONTHLY, 20.0, 0.0),
+        (FOR_LIFE, 12.0, 8.0),
+        (FOR_LIFE, 21.0, 0.0),
+        (replace(MONTHLY, limit=inf), 50.0, None),
+    ],
+)
+def test_a_new_key_gets_the_limit_or_nothing(
+    settings: KeySettings, spent: float, limit: float | None
+) -> None:
+    old = key(A, spent, 20.0, limit_reset=settings.limit_reset)
+    observed = snapshot(
+        ledger(whole_life=True), target=target(key=settings), looks=looks(old), listing=None
+    )
+    new = new_key(observed, old)
+    assert new is not None
+    assert (new.limit, new.limit_reset) == (limit, settings.limit_reset)
+
+
+@pytest.mark.parametrize(
+    ("old", "book"),
+    [
+        (key(A, None, 20.0), ledger(whole_life=True)),
+        (key(A, 1.0, 20.0), ledger(whole_life=False)),
+        (key(A, 1.0, 20.0), TWO_KEYS),
+    ],
+    ids=["no figures", "not all keys were ours", "another key was not looked at"],
+)
+def test_of_a_limit_for_life_a_new_key_gets_no_more_than_the_old_one_had_if_more_is_unknown(
+    old: IssuedKey, book: Ledger
+) -> None:
+    old = replace(old, limit_reset=None, limit_remaining=3.0)
+    observed = snapshot(book, target=target(key=FOR_LIFE), looks=looks(old))
+    new = new_key(observed, old)
+    assert new is not None
+    assert new.limit == 3.0
+
+
+def test_a_target_without_a_configured_limit_keeps_what_its_keys_have() -> None:
+    assert changes(seen(key(A, 12.0, 1.0), key(B, 99.0, None), settings=KeySettings())) == {}
+
+
+def test_a_key_that_another_target_serves_is_left_to_that_one() -> None:
+    observed = seen(key(A, 1.0, 5.0), key(B, 1.0, 5.0))
+    assert changes(replace(observed, shared={A: frozenset({"payroll"})})) == {B: 20.0}
+
+
+def test_a_limit_that_was_refused_waits_until_everything_else_is_done() -> None:
+    failed = replace(FAILURE, reason=Reason.LIMIT_NOT_SET)
+    assert changes(seen(key(A, 1.0, 5.0), book=ledger(failure=failed))) == {}
+    assert changes(seen(key(A, 1.0, 5.0), book=ledger(failure=FAILURE))) == {A: 20.0}
+
+
+def test_a_stop_is_urgent_and_a_return_is_not() -> None:
+    stop = plan_limits(seen(key(A, 12.0), key(B, 8.0)))
+    again = plan_limits(seen(key(A, 12.0, 12.0), key(B, 8.0, 8.0), now=FIRST))
+    assert stop is not None
+    assert again is not None
+    assert (stop.reason, stop.urgent) == (Reason.LIMIT_SPENT, True)
+    assert (again.reason, again.urgent) == (Reason.LIMIT_DIFFERS, False)
+
+
+def planned(observed: Snapshot) -> Plan:
+    """What is planned once people were warned."""
+    chosen = plan(observed, observed.now)
+    while isinstance(chosen.change, Record) and isinstance(chosen.change.edit, edits.Warn):
+        observed = after(observed, chosen.change)
+        chosen = plan(observed, observed.now)
+    return chosen
+
+
+OFF = replace(MONTHLY, over_limit=OverLimit.DISABLE)
+SPENT = ledger(paused=Paused(Reason.OVER_LIMIT, NOW - HOUR), whole_life=True)
+
+
+def test_a_key_goes_off_if_the_target_wants_that_and_only_by_a_listing() -> None:
+    observed = seen(key(A, 20.0), book=ledger(), settings=OFF)
+    off = the_edit(planned(observed), edits.SetPaused).paused
+    assert off == Paused(Reason.OVER_LIMIT, NOW)
+    change = the_change(planned(replace(observed, stored=snapshot(SPENT).stored)), SwitchOff)
+    assert change.claim.key == A
+    for other in (
+        replace(observed, listing=None, looks=looks(key(A, 20.0))),
+        seen(key(A, 20.0), book=ledger(), settings=MONTHLY),
+        seen(key(A, 19.9), book=ledger(), settings=OFF),
+    ):
+        assert planned(other).change is None
+
+
+def test_an_old_key_in_its_grace_period_is_stopped_and_not_disabled() -> None:
+    book = replace(SPENT, retiring=(retiring(B, since=NOW - MINUTE),))
+    observed = seen(key(A, 12.0, disabled=True), key(B, 8.0), book=book, settings=OFF)
+    change = the_change(planned(observed), SetLimit)
+    assert (change.key, change.limit.amount) == (B, 8.0)
+
+
+@pytest.mark.parametrize(
+    ("settings", "now", "listed"),
+    [
+        (OFF, FIRST, False),
+        (OFF, FIRST + MINUTE, True),
+        (replace(OFF, limit=30.0), NOW, True),
+        (MONTHLY, NOW, False),
+    ],
+    ids=["by the clock", "by a listing after the reset", "a higher limit", "another setting"],
+)
+def test_it_is_on_again_as_soon_as_the_target_may_spend(
+    settings: KeySettings, now: datetime, *, listed: bool
+) -> None:
+    observed = seen(key(A, 20.0, disabled=True), book=SPENT, settings=settings, now=now)
+    observed = observed if listed else replace(observed, listing=None)
+    assert the_edit(planned(observed), edits.SetPaused).paused is None
+
+
+def test_until_then_it_stays_off_whatever_a_listing_lacks() -> None:
+    observed = seen(key(A, 12.0, disabled=True), book=SPENT, settings=OFF)
+    asked = looks(key(A, 20.0, disabled=True))
+    for seen_now in (None, listing()):
+        chosen = planned(replace(observed, listing=seen_now, looks=asked))
+        assert (chosen.reason, chosen.change) == (Reason.OVER_LIMIT, None)
+    missing = replace(SPENT, retiring=(quarantined(B),))
+    observed = seen(key(A, 12.0, disabled=True), book=missing, settings=OFF)
+    assert planned(observed).reason is Reason.OVER_LIMIT
+
+
+def test_a_key_that_keeps_its_limit_is_left_as_it_is_and_counts_for_nothing() -> None:
+    kept = replace(ledger(served=served(limit_kept=True)), retiring=(retiring(B, limit_kept=True),))
+    for settings in (MONTHLY, OFF, replace(OFF, limit=0.0)):
+        assert (
+            planned(seen(key(A, 99.0, None), key(B, 8.0, 9.0), book=kept, settings=settings)).change
+            is None
+        )
+    rotated = replace(kept, served=served(), whole_life=True)
+    assert changes(seen(key(A, 19.0), key(B, 99.0, None), book=rotated)) == {}
+    assert changes(seen(key(A, 19.0, 5.0), key(B, 99.0, None), book=rotated)) == {A: 20.0}
+    back = replace(kept, retiring=(retiring(B),))
+    assert changes(seen(key(A, 99.0, None), key(B, 3.0), book=back)) == {}
+
+
+@pytest.mark.parametrize(
+    ("settings", "old", "limit"),
+    [
+        (MONTHLY, key(A, 99.0, None), 20.0),
+        (MONTHLY, key(A, 99.0, 100.0), 20.0),
+        (FOR_LIFE, key(A, 99.0, None, limit_reset=None), 20.0),
+        (FOR_LIFE, key(A, 15.0, 20.0, limit_reset=None, limit_remaining=5.0), 5.0),
+    ],
+)
+def test_its_successor_has_the_whole_limit_unless_its_own_was_for_life(
+    settings: KeySettings, old: IssuedKey, limit: float
+) -> None:
+    book = ledger(served=served(limit_kept=True))
+    new = new_key(snapshot(book, target=target(key=settings), looks=looks(old)), old)
+    assert new is not None
+    assert new.limit == limit
+
+
+def test_a_limit_that_is_to_be_set_hides_no_hold() -> None:
+    found = planned(seen(key(A, 5.0, limit=10.0), book=ledger(hold=HELD)))
+    assert isinstance(found.change, SetLimit)
+    assert [each.reason for each in found.findings] == [Reason.HELD]

@@ -1,0 +1,502 @@
+"""A new key is attached to what the old one was before anybody reads it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from functools import partial
+
+import pytest
+
+from rotator.core.account.attachments import Attachable, Attachment
+from rotator.core.account.keys import NewKey
+from rotator.core.life.plan import plan
+from rotator.core.memory.codec import encode_ledger
+from rotator.core.reasons import Reason
+from rotator.core.seen.demand import Demand, Rollback
+from rotator.core.target import KeySettings
+from rotator.engine.observing.attached import missing_rights
+from rotator.engine.observing.observe import observe
+from rotator.patience import EMERGENCY
+from tests.support.fakes.faults import Kind, nth
+from tests.unit.engine.harness import PATH, POLICY, Lab, target
+from tests.unit.engine.invariants import FIELD
+
+STRICT, OTHER = "2c5b0b8e-7d3c-4f0e-9a51-6d1f5a0c7e42", "7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
+LOOSE = "a99d4cbb-52e5-4b66-9f57-0b1f2f1d6f01"
+GUARDRAIL = Attachment(Attachable.GUARDRAIL, STRICT)
+LISTS = {Attachment(kind, f"{kind}-1") for kind in Attachable if kind.is_list}
+ALL: set[Attachment] = {GUARDRAIL, *LISTS}
+HOUR = timedelta(hours=1)
+NOW, LEAKED = Demand(), Demand(compromised=True)
+
+
+def adopted(*places: Attachment) -> Lab:
+    """Return a target whose key a person made and attached to some things; rotator knows the key."""
+    lab = Lab()
+    made = lab.account.make(NewKey("made long ago", limit=50.0, limit_reset="daily"))
+    lab.account.lists = {each: frozenset() for each in LISTS}
+    put(lab, made.key.hash, *places)
+    lab.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
+    lab.run()
+    return lab
+
+
+def put(lab: Lab, key: str, *places: Attachment) -> None:
+    """Let a person attach a key to some things, and to no others."""
+    take_out(lab, key)
+    for each in places:
+        if each.kind.is_list:
+            lab.account.lists[each] |= {key}
+        else:
+            lab.account.guardrails[key] = each.id
+
+
+def take_out(lab: Lab, key: str) -> None:
+    lab.account.guardrails.pop(key, None)
+    for place, listed in lab.account.lists.items():
+        lab.account.lists[place] = listed - {key}
+
+
+def served(lab: Lab) -> str:
+    found = lab.served_hash()
+    assert found is not None
+    return found
+
+
+def attached(lab: Lab, key: str | None = None) -> set[Attachment]:
+    """Return what a key is attached to, or else the served one."""
+    key, guardrails = key or served(lab), lab.account.guardrails
+    found = {Attachment(Attachable.GUARDRAIL, guardrails[key])} if key in guardrails else set()
+    return found | {place for place, listed in lab.account.lists.items() if key in listed}
+
+
+def leak(lab: Lab) -> None:
+    """Let an operator say that the target's keys leaked."""
+    lab.excused.update(lab.account.keys)
+    lab.run(demand=LEAKED)
+
+
+def findings(lab: Lab) -> set[Reason]:
+    """Return what `status` says of the target, in a process of its own."""
+    seen = observe(lab.another("status").context, lab.targets[0], may_read_values=False)
+    return {each.reason for each in plan(seen.snapshot).findings if each.attention}
+
+
+READS = tuple(f"{kind}s" for kind in Attachable)
+
+
+def fail(lab: Lab, *calls: str, kind: Kind = Kind.ERROR) -> None:
+    lab.faults.choose = lambda _, name, __: kind if name in calls else None
+
+
+def rotated() -> Lab:
+    """Return a target whose ledger knows what its key is attached to."""
+    lab = adopted(*ALL)
+    lab.run(demand=NOW)
+    lab.clock.advance(HOUR / 10)
+    return lab
+
+
+def test_while_nobody_knows_what_the_old_key_has_no_key_is_made() -> None:
+    lab = adopted(*ALL)
+    old = served(lab)
+    fail(lab, *READS)
+    report = lab.run(demand=NOW)
+    assert report.failure is not None
+    assert report.failure.reason is Reason.UNAVAILABLE
+    assert (served(lab), lab.account.minted) == (old, 1)
+
+
+def test_a_key_that_cannot_have_it_goes_and_the_old_one_stays() -> None:
+    lab = adopted(*ALL)
+    old = served(lab)
+    fail(lab, "attach", kind=Kind.REFUSED)
+    lab.run(demand=NOW)
+    lab.live(HOUR / 60)
+    assert served(lab) == old
+    ledger = lab.ledger()
+    assert ledger is not None
+    assert ledger.failure is not None
+    assert ledger.failure.reason is Reason.NOT_GUARDED
+    why, now = ledger.failure.detail, lab.clock.now()
+    assert lab.context.gate.refused_until(why, "another", now), "one tries for all"
+    lab.live(4 * HOUR)
+    assert not any(lab.account.accepts(each) for each in lab.account.keys if each != old)
+
+
+def test_a_leaked_key_is_replaced_at_once_and_the_new_one_gets_it_later() -> None:
+    lab = adopted(*ALL)
+    lab.run(demand=NOW)
+    old, began = served(lab), lab.clock.monotonic()
+    fail(lab, *READS, "attach")
+    leak(lab)
+    assert served(lab) != old
+    assert not lab.account.accepts(old)
+    assert lab.clock.monotonic() - began < 5.0
+    assert attached(lab) == set()
+    assert Reason.UNGUARDED in findings(lab)
+    lab.live(HOUR)
+    assert Reason.UNGUARDED in findings(lab)
+    lab.faults.choose = lambda *_: None
+    lab.live(2 * HOUR)
+    assert attached(lab) == ALL
+    assert Reason.UNGUARDED not in findings(lab)
+
+
+def test_a_process_that_starts_anew_tries_again_when_it_is_time() -> None:
+    lab = rotated()
+    fail(lab, *READS, "attach")
+    leak(lab)
+    lab.run()
+    lab.process.boot()
+    lab.run()
+    lab.faults.choose = lambda *_: None
+    wake_at = lab.next_wake()
+    assert wake_at is not None
+    assert wake_at - lab.clock.now() < HOUR / 10
+    lab.clock.advance(wake_at - lab.clock.now())
+    lab.run()
+    assert attached(lab) == ALL
+
+
+def test_what_somebody_deleted_meanwhile_is_not_asked_for_again() -> None:
+    lab = rotated()
+    fail(lab, *READS, "attach")
+    leak(lab)
+    gone = min(LISTS)
+    del lab.account.lists[gone]
+    lab.faults.choose = lambda *_: None
+    lab.live(2 * HOUR)
+    assert attached(lab) == ALL - {gone}
+    assert Reason.UNGUARDED not in findings(lab)
+
+
+def note(times: dict[str, float], lab: Lab, key: str) -> None:
+    times[key] = lab.clock.monotonic()
+
+
+def test_a_hanging_service_costs_an_emergency_three_seconds_and_no_other_call() -> None:
+    took, others = list[float](), list[list[str]]()
+    about = {"audit.append", *(f"openrouter.{each}" for each in (*READS, "attach"))}
+    for hangs in (False, True):
+        lab = rotated()
+        lab.account.hangs, began = hangs, lab.clock.monotonic()
+        old, before = served(lab), len(lab.faults.calls)
+        off = dict[str, float]()
+        lab.account.on_disable = partial(note, off, lab)
+        leak(lab)
+        took.append(off[old] - began)
+        others.append([each for each in lab.faults.calls[before:] if each not in about])
+    assert others[0] == others[1]
+    assert took[1] - took[0] <= EMERGENCY
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_a_failing_service_holds_up_nobody_who_had_nothing_there(hangs: bool) -> None:
+    lab = adopted()
+    lab.run(demand=NOW)
+    lab.live(3 * HOUR)
+    old, began, lab.account.hangs = served(lab), lab.clock.monotonic(), hangs
+    if not hangs:
+        fail(lab, *READS)
+    lab.run(demand=NOW)
+    assert served(lab) != old
+    assert lab.clock.monotonic() - began < 15.0
+    put(lab, served(lab), *ALL)
+    lab.account.hangs, lab.faults.choose = False, lambda *_: None
+    lab.run(demand=NOW)
+    lab.live(2 * HOUR)
+    assert attached(lab) == ALL, "what came meanwhile is made up for"
+
+
+def test_what_nobody_knew_in_an_emergency_is_made_up_for_as_well() -> None:
+    lab = adopted(*ALL)
+    fail(lab, *READS)
+    leak(lab)
+    assert attached(lab) == set()
+    lab.process.boot()  # the command has ended, and the daemon was not there
+    lab.faults.choose = lambda *_: None
+    lab.live(HOUR)
+    assert attached(lab) == ALL
+
+
+def test_a_key_that_was_deleted_leaves_all_that_to_the_next() -> None:
+    lab = adopted(*ALL)
+    lab.run(demand=NOW)
+    gone = served(lab)
+    lab.excused.add(gone)
+    take_out(lab, gone)
+    del lab.account.keys[gone]
+    lab.live(HOUR)
+    assert lab.account.accepts(served(lab))
+    assert attached(lab) == ALL
+
+
+def test_a_rollback_serves_no_key_with_less() -> None:
+    lab = adopted()
+    old = served(lab)
+    put(lab, old, *ALL)
+    lab.run(demand=NOW)
+    take_out(lab, old)
+    lab.run(demand=Demand(rollback=Rollback(old)))
+    assert (served(lab), attached(lab)) == (old, ALL)
+
+
+def test_without_the_right_a_known_attachment_is_not_lost_and_else_all_is_as_before() -> None:
+    known, unknown = adopted(*ALL), adopted(*ALL)
+    known.run(demand=NOW)
+    for lab in (known, unknown):
+        old = served(lab)
+        lab.account.withheld.add(Attachable.PROVIDER_KEY)
+        lab.process.boot()
+        lab.run(demand=NOW)
+        assert (served(lab) == old) is (lab is known)
+        assert "lacks a right" in (missing_rights(lab.context) or "")
+
+
+def test_a_key_that_says_itself_that_it_has_a_guardrail_is_not_replaced_without() -> None:
+    lab = adopted(GUARDRAIL)
+    old = served(lab)
+    lab.account.withheld.add(Attachable.GUARDRAIL)
+    lab.run(demand=NOW)
+    assert served(lab) == old
+    lab.account.withheld.clear()
+    lab.live(2 * HOUR)
+    lab.run(demand=NOW)
+    assert served(lab) != old
+    assert attached(lab) == {GUARDRAIL}
+
+
+def test_an_undisturbed_rotation_needs_one_reading_and_one_after_it() -> None:
+    lab = rotated()
+    lab.live(2 * HOUR)
+    before = len(lab.faults.calls)
+    lab.run(demand=NOW)
+    assert findings(lab) == set()
+    lab.clock.advance(HOUR / 60)
+    lab.live(3 * HOUR)
+    calls = lab.faults.calls[before:]
+    assert calls.count("openrouter.attach") == len(ALL)
+    assert calls.count("openrouter.guardrails") == 2
+
+
+def test_a_list_that_loses_the_key_each_time_is_written_once_for_each_reading() -> None:
+    lab = rotated()
+    take_out(lab, served(lab))
+    before, lab.account.attach = len(lab.faults.calls), lambda *_: None  # type: ignore[method-assign]
+    lab.live(3 * HOUR)
+    tries = lab.faults.calls[before:].count("openrouter.attach")
+    assert 0 < tries <= 3 * len(LISTS)
+
+
+def test_who_uses_none_pays_one_reading_for_each_minute_with_rotations() -> None:
+    lab = adopted()
+    lab.live(5 * HOUR)
+    assert "openrouter.guardrails" not in lab.faults.calls
+    for _ in range(3):
+        lab.run(demand=NOW)
+        lab.clock.advance(HOUR / 4)
+    lab.live(5 * HOUR)
+    assert lab.faults.calls.count("openrouter.guardrails") == 3
+    ledger = lab.ledger()
+    assert ledger is not None
+    assert not {"attached", "unguarded"} & encode_ledger(ledger)["served"].keys()
+
+
+def test_the_first_attachment_of_an_account_is_not_missed() -> None:
+    lab = adopted()
+    lab.run(demand=NOW)
+    lab.clock.advance(HOUR / 20)
+    put(lab, served(lab), *ALL)
+    lab.run(demand=NOW)
+    assert attached(lab) == ALL
+
+
+def test_what_was_read_before_a_key_was_there_says_nothing_of_it() -> None:
+    lab = adopted()
+    lab.run(demand=NOW)
+    made = lab.account.make(NewKey("pasted", limit=5.0))
+    put(lab, made.key.hash, *ALL)
+    lab.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
+    lab.run(demand=NOW)
+    assert served(lab) != made.key.hash
+    assert attached(lab) == ALL
+
+
+def test_after_a_leak_the_new_key_has_the_place_of_the_old_one_on_a_full_list() -> None:
+    lab = rotated()
+    lab.clock.advance(HOUR)
+    others = {lab.account.make(NewKey(f"by hand {number}")).key.hash for number in range(98)}
+    for place, listed in lab.account.lists.items():
+        lab.account.lists[place] = listed | others
+    leak(lab)
+    lab.clock.advance(timedelta(minutes=15))
+    lab.run(full=True)
+    lab.run()
+    assert attached(lab) == ALL
+
+
+def test_what_a_person_took_away_or_gave_stays_so() -> None:
+    lab = adopted(*ALL)
+    old = served(lab)
+    lab.run(demand=NOW)
+    take_out(lab, served(lab))
+    lab.live(3 * HOUR)
+    assert attached(lab) == LISTS, "while the old key is on a list, the new one belongs there, too"
+    for each in (old, served(lab)):
+        take_out(lab, each)
+    lab.live(3 * HOUR)
+    lab.run(demand=NOW)
+    assert attached(lab) == set()
+    lab.account.guardrails[served(lab)] = OTHER
+    lab.clock.advance(2 * HOUR)
+    lab.run(demand=NOW)
+    assert attached(lab) == {replace(GUARDRAIL, id=OTHER)}
+
+
+def test_an_old_key_leaves_its_lists_when_it_is_disabled() -> None:
+    lab = adopted(*ALL)
+    for _ in range(3):
+        lab.run(demand=NOW)
+        lab.live(12 * HOUR)
+    on_lists = set().union(*lab.account.lists.values())
+    assert served(lab) in on_lists
+    assert all(lab.account.accepts(each) for each in on_lists)
+
+
+def test_an_old_key_that_is_pasted_back_gets_all_that_again() -> None:
+    lab = adopted(*ALL)
+    lab.run(demand=NOW)
+    old, before = served(lab), lab.vault.current(PATH)
+    assert before is not None
+    lab.run(demand=NOW)
+    lab.live(2 * HOUR)
+    assert attached(lab, old) == {GUARDRAIL}, "it is disabled, and waits to be deleted"
+    lab.excused.add(old)
+    lab.vault.put(PATH, before)
+    lab.live(HOUR)
+    assert (served(lab), attached(lab)) == (old, ALL)
+
+
+def test_a_first_key_has_the_configured_one_and_a_later_one_what_a_person_gave() -> None:
+    lab = Lab(targets=(target(key=KeySettings(limit=5.0, limit_reset="daily", guardrail=STRICT)),))
+    lab.vault.on_write = lambda _: None
+    lab.run()
+    assert attached(lab) == {GUARDRAIL}
+    lab.account.guardrails[served(lab)] = OTHER
+    lab.run(demand=NOW)
+    assert attached(lab) == {replace(GUARDRAIL, id=OTHER)}
+
+
+def configured(guardrail: str | None, lab: Lab | None = None) -> Lab:
+    """Return a target for whose keys a guardrail is configured, or change that of one that is there."""
+    key = KeySettings(limit=5.0, limit_reset="daily", guardrail=guardrail)
+    soon = replace(POLICY, grace=HOUR / 10, quarantine=HOUR / 10)
+    if lab is None:
+        lab = Lab(targets=(target(key=key, policy=soon),))
+        lab.vault.on_write = lambda _: None
+    lab.targets = (target(key=key, policy=soon),)
+    lab.run()
+    return lab
+
+
+@pytest.mark.parametrize(("old", "new"), [(STRICT, OTHER), (STRICT, ""), ("", OTHER)])
+def test_a_changed_configuration_reaches_the_key_that_is_there_once(old: str, new: str) -> None:
+    lab = configured(old)
+    key, before = served(lab), len(lab.faults.calls)
+    configured(new, lab)
+    wanted = {replace(GUARDRAIL, id=new)} if new else set()
+    assert (served(lab), attached(lab)) == (key, wanted)
+    lab.live(3 * HOUR)
+    calls = lab.faults.calls[before:]
+    assert calls.count("openrouter.attach") + calls.count("openrouter.detach") == 1
+    lab.run(demand=NOW)
+    assert served(lab) != key
+    assert attached(lab) == wanted
+    configured(old, lab)
+    assert attached(lab) == ({replace(GUARDRAIL, id=old)} if old else set()), "and back"
+    assert not [each for _, each in lab.trail.lines if each.name == "target.attention"]
+
+
+def test_a_key_keeps_its_guardrail_while_the_configuration_says_nothing_of_it() -> None:
+    lab = configured(STRICT)
+    configured(None, lab)
+    lab.run(demand=NOW)
+    lab.live(3 * HOUR)
+    assert attached(lab) == {GUARDRAIL}
+    configured("", lab)
+    lab.run(demand=NOW)
+    assert attached(lab) == set()
+    ledger = lab.ledger()
+    assert ledger is not None
+    assert "guardrail" not in encode_ledger(ledger)["served"], "older releases can read it"
+
+
+@pytest.mark.parametrize(("by_hand", "after"), [("", OTHER), (LOOSE, LOOSE)])
+def test_what_a_person_does_to_a_configured_guardrail_counts(by_hand: str, after: str) -> None:
+    lab = configured(STRICT)
+    wanted = {replace(GUARDRAIL, id=by_hand)} if by_hand else set()
+    put(lab, served(lab), *wanted)
+    lab.live(3 * HOUR)
+    assert attached(lab) == wanted
+    lab.run(demand=NOW)
+    lab.live(3 * HOUR)
+    ledger = lab.ledger()
+    assert ledger is not None
+    assert not ledger.retiring
+    assert attached(lab) == wanted, "the next key is as the old one"
+    configured(OTHER, lab)
+    assert attached(lab) == {replace(GUARDRAIL, id=after)}
+
+
+@pytest.mark.parametrize("kind", list(Kind))
+def test_no_fault_keeps_a_changed_configuration_from_the_key(kind: Kind) -> None:
+    lab = configured(STRICT)
+    before = len(lab.faults.calls)
+    configured(OTHER, lab)
+    for number in range(1, len(lab.faults.calls) - before + 1):
+        lab = configured(STRICT)
+        key = served(lab)
+        lab.faults.plan[len(lab.faults.calls) + number] = kind
+        configured(OTHER, lab)
+        lab.live(2 * HOUR)
+        assert (served(lab), attached(lab)) == (key, {replace(GUARDRAIL, id=OTHER)}), number
+
+
+def test_a_configured_guardrail_that_cannot_be_given_is_tried_again_and_told() -> None:
+    lab = configured(STRICT)
+    lab.account.withheld.add(Attachable.GUARDRAIL)
+    configured(OTHER, lab)
+    assert attached(lab) == {GUARDRAIL}
+    assert Reason.UNGUARDED in findings(lab)
+    tries = lab.faults.calls.count("openrouter.guardrails")
+    lab.live(HOUR / 2)
+    assert lab.faults.calls.count("openrouter.guardrails") - tries < 10
+    lab.account.withheld.clear()
+    lab.live(3 * HOUR)
+    assert attached(lab) == {replace(GUARDRAIL, id=OTHER)}
+    assert Reason.UNGUARDED not in findings(lab)
+
+
+def test_in_another_workspace_the_configured_one_counts() -> None:
+    lab = adopted(GUARDRAIL)
+    lab.account.workspaces = {"there"}
+    key = replace(lab.targets[0].key, workspace_id="there", guardrail=OTHER)
+    lab.targets = (replace(lab.targets[0], key=key),)
+    lab.run(demand=NOW)
+    assert attached(lab) == {replace(GUARDRAIL, id=OTHER)}
+
+
+def test_a_death_after_the_publish_is_made_up_for() -> None:
+    lab = adopted(*ALL)
+    lab.run(demand=NOW)
+    lab.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
+    leak(lab)
+    lab.faults.choose = lambda *_: None
+    lab.live(HOUR)
+    ledger = lab.ledger()
+    assert ledger is not None
+    assert ledger.served is not None
+    assert (set(ledger.served.attached), ledger.served.unguarded) == (ALL, False)
+    assert attached(lab) == ALL

@@ -1,0 +1,127 @@
+"""Ten processes replace keys of one list while a person edits it, over HTTP."""
+
+from __future__ import annotations
+
+import itertools
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta
+from threading import Barrier, Event
+from typing import Any
+
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
+from rotator.core.account.keys import NewKey
+from rotator.core.seen.demand import Demand
+from rotator.core.seen.snapshot import Identity, Settings
+from rotator.engine.context import Context, Fleet
+from rotator.engine.gate import Gate
+from rotator.engine.resync import resync
+from rotator.secret import Secret
+from sandbox.openrouter import LISTS, OpenRouterAccount
+from sandbox.server import Sandbox
+from tests.support.fakes.audit import FakeAudit, FakeTrail
+from tests.support.fakes.faults import Faults
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
+from tests.unit.engine.harness import CLAIM_TIMEOUT, INSTALLATION, PATH, target
+from tests.unit.engine.invariants import FIELD
+
+PROCESSES, ROTATIONS = 10, 2
+
+
+class Clock(SystemClock):
+    """The real one, until a test moves it on."""
+
+    ahead = timedelta()
+
+    def now(self) -> datetime:
+        return super().now() + self.ahead
+
+    def monotonic(self) -> float:
+        return super().monotonic() + self.ahead.total_seconds()
+
+
+class Process:
+    """A process with a client and a target of its own, whose key a person made."""
+
+    def __init__(self, sandbox: Sandbox, clock: Clock, name: str) -> None:
+        self.targets = (target(name),)
+        self.vault, faults = FakeVault(clock.now), Faults(clock.now, clock.sleep)
+        settings = OpenRouterSettings(base_url=sandbox.openrouter_url)
+        self.issuer = OpenRouterIssuer(settings, lambda: Secret(sandbox.management_key), clock)
+        draws = itertools.count(1)
+        self.context = Context(
+            clock=clock,
+            issuer=self.issuer,
+            secrets=FakeSecrets(self.vault, faults),
+            ledgers=FakeLedgers(self.vault, faults),
+            audit=FakeAudit(FakeTrail(clock.now), faults),
+            identity=Identity("test", INSTALLATION, name, None, None),
+            settings=Settings(CLAIM_TIMEOUT, timedelta(days=7), 3),
+            gate=Gate(clock, 6000),
+            draw=lambda: f"{name}{next(draws):015x}",
+            current=lambda each: each,
+            fleet=Fleet(self.targets),
+        )
+        made = self.issuer.create(NewKey("made by hand", limit=5.0, limit_reset="daily"))
+        self.vault.put(PATH, {FIELD: made.secret.reveal()})
+
+    def run(self, demand: Demand | None = None) -> None:
+        resync(self.context, self.targets, demand=lambda _: demand)
+
+    def served(self) -> str:
+        return Secret((self.vault.current(PATH) or {})[FIELD]).sha256()
+
+
+@pytest.mark.parametrize("path", list(LISTS))
+def test_no_key_is_missing_after_the_next_listing_and_no_list_was_ever_empty(
+    path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock, lists, change = Clock(), list[Any](), OpenRouterAccount.change_list
+
+    def noted(*call: Any) -> dict[str, Any]:
+        answer = change(*call)
+        lists.append(answer["data"][LISTS[path]])
+        return answer
+
+    monkeypatch.setattr(OpenRouterAccount, "change_list", noted)
+    with Sandbox(with_vault=False, now=clock.now) as sandbox:
+        processes = [Process(sandbox, clock, f"{number:x}") for number in range(PROCESSES)]
+        theirs = [processes[0].issuer.create(NewKey("of a person")).key.hash for _ in range(2)]
+        first = [each.served() for each in processes]
+        place = sandbox.account.add_list(path, theirs[0], *first)
+        begin, done = Barrier(PROCESSES), Event()
+
+        def rotate(process: Process) -> None:
+            process.run()
+            begin.wait(60)
+            for _ in range(ROTATIONS):
+                process.run(Demand())
+
+        def edit() -> None:
+            """Save a page of the console again and again that was loaded a moment ago."""
+            while not done.is_set():
+                shown = {*(sandbox.account.listed_in(path, place) or ())}
+                done.wait(0.02)
+                body = {LISTS[path]: sorted(shown ^ {theirs[1]})}
+                sandbox.account.change_list(path, f"Bearer {sandbox.management_key}", place, body)
+
+        with ThreadPoolExecutor(PROCESSES + 1) as pool:
+            person = pool.submit(edit)
+            try:
+                list(pool.map(rotate, processes))
+            finally:
+                done.set()
+            person.result()
+        clock.ahead += timedelta(minutes=10)
+        for each in processes:
+            each.run()
+        listed = sandbox.account.listed_in(path, place) or []
+        for each in processes:
+            each.issuer.close()
+
+    served = {each.served() for each in processes}
+    assert served.isdisjoint(first)
+    assert {theirs[0], *served} <= {*listed}
+    assert all(lists)

@@ -1,0 +1,131 @@
+"""Services hear of each new key, and an old key stays until a hook agrees."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+
+import pytest
+
+from rotator.cli.show.overview import Row
+from rotator.cli.show.status import what_of
+from rotator.core.life.plan import plan
+from rotator.core.life.view import view
+from rotator.core.reasons import Reason
+from rotator.core.seen.demand import Demand
+from rotator.core.target import HookEvent, KeySettings
+from rotator.engine.commands import Verdict
+from rotator.engine.observing.observe import observe
+from rotator.errors import Transient
+from tests.unit.engine.harness import POLICY, Lab, command
+
+LIFE = timedelta(hours=26)
+"""Two rotations, and the end of the first old key."""
+
+
+@dataclass
+class Heard:
+    """Hooks of a test, which fail while it says so."""
+
+    on: frozenset[HookEvent] = frozenset(HookEvent)
+    fail: frozenset[HookEvent] = frozenset()
+    calls: list[tuple[HookEvent, str]] = field(default_factory=list)
+
+    def events(self, target: str) -> frozenset[HookEvent]:
+        del target
+        return self.on
+
+    def run(self, event: HookEvent, target: str, facts: Mapping[str, str]) -> None:
+        assert (target, facts["target"]) == ("app", "app")
+        if event in self.fail:
+            raise Transient("hook", "restart", "exit code 1")
+        self.calls.append((event, facts["key"]))
+
+
+def lab_with(heard: Heard) -> Lab:
+    lab = Lab()
+    lab.process.context = replace(lab.context, hooks=heard)
+    return lab
+
+
+def published(lab: Lab) -> list[str | None]:
+    """Return the keys that were published, in order."""
+    events = lab.trail.events("secret.publish")
+    return [each.key_hash for each in events if each.result is not None]
+
+
+def test_each_new_key_is_announced_once_and_each_old_one_before_it_goes() -> None:
+    heard = Heard()
+    lab = lab_with(heard)
+    lab.live(LIFE)
+    lab.come_to_rest()
+    news = [key for event, key in heard.calls if event is HookEvent.PUBLISHED]
+    assert news == published(lab)
+    assert len(news) > 2
+    gone = [key for event, key in heard.calls if event is HookEvent.BEFORE_DISABLE]
+    assert gone == news[: len(gone)]
+    assert gone
+
+
+@pytest.mark.parametrize("event", HookEvent)
+def test_an_old_key_stays_until_the_hook_succeeds(event: HookEvent) -> None:
+    heard = Heard(fail=frozenset({event}))
+    lab = lab_with(heard)
+    lab.live(LIFE)
+    assert all(lab.account.accepts(each or "") for each in published(lab))
+    ledger = lab.ledger()
+    assert ledger is not None
+    assert ledger.failure is not None
+    assert ledger.failure.reason is Reason.HOOK_FAILED
+    heard.fail = frozenset()
+    lab.come_to_rest()
+    assert heard.calls
+
+
+def test_who_rotates_by_hand_hears_of_a_hook_that_failed() -> None:
+    lab = lab_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
+    outcome = command(lab.context, lab.targets[0]).rotate(Demand(named=True))
+    assert outcome.verdict is Verdict.ROTATED
+    assert "A hook failed" in outcome.detail
+    assert "exit code 1" in outcome.detail
+
+
+def test_the_plan_says_that_a_failed_hook_runs_again() -> None:
+    lab = lab_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
+    lab.run()
+    lab.clock.advance(timedelta(minutes=1))
+    snapshot = observe(lab.context, lab.targets[0], may_read_values=False).snapshot
+    chosen = plan(snapshot)
+    row = Row(view(snapshot, chosen), chosen)
+    assert what_of(row) == "run the hooks (not_announced)"
+
+
+def test_a_hook_that_always_fails_does_not_stop_rotations() -> None:
+    lab = lab_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
+    lab.targets = (replace(lab.targets[0], key=KeySettings(expires_in=timedelta(hours=20))),)
+    lab.live(timedelta(days=3))
+    assert lab.account.accepts(lab.served_hash() or "")
+    assert len(published(lab)) >= 5
+
+
+def test_a_leaked_key_does_not_wait_for_a_hook() -> None:
+    heard = Heard(fail=frozenset(HookEvent))
+    lab = lab_with(heard)
+    lab.run(full=True)
+    leaked = lab.served_hash() or ""
+    lab.excused.add(leaked)
+    outcome = command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    assert outcome.new is not None
+    assert not lab.account.accepts(leaked)
+
+
+def test_keys_from_before_the_hooks_are_old_news() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    heard = Heard()
+    lab.process.context = replace(lab.context, hooks=heard)
+    lab.live(POLICY.grace)
+    assert not heard.calls
+    assert command(lab.context, lab.targets[0]).rotate(Demand()).new == lab.served_hash()
+    assert heard.calls == [(HookEvent.PUBLISHED, lab.served_hash())]

@@ -1,0 +1,369 @@
+"""A key that leaked never works again, whoever else has it, and whatever is under way.
+
+`Promises.before_enable` watches for that in all tests of the engine and in every simulated life. Here are
+the ways in which it once worked again.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.reasons import Reason
+from rotator.core.seen.demand import Demand
+from rotator.core.target import Access, AfterDeadline, SecretRef
+from rotator.engine.commands import Verdict
+from rotator.engine.reconcile import reconcile
+from tests.support.fakes.faults import Kind, ProcessDeath, nth
+from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.invariants import FIELD
+
+SEARCH = "secret/search"
+HOUR = timedelta(hours=1)
+
+
+def sharing() -> tuple[Lab, str]:
+    """Return two targets, app and search, that serve one key."""
+    policy = replace(POLICY, drain=replace(POLICY.drain, then=AfterDeadline.DISABLE))
+    lab = Lab(targets=(target(policy=policy),))
+    lab.run(full=True)
+    key = lab.served_hash() or ""
+    lab.vault.put(SEARCH, {FIELD: value_in(lab)})
+    lab.targets = (*lab.targets, target("search", path=SEARCH, policy=policy))
+    lab.run(full=True)
+    return lab, key
+
+
+def value_in(lab: Lab) -> str:
+    return str((lab.vault.current(PATH) or {})[FIELD])
+
+
+def let(lab: Lab, name: str, access: Access) -> None:
+    """Suspend or resume a target, and let the daemon see it."""
+    lab.targets = tuple(
+        replace(each, access=access) if each.name == name else each for each in lab.targets
+    )
+    lab.run(full=True)
+
+
+def put_back() -> tuple[Lab, str]:
+    """Return a life in which a deployment has put an old key back that rotator had disabled."""
+    lab = Lab()
+    lab.run(full=True)
+    old, value = lab.served_hash() or "", value_in(lab)
+    lab.run(demand=Demand())
+    lab.live(1.5 * HOUR)
+    assert not lab.account.accepts(old), "it is in quarantine"
+    lab.excused.update(lab.account.keys)
+    lab.vault.put(PATH, {"OTHER": "stays", FIELD: value})
+    return lab, old
+
+
+def test_an_emergency_does_not_enable_the_key_that_it_is_about() -> None:
+    lab, leaked = put_back()
+    enabled: list[str] = []
+    lab.account.on_enable = enabled.append
+    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    assert leaked not in enabled
+
+
+def test_a_key_that_leaked_from_one_target_is_not_enabled_for_another() -> None:
+    lab, leaked = sharing()
+    lab.excused.add(leaked)
+    let(lab, "search", Access.SUSPENDED)
+    lab.run(demand=Demand(compromised=True))  # and the command ends here: it never comes to search
+    lab.live(timedelta(minutes=10))
+    assert not lab.account.accepts(leaked)
+    let(lab, "search", Access.ACTIVE)
+    assert not lab.account.accepts(leaked)
+    assert lab.account.accepts(lab.served_hash(SEARCH) or "")
+
+
+def test_a_finished_emergency_leaves_the_key_off_for_a_suspended_target_too() -> None:
+    lab, leaked = sharing()
+    lab.excused.add(leaked)
+    let(lab, "search", Access.SUSPENDED)
+    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    let(lab, "search", Access.ACTIVE)
+    assert not lab.account.accepts(leaked)
+    assert lab.account.accepts(lab.served_hash(SEARCH) or "")
+
+
+def test_a_rollback_without_a_name_does_not_choose_a_key_that_leaked_from_another_target() -> None:
+    lab, leaked = sharing()
+    for number, each in enumerate(lab.targets):
+        command(lab.another(f"cli{number}").context, each).rotate(Demand())
+    lab.excused.update(lab.account.keys)
+    lab.live(1.5 * HOUR)
+    assert not lab.account.accepts(leaked), "nobody used it any more"
+    command(lab.context, lab.targets[1]).rotate(Demand(compromised=True))
+    command(lab.context, lab.targets[0]).roll_back(None)
+    assert not lab.account.accepts(leaked)
+
+
+def test_a_key_that_a_person_disabled_stays_off_after_a_suspension() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    key = lab.served_hash() or ""
+    lab.excused.add(key)
+    lab.account.set_disabled(key, disabled=True)  # in the console, because it leaked
+    let(lab, "app", Access.SUSPENDED)
+    lab.clock.advance(HOUR)
+    let(lab, "app", Access.ACTIVE)
+    assert not lab.account.accepts(key)
+
+
+def test_a_rollback_that_fails_leaves_no_leaked_key_on() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    leaked = lab.served_hash() or ""
+    lab.excused.add(leaked)
+    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    lab.excused.update(lab.account.keys)
+    lab.faults.choose = lambda service, name, _acts: (
+        Kind.REFUSED if (service, name) == ("vault", "write") else None
+    )
+    command(lab.context, lab.targets[0], limit=60.0).roll_back(leaked)
+    lab.faults.choose = lambda *_: None
+    lab.live(timedelta(minutes=10))
+    assert not lab.account.accepts(leaked), "no application ever got it back"
+
+
+def test_an_enable_that_lands_late_leaves_no_leaked_key_on() -> None:
+    lab, leaked = put_back()
+    lab.faults.choose = lambda _service, name, _acts: Kind.LATE if name == "enable" else None
+    lab.run()  # the daemon enables the key, and the call is under way for five seconds
+    lab.faults.choose = lambda *_: None
+    command(lab.another("cli").context, lab.targets[0]).rotate(Demand(compromised=True))
+    lab.excused.update(lab.account.keys)
+    lab.live(12 * HOUR)
+    assert not lab.account.accepts(leaked)
+
+
+def test_a_leaked_key_that_a_person_enables_goes_off_again_though_the_first_try_is_lost() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    leaked = lab.served_hash() or ""
+    lab.excused.add(leaked)
+    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    lab.account.change(leaked, disabled=False)
+    lab.faults.choose = lambda _service, name, _acts: Kind.DIE_BEFORE if name == "disable" else None
+    lab.run(full=True)
+    lab.faults.choose = lambda *_: None
+    lab.clock.sleep(lab.context.settings.claim_timeout.total_seconds() + 5)
+    reconcile(lab.context, lab.targets[0])  # without a listing, it has only the ledger's word
+    assert not lab.account.accepts(leaked)
+
+
+@pytest.mark.parametrize("call", ["list_ledgers", "append"])
+def test_a_process_that_stood_still_does_not_enable_a_key_that_leaked_meanwhile(call: str) -> None:
+    lab = Lab()
+    lab.run(full=True)
+    leaked = lab.served_hash() or ""
+    lab.excused.add(leaked)
+    let(lab, "app", Access.SUSPENDED)
+    enabled: list[str] = []
+    lab.account.on_enable = enabled.append
+
+    def stands_still(_service: str, name: str, _acts: bool) -> Kind | None:
+        is_next = call == "append" and lab.faults.calls[-2] != "vault.write_ledger"
+        ledger = lab.ledger()
+        if ledger and not ledger.paused and name == call and (is_next or call != "append"):
+            lab.faults.choose = lambda *_: None
+            return Kind.SLOW
+        return None
+
+    def meanwhile(seconds: float) -> None:
+        command(lab.another("cli").context, lab.targets[0]).rotate(Demand(compromised=True))
+        lab.clock.sleep(seconds)
+
+    lab.faults.choose, lab.faults.sleep = stands_still, meanwhile
+    let(lab, "app", Access.ACTIVE)
+    assert lab.served_hash() != leaked, "the emergency came in between"
+    assert not enabled
+
+
+def test_a_key_is_not_enabled_for_a_moment_before_its_target_is_suspended_again() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    let(lab, "app", Access.SUSPENDED)
+    lab.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "enable" else None
+    let(lab, "app", Access.ACTIVE)  # the ledger says so, but OpenRouter refuses
+    lab.faults.choose = lambda *_: None
+    enabled: list[str] = []
+    lab.account.on_enable = enabled.append
+    let(lab, "app", Access.SUSPENDED)
+    assert not enabled
+
+
+def test_an_old_key_keeps_the_grace_of_the_target_that_served_it_last() -> None:
+    lab, key = sharing()
+    command(lab.another("first").context, lab.targets[0]).rotate(Demand())
+    lab.live(5.5 * HOUR)
+    assert lab.served_hash(SEARCH) == key
+    command(lab.another("second").context, lab.targets[1]).rotate(Demand())
+    lab.live(timedelta(minutes=10))
+    assert lab.account.accepts(key), "search's applications have an hour to take the new one"
+    lab.live(12 * HOUR)
+    assert not lab.account.accepts(key)
+
+
+def leaked_from_search() -> tuple[Lab, str]:
+    """Return a life in which a former key of both targets leaked, as a person said for search."""
+    lab, leaked = sharing()
+    for number, each in enumerate(lab.targets):
+        command(lab.another(f"cli{number}").context, each).rotate(Demand())
+    lab.excused.update(lab.account.keys)
+    command(lab.another("emergency").context, lab.targets[1]).rotate(Demand(compromised=True))
+    return lab, leaked
+
+
+def test_an_emergency_writes_its_word_into_every_ledger_that_knows_the_key() -> None:
+    lab, leaked = leaked_from_search()
+    for name in ("app", "search"):
+        book = lab.ledger(name)
+        entry = book.entry(leaked) if book is not None else None
+        assert entry is not None
+        assert entry.compromised
+
+
+def test_a_person_who_names_a_leaked_key_gets_it_back_whoever_else_had_it() -> None:
+    lab, leaked = leaked_from_search()
+    assert not lab.account.accepts(leaked)
+    outcome = command(lab.another("back").context, lab.targets[0]).roll_back(leaked)
+    assert outcome.verdict is Verdict.ROLLED_BACK, outcome
+    lab.live(2 * HOUR)
+    assert lab.served_hash() == leaked
+    assert lab.account.accepts(leaked)
+
+
+def test_a_key_that_a_person_wanted_back_does_not_leak_again_by_what_a_daemon_remembers() -> None:
+    lab = Lab(targets=(target(), target("search", path=SEARCH)))
+    lab.vault.put(SEARCH, {"OTHER": "stays"})
+    lab.run(full=True)
+    key, value = lab.served_hash() or "", value_in(lab)
+    lab.excused.add(key)
+    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    lab.run(full=True)
+    command(lab.another("back").context, lab.targets[0]).roll_back(key)
+    lab.vault.put(SEARCH, {FIELD: value})
+    reconcile(lab.context, lab.targets[1])  # it has not looked at app since
+    assert lab.account.accepts(key)
+    assert lab.served_hash(SEARCH) == key
+
+
+def test_who_does_not_know_the_other_targets_looks_at_them_before_a_key_is_enabled() -> None:
+    lab, leaked = sharing()
+    lab.excused.add(leaked)
+    let(lab, "search", Access.SUSPENDED)
+    lab.run(demand=Demand(compromised=True))
+    lab.live(timedelta(minutes=10))
+    lab.targets = (lab.targets[0], replace(lab.targets[1], access=Access.ACTIVE))
+    command(lab.another("cli").context, lab.targets[1]).follow_settings()
+    assert not lab.account.accepts(leaked)
+    assert lab.account.accepts(lab.served_hash(SEARCH) or "")
+
+
+def test_the_emergency_of_a_suspended_target_is_heard_everywhere_too() -> None:
+    """app had the key before, and a daemon that knows only app cannot ask search."""
+    lab, leaked = sharing()
+    lab.excused.add(leaked)
+    lab.run(demand=Demand())
+    lab.live(timedelta(minutes=10))
+    let(lab, "search", Access.SUSPENDED)
+    done = command(lab.another("cli").context, lab.targets[1]).rotate(Demand(compromised=True))
+    assert done.reason is Reason.SUSPENDED
+    book = lab.ledger()
+    entry = book.entry(leaked) if book is not None else None
+    assert entry is not None
+    assert entry.compromised
+
+
+def test_a_suspended_target_that_serves_the_key_hears_of_it_too() -> None:
+    """Once it may work again, a daemon that knows only this target must not enable the key."""
+    lab, leaked = sharing()
+    lab.excused.add(leaked)
+    let(lab, "app", Access.SUSPENDED)
+    let(lab, "search", Access.SUSPENDED)
+    command(lab.another("cli").context, lab.targets[1]).rotate(Demand(compromised=True))
+    book = lab.ledger()
+    assert book is not None
+    assert book.served is not None
+    assert book.served.compromised
+
+
+def test_a_rollback_tells_the_ledgers_of_other_configurations_too() -> None:
+    """Their daemon would disable the key again, under the application that got it back."""
+    lab, leaked = leaked_from_search()
+    lab.targets = lab.targets[:1]
+    outcome = command(lab.another("back").context, lab.targets[0]).roll_back(leaked)
+    assert outcome.verdict is Verdict.ROLLED_BACK, outcome
+    assert not lab.promises.leaked_from(leaked)
+
+
+def in_quarantine() -> tuple[Lab, str]:
+    """Return a life with an old key that is off, and has not leaked yet."""
+    lab = Lab()
+    lab.run(full=True)
+    old = lab.served_hash() or ""
+    lab.run(demand=Demand())
+    lab.live(1.5 * HOUR)
+    lab.excused.update(lab.account.keys)
+    return lab, old
+
+
+def test_a_rollback_does_not_forgive_a_leak_that_is_reported_while_it_is_under_way() -> None:
+    lab, key = in_quarantine()
+    back, app = lab.another("back"), lab.targets[0]
+
+    def meanwhile(_seconds: float) -> None:
+        command(lab.another("emergency").context, app, limit=15).stop_leak(key)
+
+    back.faults.choose, back.faults.sleep = nth("openrouter.enable", 1, Kind.SLOW), meanwhile
+    outcome = command(back.context, app).roll_back(None)
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.COMPROMISED)
+    assert not lab.account.accepts(key)
+    assert lab.account.accepts(lab.served_hash() or "")
+
+
+def test_who_settles_a_rollback_forgives_no_leak() -> None:
+    lab, key = in_quarantine()
+    back, app = lab.another("back"), lab.targets[0]
+    back.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
+    with pytest.raises(ProcessDeath):
+        command(back.context, app).roll_back(None)
+    command(lab.another("emergency").context, app, limit=15).stop_leak(key)
+    lab.live(HOUR)
+    assert not lab.account.accepts(key)
+    assert lab.account.accepts(lab.served_hash() or "")
+
+
+def test_a_hold_keeps_no_leaked_key_that_works() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    leaked, value = lab.served_hash() or "", value_in(lab)
+    lab.excused.add(leaked)
+    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    command(lab.context, lab.targets[0]).hold("freeze")
+    lab.vault.put(PATH, {"OTHER": "stays", FIELD: value})
+    lab.run(full=True)
+    lab.account.change(leaked, disabled=False)  # in the console, since applications are refused
+    lab.run(full=True)
+    assert not lab.account.accepts(leaked)
+    assert lab.account.accepts(lab.served_hash() or "")
+
+
+def test_a_rollback_that_is_refused_forgives_nothing_in_other_ledgers() -> None:
+    """The key was left behind at an earlier path, so app's own ledger cannot call it leaked."""
+    lab, leaked = sharing()
+    lab.excused.add(leaked)
+    lab.vault.put("secret/new", {"OTHER": "stays"})
+    lab.began.discard("app")
+    lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)), lab.targets[1])
+    lab.run(full=True)
+    command(lab.another("emergency").context, lab.targets[1]).rotate(Demand(compromised=True))
+    outcome = command(lab.another("back").context, lab.targets[0]).roll_back(leaked)
+    assert outcome.reason is Reason.NO_OLDER_KEY
+    assert lab.promises.leaked_from(leaked) == ["search"]

@@ -1,0 +1,239 @@
+"""What a target spends stays within its limit, whatever happens to its keys."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+import pytest
+
+from rotator.core.account.keys import window_start
+from rotator.core.reasons import Reason
+from rotator.core.seen.changes import NeedListing
+from rotator.core.seen.demand import Demand
+from rotator.core.target import KeySettings, LimitReset, OverLimit, Policy
+from rotator.engine.observing import watch
+from rotator.engine.observing.observe import observe, satisfy
+from rotator.engine.reconcile import reconcile
+from tests.support.fakes.faults import Kind
+from tests.unit.engine.harness import POLICY, Lab, target
+from tests.unit.engine.year import Daemon, Year
+
+LIMITS: dict[LimitReset | None, float] = {
+    "daily": 20.0,
+    "weekly": 90.0,
+    "monthly": 300.0,
+    None: 500.0,
+}
+PER_HOUR = 2.5
+UNSURE = timedelta(minutes=20)
+"""What follows a reset (15 minutes), or the death of a process in a change (5 minutes)."""
+
+TARGETS = tuple(
+    target(
+        f"{reset or 'life'}-{mood}",
+        path=f"secret/{reset}/{mood}",
+        key=KeySettings(limit=limit, limit_reset=reset),
+        policy=replace(POLICY, every=timedelta(days=5)),
+    )
+    for reset, limit in LIMITS.items()
+    for mood in ("busy", "calm")
+)
+WANTS = {each.name: PER_HOUR if "busy" in each.name else 0.1 for each in TARGETS}
+DAYS = 365 if os.environ.get("ROTATOR_LONG") else 34
+
+
+def overspent(year: Year) -> float:
+    """By how much a target ever spent more than its limit allows at most."""
+    return max(
+        spent - (each.key.limit or 0.0) for each in TARGETS for spent in year.windows(each).values()
+    )
+
+
+def test_a_target_spends_its_limit_and_hardly_more_though_keys_and_processes_come_and_go() -> None:
+    year = Year(TARGETS, WANTS, dies=0.006, seed=4)
+    year.live(year.now + timedelta(days=DAYS), rotate=0.03)
+    bound = PER_HOUR * ((year.blind + UNSURE) / timedelta(hours=1))
+    assert 0 < overspent(year) <= bound
+    assert {"openrouter.limit", "openrouter.delete", "openrouter.create"} <= set(year.deaths)
+    for each in TARGETS:  # and what it may spend, it can
+        full = [spent for _, spent in sorted(year.windows(each).items())][1:-1]
+        if "busy" in each.name:
+            assert all(spent >= (each.key.limit or 0.0) - bound for spent in full)
+
+
+def test_without_the_rule_each_rotation_hands_out_a_limit_of_its_own(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """So the test above would notice."""
+    monkeypatch.setattr(watch, "_is_news", lambda *_: False)
+    year = Year(TARGETS, WANTS)
+    year.live(year.now + timedelta(days=6), rotate=0.03)
+    assert overspent(year) > 5 * PER_HOUR
+
+
+def test_what_is_spent_right_before_a_new_key_is_made_counts_from_the_next_listing_on() -> None:
+    """No look is newer than the create itself, so the new key begins with the whole limit."""
+    life = next(each for each in TARGETS if each.name == "life-busy")
+    year = Year((life,), {life.name: 0.0})
+    year.live(year.now + timedelta(hours=2))
+    first = year.lab.served_hash(life.secret.path)
+    assert first is not None
+
+    def spend(_service: str, name: str, _acts: bool) -> None:
+        if name == "create":
+            year.account.spend(first, 500.0)
+
+    year.daemon.faults.choose = spend
+    year.live(year.now + timedelta(hours=1), rotate=1.0)
+    second = year.lab.served_hash(life.secret.path)
+    assert second not in (None, first)
+    assert year.account._keys[second].limit == 500.0
+    year.live(year.now + timedelta(hours=1))
+    assert year.account._keys[second].limit == 0.0
+
+
+def test_limits_are_changed_as_rarely_as_the_page_on_performance_says() -> None:
+    monthly = KeySettings(limit=300.0, limit_reset="monthly")
+    targets = tuple(
+        target(f"t{each}", path=f"secret/t{each}", policy=Policy(), key=monthly)
+        for each in range(5)
+    )
+    year = Year(targets, {each.name: 0.1 for each in targets} | {"t1": 0.8}, seed=5)
+    year.live(year.now + timedelta(days=62))
+    assert year.limits_set() / len(targets) / 2 <= 0.2
+
+
+def test_nothing_but_the_listing_is_asked_while_no_target_nears_its_limit() -> None:
+    year = Year(TARGETS, dict.fromkeys(WANTS, 0.1))
+    year.live(year.now + timedelta(hours=3))
+    year.daemon.faults.calls.clear()
+    year.live(year.now + timedelta(hours=5))
+    assert set(year.daemon.faults.calls) == {"openrouter.list"}
+
+
+def test_a_limit_that_openrouter_refuses_holds_nothing_else_up() -> None:
+    year = Year(TARGETS[:1], WANTS)
+    year.live(year.now + timedelta(hours=1))
+    year.daemon.faults.choose = lambda _, name, __: Kind.REFUSED if name == "limit" else None
+    lower = replace(TARGETS[0], key=replace(TARGETS[0].key, limit=5.0))
+    year.configure(lower)
+    first = year.lab.served_hash(lower.secret.path)
+    year.live(year.now + timedelta(days=6))
+    ledger = year.lab.ledger(lower.name)
+    assert ledger is not None
+    assert year.lab.served_hash(lower.secret.path) != first, "its key is rotated"
+    assert len(ledger.retiring) <= 1
+    tried = year.daemon.faults.calls.count("openrouter.limit")
+    assert 24 < tried < 150, "about once an hour"
+    assert ledger.failure is None or ledger.failure.reason is Reason.LIMIT_NOT_SET
+
+
+def test_over_the_limit_a_key_is_off_within_a_listing_and_on_after_the_reset() -> None:
+    """And never otherwise, whatever the figures say around a reset, and whoever dies."""
+    targets = tuple(
+        replace(each, key=replace(each.key, over_limit=OverLimit.DISABLE)) for each in TARGETS
+    )
+    year = Year(targets, WANTS, dies=0.005)
+    since: dict[str, datetime] = {}
+    was_off: set[str] = set()
+    waits: dict[bool, list[timedelta]] = {True: [], False: []}
+
+    def looked() -> None:
+        for each in targets:
+            served = year.lab.served_hash(each.secret.path)
+            began = window_start(each.key.reset(None), year.now)
+            spent = year.windows(each).get(began, 0.0)
+            over = spent >= (each.key.limit or 0.0) - 1e-9
+            off = served is not None and year.account._keys[served].disabled
+            assert over or not off or each.name in was_off, f"{each.name} is off for no reason"
+            (was_off.add if off else was_off.discard)(each.name)
+            if off is over:
+                since.pop(each.name, None)
+                continue
+            wrong_since = since.setdefault(each.name, year.now)
+            waits[off].append(year.now - wrong_since)
+
+    year.looked = looked
+    year.live(year.now + timedelta(days=DAYS), rotate=0.01)
+    assert max(waits[True], default=timedelta()) <= year.blind, "on again"
+    assert max(waits[False], default=timedelta()) <= year.blind + UNSURE, "off"
+    states = {each.reason for _, each in year.lab.trail.lines if each.name == "key.disable"}
+    assert Reason.OVER_LIMIT in states
+
+
+def test_no_limit_is_corrected_by_settings_that_have_changed_meanwhile() -> None:
+    lab = Lab()
+    lab.run()
+    old, served = lab.targets[0], lab.served_hash()
+    assert served is not None
+    raised = replace(old, key=replace(old.key, limit=100.0))
+    lab.targets = (raised,)  # this is what the configuration says, and not what the process knows
+    lab.account.change(served, limit=100.0)
+    observation = observe(lab.context, old)
+    satisfy(lab.context, observation, (NeedListing(),))
+    before = len(lab.faults.calls)
+    reconcile(lab.context, old, observation=observation)
+    assert "openrouter.limit" not in lab.faults.calls[before:]
+    assert lab.account.keys[served].limit == 100.0
+
+
+def test_two_rotators_with_different_settings_set_no_limit_back_and_forth() -> None:
+    """The old server was never switched off. Who pays for more keeps it, and people are told."""
+    year = Year(TARGETS[:1], {TARGETS[0].name: 0.1})
+    year.live(year.now + timedelta(hours=1))
+    lab, name = year.lab, TARGETS[0].name
+    served = lab.served_hash(TARGETS[0].secret.path)
+    assert served is not None
+    servers = [
+        (
+            replace(each, current=lambda target: target),
+            replace(TARGETS[0], key=KeySettings(limit=limit, limit_reset="daily")),
+        )
+        for each, limit in ((year.daemon.context, 50.0), (Daemon(lab, "rival").context, 80.0))
+    ]
+    before = year.limits_set()
+    for _ in range(60):
+        for context, each in servers:
+            lab.clock.advance(timedelta(seconds=30))
+            observation = observe(context, each)
+            satisfy(context, observation, (NeedListing(),))
+            reconcile(context, each, observation=observation)
+    assert year.account._keys[served].limit == 80.0
+    assert year.limits_set() - before <= 8
+    ledger = lab.ledger(name)
+    assert ledger is not None
+    assert ledger.failure is not None
+    assert "another rotator" in ledger.failure.detail
+
+
+def test_a_limit_that_two_keys_have_spent_begins_anew_with_the_day() -> None:
+    """Nothing else calls for a look: a refused application spends nothing."""
+    year = Year(TARGETS[:1], WANTS)
+    refused: list[datetime] = []
+    year.refused = lambda _: refused.append(year.now)
+    year.live(year.now + timedelta(days=20), rotate=0.05)
+    assert any(each.hour > 12 for each in refused), "its limit is spent by noon"
+    assert not [each for each in refused if each.hour == 0 and 10 <= each.minute < 30]
+
+
+@pytest.mark.parametrize("leaked", [False, True])
+def test_a_limit_that_two_keys_have_spent_does_not_come_back_with_a_third(*, leaked: bool) -> None:
+    monthly = next(each for each in TARGETS if each.name == "monthly-calm")
+    year = Year((monthly,), {monthly.name: 0.0})
+
+    def served() -> str:
+        return year.lab.served_hash(monthly.secret.path) or ""
+
+    year.live(year.now + timedelta(hours=2))
+    year.account.spend(served(), 200.0)
+    reconcile(year.daemon.context, monthly, demand=Demand())
+    year.account.spend(second := served(), 110.0)
+    year.daemon.boot()
+    year.live(year.now + timedelta(hours=2))
+    assert year.account._keys[second].limit == 110.0
+    year.daemon.boot()  # as a command, which has listed no keys
+    reconcile(year.daemon.context, monthly, demand=Demand(compromised=leaked))
+    assert served() != second
+    assert year.account._keys[served()].limit == 0.0

@@ -1,0 +1,78 @@
+"""Each target has its own claim. What one does with a key that another has, too, must wait for that."""
+
+from __future__ import annotations
+
+import pytest
+
+from rotator.core.seen.demand import Demand
+from rotator.core.target import Access
+from rotator.engine.commands import Verdict
+from rotator.engine.reconcile import reconcile
+from tests.support.fakes.faults import Kind, nth
+from tests.unit.engine.actions.test_leaked_stays_off import HOUR, let, sharing
+from tests.unit.engine.harness import Lab, command
+
+
+def off_for_both() -> tuple[Lab, str]:
+    """Return a life in which a former key of two targets is in quarantine."""
+    lab, key = sharing()
+    for number, each in enumerate(lab.targets):
+        command(lab.another(f"cli{number}").context, each).rotate(Demand())
+    lab.excused.update(lab.account.keys)
+    lab.live(2.5 * HOUR)
+    assert not lab.account.accepts(key)
+    return lab, key
+
+
+def test_a_suspended_target_does_not_disable_the_key_that_another_goes_back_to() -> None:
+    lab, key = off_for_both()
+    let(lab, "search", Access.SUSPENDED)
+    back = lab.another("back")
+
+    def meanwhile(_seconds: float) -> None:
+        lab.run(full=True)
+
+    back.faults.choose, back.faults.sleep = nth("openrouter.whoami", 1, Kind.SLOW_AFTER), meanwhile
+    assert command(back.context, lab.targets[0]).roll_back(key).verdict is Verdict.ROLLED_BACK
+    assert lab.account.accepts(key)
+
+
+def test_a_key_that_another_target_disables_just_now_is_not_deleted() -> None:
+    """It was served there again, and search's ledger still has the day on which it was first off."""
+    lab, key = off_for_both()
+    app, search = lab.targets
+    lab.targets = (app,)
+    command(lab.another("back").context, app).roll_back(key)
+    command(lab.another("on").context, app).rotate(Demand())
+    lab.clock.advance(3 * HOUR)
+    lab.targets = (app, search)
+    retiring = lab.another("retire")
+    retiring.faults.choose = lambda _service, name, _acts: (
+        Kind.SLOW_AFTER if name == "disable" else None
+    )
+
+    def meanwhile(_seconds: float) -> None:
+        if not lab.account.accepts(key):
+            reconcile(lab.another("daemon").context, search)
+
+    retiring.faults.sleep = meanwhile
+    assert command(retiring.context, app).retire(key).verdict is Verdict.DONE
+    assert key in lab.account.keys
+
+
+@pytest.mark.parametrize("call", ["openrouter.disable", "openrouter.delete"])
+def test_a_rollback_waits_while_another_target_removes_the_key(call: str) -> None:
+    lab, key = sharing()
+    app, search = lab.targets
+    for number, each in enumerate(lab.targets):
+        command(lab.another(f"cli{number}").context, each).rotate(Demand())
+    removing, verdicts = lab.another("daemon"), []
+    removing.faults.choose = nth(call, 1, Kind.SLOW)
+    removing.faults.sleep = lambda _: verdicts.append(
+        command(lab.another("back").context, app, limit=5).roll_back(key).verdict
+    )
+    for _ in ("disable", "delete"):
+        lab.clock.advance(3 * HOUR)
+        reconcile(removing.context, search)
+    assert verdicts == [Verdict.FAILED]
+    assert lab.account.accepts(lab.served_hash() or "")

@@ -1,0 +1,354 @@
+"""A target that is suspended or has ended: no key of it works, and the way back is whole."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.reasons import Reason
+from rotator.core.seen.demand import Demand
+from rotator.core.target import Access, OnDisabled
+from rotator.engine.commands import Verdict
+from rotator.engine.gate import Gate
+from rotator.engine.reconcile import reconcile
+from tests.support.fakes.faults import Kind, nth
+from tests.support.fakes.vault import FakeLedgers
+from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.invariants import BrokenPromiseError
+from tests.unit.engine.observation.test_watch import Watcher
+
+ROTATED = POLICY.every + timedelta(minutes=30) if POLICY.every else timedelta()
+"""After so long there is a second key, and the first one is in its grace period."""
+
+
+LEDGER = f"{FakeLedgers.prefix}targets/app"
+
+
+def turn(lab: Lab, access: Access) -> None:
+    """Suspend, end or resume the first target."""
+    lab.targets = (replace(lab.targets[0], access=access),)
+
+
+def working(lab: Lab) -> set[str]:
+    return {each for each in lab.account.keys if lab.account.accepts(each)}
+
+
+def test_a_suspended_target_has_no_working_key_and_resumes_with_the_same() -> None:
+    lab = Lab()
+    lab.live(ROTATED)
+    served = lab.served_hash()
+    assert len(working(lab)) == 2
+    turn(lab, Access.SUSPENDED)
+    lab.run()
+    assert not working(lab)
+    lab.live(timedelta(days=3))
+    assert lab.served_hash() == served
+    turn(lab, Access.ACTIVE)
+    lab.run()
+    assert working(lab) >= {served}
+    lab.come_to_rest()
+
+
+def test_a_ledger_set_back_to_a_suspension_takes_no_grace_from_a_key_in_use() -> None:
+    lab = Lab()
+    lab.run()
+    first = lab.served_hash()
+    turn(lab, Access.SUSPENDED)
+    lab.run()
+    suspended = lab.vault.current(LEDGER)
+    assert suspended is not None
+    turn(lab, Access.ACTIVE)
+    lab.live(ROTATED)
+    assert lab.served_hash() != first
+    lab.vault.put(LEDGER, suspended)
+    lab.run()
+    assert working(lab) == {first, lab.served_hash()}
+
+
+def test_a_key_that_was_switched_off_at_the_second_try_leaves_no_failure() -> None:
+    lab = Lab()
+    lab.run()
+    turn(lab, Access.SUSPENDED)
+    lab.faults.choose = nth("openrouter.disable", 1, Kind.ERROR)
+    assert lab.run().failure is not None
+    assert working(lab)
+    assert lab.run().failure is None
+    assert not working(lab)
+
+
+def test_a_target_that_ended_is_refused_at_once_and_has_a_way_back() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    served = lab.served_hash()
+    turn(lab, Access.ENDED)
+    lab.run()
+    assert not working(lab)
+    lab.live(POLICY.quarantine - timedelta(minutes=1))
+    turn(lab, Access.ACTIVE)
+    lab.run()
+    assert working(lab) == {served}
+
+
+@pytest.mark.parametrize(("access", "seconds"), [(Access.ENDED, 4), (Access.SUSPENDED, 0)])
+def test_who_ends_waits_for_a_place_and_who_is_suspended_does_not(
+    access: Access, seconds: int
+) -> None:
+    """Else a thousand trials that end at one midnight would take all places of the next half hour."""
+    others = (target(each, path=f"secret/{each}") for each in ("two", "three"))
+    lab = Lab(targets=(target(), *others))
+    lab.run(full=True)
+    lab.process.context = replace(lab.context, gate=Gate(lab.clock, writes_per_minute=30))
+    lab.targets = tuple(replace(each, access=access) for each in lab.targets)
+    began = lab.clock.monotonic()
+    lab.run(full=True)
+    assert not working(lab)
+    assert lab.clock.monotonic() - began == pytest.approx(seconds)
+
+
+def test_after_the_quarantine_nothing_is_left_of_a_target_that_ended() -> None:
+    lab = Lab()
+    lab.live(ROTATED)
+    turn(lab, Access.ENDED)
+    lab.live(POLICY.quarantine + timedelta(minutes=1))
+    assert lab.vault.current(PATH) == {"OTHER": "stays"}
+    assert not lab.account.keys
+    lab.live(timedelta(days=2))
+    lab.check_at_rest()
+    turn(lab, Access.ACTIVE)
+    lab.run()
+    assert working(lab) == {lab.served_hash()}
+
+
+def test_the_end_of_a_target_writes_nothing_that_stops_an_earlier_release() -> None:
+    """After a downgrade, each customer who ever left would need attention, and could not return."""
+    lab = Lab()
+    lab.run(full=True)
+    turn(lab, Access.ENDED)
+    lab.live(POLICY.quarantine + timedelta(minutes=1))
+    assert not lab.account.keys
+    assert not [each for each in lab.vault.paths[LEDGER] if "vacant" in (each.data or {})]
+
+
+def test_a_customer_that_is_back_in_the_last_moment_keeps_its_field() -> None:
+    """Another process may have heard of it earlier, so it is asked before the field goes."""
+    lab = Lab()
+    lab.run()
+    served = lab.served_hash()
+    turn(lab, Access.ENDED)
+    lab.run()
+    ended = lab.targets[0]
+    turn(lab, Access.ACTIVE)
+    lab.clock.advance(ended.policy.quarantine + timedelta(minutes=1))
+    reconcile(lab.context, ended)
+    assert lab.served_hash() == served
+    assert lab.account.accepts(served or "")
+
+
+def test_the_keys_of_a_target_that_ended_go_although_somebody_deleted_its_secret() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    turn(lab, Access.ENDED)
+    lab.run()
+    lab.promises.other = None
+    lab.vault.delete(PATH)
+    lab.live(POLICY.quarantine + timedelta(hours=2))
+    assert not lab.account.keys
+    lab.check_at_rest()
+
+
+def test_a_field_that_is_removed_late_does_not_take_the_key_of_an_active_target() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    turn(lab, Access.ENDED)
+    lab.faults.choose = nth("vault.write", 1, Kind.VERY_LATE)
+    lab.live(POLICY.quarantine + timedelta(minutes=1))
+    assert lab.faults.hit
+    turn(lab, Access.ACTIVE)
+    lab.live(timedelta(hours=1))
+    assert working(lab) == {lab.served_hash()}
+
+
+def test_a_key_that_an_active_target_serves_stays_on_whoever_suspends_the_other() -> None:
+    """A command knows nothing yet of the other targets."""
+    lab = Lab(targets=(target(), target("two", path="secret/two")))
+    lab.live(ROTATED)
+    lab.vault.put("secret/two", lab.vault.current(PATH) or {})
+    lab.run(full=True)
+    first, two = lab.targets
+    lab.targets = (replace(first, access=Access.SUSPENDED), two)
+    report = reconcile(lab.another().context, lab.targets[0])
+    assert report.plan is not None
+    assert Reason.STILL_SERVED in {each.reason for each in report.plan.findings}
+    own = {each for each in working(lab) if lab.account.keys[each].name.split("/")[3] == "app"}
+    assert own == {lab.served_hash()}, "its old key is off"
+
+
+def test_a_failure_is_over_once_all_keys_are_off() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    turn(lab, Access.SUSPENDED)
+    lab.faults.choose = nth("openrouter.disable", 1, Kind.ERROR)
+    lab.live(timedelta(hours=2))
+    assert lab.faults.hit
+    lab.check_at_rest()
+
+
+def test_a_key_that_a_person_enables_while_suspended_is_off_again_soon() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    served = lab.served_hash() or ""
+    turn(lab, Access.SUSPENDED)
+    lab.run()
+    watcher = Watcher(lab)
+    assert watcher.watch() == ()
+    lab.account.change(served, disabled=False)
+    assert watcher.watch() == ("app",)
+    assert not working(lab)
+
+
+def test_a_person_who_asks_for_a_rotation_hears_why_there_is_none() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    turn(lab, Access.SUSPENDED)
+    for demand in (Demand(), Demand(compromised=True)):
+        outcome = command(lab.context, lab.targets[0]).rotate(demand)
+        assert (outcome.verdict, outcome.reason) == (Verdict.ATTENTION, Reason.SUSPENDED)
+    assert not working(lab)
+
+
+@pytest.mark.parametrize("access", [Access.SUSPENDED, Access.ENDED])
+@pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER, Kind.ERROR, Kind.VERY_LATE])
+def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
+    access: Access, kind: Kind
+) -> None:
+    """Suspended or ended for a while, and active again, with one trouble at each call in turn."""
+
+    def life(trouble: int | None = None) -> list[str]:
+        lab = Lab()
+        lab.live(ROTATED)
+        before = len(lab.faults.calls)
+        if trouble is not None:
+            lab.faults.plan[before + trouble] = kind
+        turn(lab, access)
+        lab.live(timedelta(hours=1))
+        if working(lab):
+            raise BrokenPromiseError("a key of a paused target works")
+        turn(lab, Access.ACTIVE)
+        lab.live(timedelta(hours=1))
+        lab.come_to_rest()
+        return lab.faults.calls[before:]
+
+    broken = []
+    for number, name in enumerate(life(), start=1):
+        try:
+            life(number)
+        except BrokenPromiseError as error:
+            broken.append(f"call {number} ({name}): {error}")
+    assert not broken, "\n".join(broken)
+
+
+def test_a_key_that_leaks_while_it_is_off_never_works_again() -> None:
+    lab = Lab()
+    lab.live(ROTATED)
+    leaked = working(lab)
+    assert len(leaked) == 2
+    turn(lab, Access.SUSPENDED)
+    lab.run()
+    said = command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    assert said.reason is Reason.SUSPENDED
+    turn(lab, Access.ACTIVE)
+    lab.run()
+    assert working(lab) == {lab.served_hash()}
+    assert lab.served_hash() not in leaked
+
+
+def test_a_key_that_could_only_be_disabled_late_has_its_whole_quarantine() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    served = lab.served_hash() or ""
+    turn(lab, Access.ENDED)
+    lab.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
+    lab.live(POLICY.quarantine)
+    assert working(lab) == {served}, "OpenRouter was away for all that time"
+    lab.faults.choose = lambda *_: None
+    while working(lab):
+        lab.live(timedelta(minutes=1))
+    lab.live(POLICY.quarantine - timedelta(minutes=5))
+    turn(lab, Access.ACTIVE)
+    lab.run()
+    assert working(lab) == {served}
+
+
+@pytest.mark.parametrize("suspended", [0, 1])
+def test_a_leaked_key_goes_although_a_suspended_target_has_it_too(suspended: int) -> None:
+    lab = Lab(targets=(target(), target("two", path="secret/two")))
+    lab.run(full=True)
+    lab.vault.put("secret/two", lab.vault.current(PATH) or {})
+    lab.run(full=True)
+    targets = list(lab.targets)
+    targets[suspended] = replace(targets[suspended], access=Access.SUSPENDED)
+    lab.targets = tuple(targets)
+    lab.run(full=True)
+    leaked = lab.served_hash() or ""
+    lab.excused.add(leaked)
+    outcome = command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    assert outcome.verdict is (Verdict.ATTENTION if suspended == 0 else Verdict.ROTATED), (
+        outcome.detail
+    )
+    assert not lab.account.accepts(leaked)
+    lab.targets = (target(), target("two", path="secret/two"))
+    lab.run(full=True)
+    for path in (PATH, "secret/two"):
+        served = lab.served_hash(path) or ""
+        assert served != leaked
+        assert lab.account.accepts(served)
+
+
+def test_a_customer_whose_ledger_was_lost_while_suspended_works_again_afterwards() -> None:
+    lab = Lab()
+    lab.run(full=True)
+    served = lab.served_hash() or ""
+    turn(lab, Access.SUSPENDED)
+    lab.run()
+    lab.vault.forget("state/targets/app")
+    lab.run(full=True)
+    turn(lab, Access.ACTIVE)
+    lab.run(full=True)
+    assert working(lab) == {served}
+
+
+def test_what_a_person_disables_days_after_a_pause_stays_disabled() -> None:
+    lab = Lab()
+    lab.targets = (
+        target(policy=replace(POLICY, every=timedelta(days=365), on_disabled=OnDisabled.HOLD)),
+    )
+    lab.run(full=True)
+    served = lab.served_hash() or ""
+    turn(lab, Access.SUSPENDED)
+    lab.run()
+    turn(lab, Access.ACTIVE)
+    lab.run(full=True)
+    assert working(lab) == {served}
+    lab.live(timedelta(days=3))
+    lab.excused.add(served)
+    lab.account.change(served, disabled=True)
+    lab.run(full=True)
+    assert not working(lab)
+    assert Reason.DISABLED_BY_HAND in {
+        each.reason for plan in [lab.reports["app"].plan] if plan for each in plan.findings
+    }
+
+
+def test_a_key_that_was_enabled_by_hand_goes_with_all_others_after_a_pause() -> None:
+    lab = Lab()
+    lab.live(ROTATED + POLICY.grace + timedelta(hours=1))
+    (old,) = (each for each in lab.account.keys if not lab.account.accepts(each))
+    lab.excused.add(old)
+    lab.account.change(old, disabled=False)
+    lab.live(POLICY.quarantine)
+    lab.account.change(old, disabled=True)  # it was a stale answer, or he thought better of it
+    turn(lab, Access.SUSPENDED)
+    lab.live(POLICY.quarantine + timedelta(hours=2))
+    assert old not in lab.account.keys

@@ -1,0 +1,98 @@
+"""OpenRouter refuses to create keys: one trouble of many targets, and not many troubles."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+import pytest
+
+from rotator.core.account.keys import NewKey
+from rotator.core.target import Target
+from rotator.engine.reconcile import reconcile
+from rotator.errors import Refused
+from tests.support.fakes.faults import Kind
+from tests.unit.engine.harness import Lab, target
+
+MINUTE = timedelta(minutes=1)
+NO_CREDIT = "insufficient credits"
+
+
+class Account:
+    """Many targets that need a first key, and an account that refuses them."""
+
+    def __init__(self, names: list[str]) -> None:
+        self.lab = Lab(targets=tuple(target(name, path=f"secret/{name}") for name in names))
+        for each in self.lab.targets:
+            self.lab.vault.put(each.secret.path, {"OTHER": "stays"})
+        self.wakes: dict[str, datetime | None] = dict.fromkeys(names, self.lab.clock.now())
+        self.refused: dict[str, str] = dict.fromkeys(names, NO_CREDIT)
+        self.tries: list[str] = []
+        self.lab.account.on_make = self._make
+
+    def _make(self, new: NewKey) -> None:
+        name = next(each for each in self.wakes if f"/{each}/" in new.name)
+        self.tries.append(name)
+        if name in self.refused:
+            raise Refused("openrouter", "create key", self.refused[name], status=402)
+
+    def live(self, until: timedelta) -> None:
+        """Look at each target when it asks for it."""
+        ends = self.lab.clock.now() + until
+        while self.lab.clock.now() < ends:
+            for each in self.lab.targets:
+                wake = self.wakes[each.name]
+                if wake is not None and wake <= self.lab.clock.now():
+                    self.look(each)
+            self.lab.clock.advance(MINUTE / 4)
+
+    def look(self, each: Target) -> None:
+        self.wakes[each.name] = reconcile(self.lab.context, each).wake_at
+
+    def without_key(self) -> set[str]:
+        return {
+            each.name for each in self.lab.targets if not self.lab.served_hash(each.secret.path)
+        }
+
+
+def test_one_target_tries_for_all_that_were_refused_alike_and_all_have_a_key_soon_after() -> None:
+    account = Account([f"t{number}" for number in range(20)])
+    account.live(timedelta(hours=12))
+    assert len(account.tries) < 20 + 12 * 10
+    account.refused.clear()
+    account.live(16 * MINUTE)
+    assert not account.without_key()
+
+
+def test_after_a_short_trouble_all_have_a_key_within_minutes() -> None:
+    account = Account([f"t{number}" for number in range(20)])
+    account.live(2 * MINUTE)
+    account.refused.clear()
+    account.live(3 * MINUTE)
+    assert not account.without_key()
+
+
+def test_targets_that_are_refused_for_another_reason_or_never_were_get_their_own_try() -> None:
+    account = Account(["a", "b", "c", "new"])
+    account.refused |= {"c": "no such workspace"}
+    new = account.lab.targets[3]
+    account.wakes["new"] = None
+    account.live(timedelta(hours=2))
+    del account.refused["new"], account.refused["c"]
+    account.look(new)
+    assert "new" not in account.without_key()
+    account.live(16 * MINUTE)
+    assert account.without_key() == {"a", "b"}
+
+
+@pytest.mark.parametrize("full", [True, False])
+def test_when_the_management_key_works_again_the_waits_that_it_caused_end(full: bool) -> None:
+    lab = Lab()
+    lab.faults.choose = lambda _, name, __: Kind.UNAUTHORISED if name == "create" else None
+    for _ in range(5):
+        report = lab.run()
+        assert report.wake_at is not None
+        lab.clock.advance(report.wake_at - lab.clock.now())
+    lab.run()
+    lab.faults.choose = lambda *_: None
+    lab.run(full=full)
+    assert (lab.served_hash() is not None) is full, "only a listing shows that it works"

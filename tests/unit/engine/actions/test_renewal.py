@@ -1,0 +1,60 @@
+"""A Vault that deletes each version after a while: what is in use lives on."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+from rotator.core.account.installation import DOCUMENT, Installation
+from rotator.engine.observing.installation import read_installation
+from rotator.engine.records.documents import write_documents_again
+from tests.support.fakes.vault import FakeLedgers
+from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, Lab, target
+
+
+def test_the_served_key_and_its_ledger_outlive_every_version() -> None:
+    lab = Lab()
+    lab.vault.delete_version_after[""] = timedelta(minutes=5)
+    lab.run()
+    served, ledger = lab.served_hash(), lab.ledger()
+    assert ledger is not None
+    lab.live(timedelta(hours=6))
+    assert lab.served_hash() == served
+    later = lab.ledger()
+    assert later is not None
+    assert (later.first_seen, later.served and later.served.hash) == (ledger.first_seen, served)
+    assert len(lab.account.keys) == 1
+
+
+def test_that_needs_no_management_key() -> None:
+    lab = Lab(targets=(target(policy=replace(POLICY, every=timedelta(days=90))),))
+    lab.vault.delete_version_after[""] = timedelta(days=10)
+    lab.run()
+    served = lab.served_hash()
+    for _ in range(12):
+        lab.clock.advance(timedelta(days=1))
+        lab.context.gate.refuse("the management key is refused")
+        lab.run()
+    assert lab.served_hash() == served is not None
+
+
+def test_a_version_is_written_again_late_in_its_life() -> None:
+    """Vault keeps ten versions, and a rollback needs the older ones."""
+    lab = Lab(targets=(target(policy=replace(POLICY, every=timedelta(days=90))),))
+    lab.vault.delete_version_after[""] = timedelta(days=10)
+    lab.run()
+    written = len(lab.vault.paths[PATH])
+    for days, more in ((7, 0), (1, 1), (6, 1), (2, 2)):
+        lab.clock.advance(timedelta(days=days))
+        lab.run(full=True)
+        assert len(lab.vault.paths[PATH]) == written + more
+
+
+def test_the_installation_outlives_every_version() -> None:
+    lab = Lab()
+    lab.vault.delete_version_after[""] = timedelta(minutes=5)
+    lab.vault.put(f"{FakeLedgers.prefix}{DOCUMENT}", {"id": INSTALLATION, "schema": 1})
+    for _ in range(20):
+        lab.clock.advance(timedelta(minutes=1))
+        write_documents_again(lab.context, [DOCUMENT])
+    assert read_installation(lab.context.ledgers) == Installation(INSTALLATION)

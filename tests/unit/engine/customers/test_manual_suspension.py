@@ -1,0 +1,168 @@
+"""A person suspends a customer: the ledger says so first, and that counts until the settings say the same."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.reasons import Reason
+from rotator.core.target import Access
+from rotator.engine.commands import Verdict
+from rotator.engine.context import Context
+from rotator.engine.customers.members import Groups
+from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets
+from tests.unit.engine.actions.test_paused import ROTATED, turn, working
+from tests.unit.engine.customers.test_members import group
+from tests.unit.engine.harness import POLICY, Lab, command
+from tests.unit.engine.invariants import FIELD
+
+
+def suspended(lab: Lab) -> str:
+    """Return who suspended the first target by hand, or ""."""
+    ledger = lab.promises.ledger()
+    return ledger.paused.by if ledger is not None and ledger.paused is not None else ""
+
+
+def customer() -> Lab:
+    """Return a world with a customer who has an old key beside the served one."""
+    lab = Lab()
+    lab.live(ROTATED)
+    assert len(working(lab)) == 2
+    return lab
+
+
+def test_the_settings_count_again_once_they_say_the_same() -> None:
+    lab = customer()
+    served = lab.served_hash()
+    assert command(lab.context, lab.targets[0]).suspend().reason is Reason.SUSPENDED
+    lab.live(timedelta(days=2))
+    assert not working(lab)
+    assert suspended(lab) == "me@here"
+    turn(lab, Access.SUSPENDED)
+    lab.run()
+    assert not suspended(lab)
+    turn(lab, Access.ACTIVE)
+    lab.run()
+    assert working(lab) >= {served}
+    lab.come_to_rest()
+
+
+def test_a_lock_ends_only_by_a_person() -> None:
+    lab = customer()
+    served = lab.served_hash()
+    command(lab.context, lab.targets[0]).suspend(lock=True)
+    command(lab.context, lab.targets[0]).suspend()
+    for access in (Access.SUSPENDED, Access.ACTIVE, Access.ENDED, Access.ACTIVE):
+        turn(lab, access)
+        lab.live(timedelta(hours=1))
+        assert not working(lab)
+        assert suspended(lab) == "me@here"
+    assert command(lab.context, lab.targets[0]).resume().verdict is Verdict.DONE
+    assert working(lab) >= {served}
+    lab.come_to_rest()
+
+
+def test_a_person_ends_it_before_the_settings_ever_said_the_same() -> None:
+    lab = customer()
+    served = lab.served_hash()
+    command(lab.context, lab.targets[0]).suspend()
+    assert command(lab.context, lab.targets[0]).resume().verdict is Verdict.DONE
+    assert working(lab) >= {served}
+    lab.come_to_rest()
+
+
+def calls_of_a_suspension() -> int:
+    lab = customer()
+    before = len(lab.faults.calls)
+    command(lab.context, lab.targets[0]).suspend()
+    return len(lab.faults.calls) - before
+
+
+@pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
+@pytest.mark.parametrize("number", range(1, 1 + calls_of_a_suspension()))
+def test_a_suspension_that_has_begun_is_finished_whenever_its_process_dies(
+    number: int, kind: Kind
+) -> None:
+    lab = customer()
+    lab.faults.plan[len(lab.faults.calls) + number] = kind
+    with pytest.raises(ProcessDeath):
+        command(lab.context, lab.targets[0]).suspend()
+    begun = suspended(lab)
+    lab.process.boot()
+    lab.live(timedelta(hours=1))
+    assert bool(working(lab)) is not bool(begun)
+    lab.live(timedelta(days=1))
+    assert (lab.served_hash() in working(lab)) is not bool(begun)
+
+
+def test_a_key_that_another_process_makes_meanwhile_is_off_soon() -> None:
+    lab = customer()
+    rival = lab.another()
+    rival.faults.choose = nth("vault.write_ledger", 1, Kind.DIE_AFTER)
+    before = lab.faults.before_each
+
+    def each(service: str, name: str, acts: bool) -> None:
+        before(service, name, acts)
+        if name == "create" and not suspended(lab):
+            with pytest.raises(ProcessDeath):
+                command(rival.context, lab.targets[0]).suspend()
+
+    lab.faults.before_each = each
+    lab.live(timedelta(days=1))
+    assert suspended(lab)
+    assert not working(lab)
+
+
+SHOP = replace(group("shop"), secret="secret/{member}", field=FIELD, policies={"standard": POLICY})
+LIST = {"app": {"state": "active"}, "beta": {"state": "active"}}
+
+
+def own_faults(lab: Lab) -> tuple[Context, Faults]:
+    """Return ports for lists of customers, which the lab's promises do not know."""
+    faults = Faults(lab.clock.now, lab.clock.sleep)
+    stores = {"secrets": FakeSecrets(lab.vault, faults), "ledgers": FakeLedgers(lab.vault, faults)}
+    return replace(lab.context, **stores), faults  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
+@pytest.mark.parametrize("number", range(1, 6))
+def test_a_process_that_dies_before_the_list_says_it_changes_nobody_else(
+    number: int, kind: Kind
+) -> None:
+    lab = Lab()
+    lab.vault.put("secret/shop", LIST)
+    person, daemon = Groups([SHOP], accepts=True), Groups([SHOP], accepts=True)
+    for each in (person, daemon):
+        each.follow(own_faults(lab)[0])
+    lab.targets = tuple(daemon.targets())
+    lab.run()
+    (first, _), before = lab.targets, working(lab)
+    command(lab.context, first).suspend()
+    context, faults = own_faults(lab)
+    faults.plan[number] = kind
+    with pytest.raises(ProcessDeath):
+        person.change(context, SHOP, {"app": {"state": "suspended"}}, named=True)
+    for groups in (daemon, Groups([SHOP], accepts=True)):  # one that ran on, and one that starts
+        groups.follow(own_faults(lab)[0])
+        lab.targets = tuple(groups.targets())
+        lab.live(timedelta(hours=1))
+        assert working(lab) == before - {lab.served_hash()}
+
+
+def test_a_key_that_went_off_while_vault_was_away_works_again_after_the_suspension() -> None:
+    lab = customer()
+    served, until = lab.served_hash() or "", lab.clock.now() + timedelta(seconds=10)
+
+    def away(service: str, name: str, acts: bool) -> Kind | None:
+        del name, acts
+        return Kind.ERROR if service == "vault" and lab.clock.now() < until else None
+
+    lab.faults.choose, lab.faults.before_each = away, lambda *_: None  # it needs no claim
+    lab.excused.update(lab.account.keys)
+    assert command(lab.context, lab.targets[0]).suspend().verdict is Verdict.DONE
+    assert not working(lab)
+    assert command(lab.context, lab.targets[0]).resume().verdict is Verdict.DONE
+    assert working(lab) == {served}

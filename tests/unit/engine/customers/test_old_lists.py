@@ -1,0 +1,229 @@
+"""An earlier customers' list is put right, whoever else writes it, follows it or dies at the same time."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from rotator.core.customers.roster import encode_roster
+from rotator.core.memory.sizes import size_of
+from rotator.core.target import Access, AtMost
+from rotator.engine.context import Context
+from rotator.engine.customers.members import Groups
+from rotator.engine.customers.rosters import document_name
+from tests.support.fakes.faults import Faults, Kind, ProcessDeath, next_write
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets
+from tests.unit.engine.customers.test_members import by_name, group
+from tests.unit.engine.harness import Lab
+
+SHOP = replace(group("shop"), max_ended=AtMost(count=10_000))
+LIST = "secret/shop"
+ON, OFF = {"state": "active"}, {"state": "suspended"}
+FIRST: dict[str, Any] = dict.fromkeys(("acme", "beta", "gamma"), ON)
+LAST = FIRST | {"acme": OFF, "beta": OFF}
+
+
+class Company:
+    """A customers' list, and the ports of a process that follows it."""
+
+    def __init__(self) -> None:
+        self.lab = Lab()
+        self.vault = self.lab.vault
+        self.faults, self.context = self.process()
+
+    def process(self) -> tuple[Faults, Context]:
+        faults = Faults(self.lab.clock.now, self.lab.clock.sleep)
+        stores = FakeSecrets(self.vault, faults), FakeLedgers(self.vault, faults)
+        return faults, replace(self.lab.context, secrets=stores[0], ledgers=stores[1])
+
+    def follow(self, *lists: dict[str, Any]) -> Groups:
+        """Write lists one after the other, and let a new process follow each."""
+        for each in lists:
+            groups = self.follow_once(each)
+        return groups
+
+    def follow_once(self, *lists: dict[str, Any]) -> Groups:
+        """Write lists one after the other, and let a new process follow all of them in one look."""
+        for each in lists:
+            self.vault.put(LIST, each)
+        groups = Groups([SHOP], accepts=True)
+        groups.follow(self.context)
+        return groups
+
+
+def off(groups: Groups) -> set[str]:
+    found = by_name(groups).items()
+    return {name for name, each in found if each.access is not Access.ACTIVE}
+
+
+@pytest.fixture
+def company() -> Company:
+    company = Company()
+    company.follow(FIRST, FIRST | {"acme": OFF}, LAST)
+    return company
+
+
+def test_two_who_pay_before_the_next_look_are_both_active(company: Company) -> None:
+    groups = company.follow_once(LAST | {"beta": ON}, FIRST)
+    assert not off(groups)
+    assert not list(groups.notes())
+    assert company.vault.current(LIST) == FIRST
+
+
+def test_what_the_shop_wrote_beside_the_settings_is_put_back_too(company: Company) -> None:
+    new = LAST | {"delta": ON | {"email": "delta@example.com"}}
+    company.follow(new, FIRST)
+    assert company.vault.current(LIST) == new
+
+
+SUSPENDED = LAST | {"gamma": OFF}
+
+
+@pytest.mark.parametrize(
+    ("lists", "right"),
+    [
+        ([SUSPENDED, FIRST], SUSPENDED),
+        ([FIRST, FIRST | {"gamma": OFF}], SUSPENDED),
+        ([FIRST, FIRST | {"new": ON}], LAST | {"new": ON}),
+        ([FIRST, FIRST], LAST),
+        ([LAST] * 12 + [FIRST], LAST),
+    ],
+    ids=["change before", "change after", "sign-up after", "twice", "after many without a change"],
+)
+def test_an_old_list_among_other_writes_is_put_right(
+    company: Company, lists: list[dict[str, Any]], right: dict[str, Any]
+) -> None:
+    groups = company.follow_once(*lists)
+    assert company.vault.current(LIST) == right
+    assert off(groups) == {f"shop/{name}" for name, each in right.items() if each == OFF}
+    assert any("earlier list" in note for note in groups.notes())
+    before = len(company.vault.paths[LIST])
+    company.follow_once()
+    assert len(company.vault.paths[LIST]) == before
+
+
+def test_writes_between_two_looks_are_remembered_one_by_one() -> None:
+    company = Company()
+    company.follow(FIRST)
+    company.follow_once(FIRST | {"acme": OFF}, LAST)
+    assert off(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
+
+
+def test_who_was_suspended_since_the_last_look_stays_so_when_the_list_before_that_is_written() -> (
+    None
+):
+    company = Company()
+    company.follow(FIRST)
+    assert off(company.follow_once(FIRST | {"acme": OFF}, LAST, FIRST)) == {
+        "shop/acme",
+        "shop/beta",
+    }
+    assert company.vault.current(LIST) == LAST
+
+
+def test_a_list_counts_if_not_all_writes_before_it_are_known(company: Company) -> None:
+    company.vault.put(LIST, LAST | {"gamma": OFF})
+    company.vault.destroy(LIST, len(company.vault.paths[LIST]))
+    assert not off(company.follow(FIRST))
+
+
+def test_a_list_counts_if_more_writes_came_than_vault_keeps(company: Company) -> None:
+    changes = [LAST | {"gamma": {**ON, "limit": number}} for number in range(1, 12)]
+    assert not off(company.follow_once(*changes, FIRST))
+
+
+def test_who_signs_up_while_the_list_is_put_right_is_in_it(company: Company) -> None:
+    def before_each(_service: str, name: str, _acts: bool) -> None:
+        if name == "write" and "new" not in (company.vault.current(LIST) or {}):
+            company.vault.put(LIST, FIRST | {"new": ON})
+
+    company.faults.before_each = before_each
+    assert off(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
+    assert company.vault.current(LIST) == LAST | {"new": ON}
+
+
+@pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
+def test_a_process_that_dies_over_an_old_list_brings_nobody_back(
+    company: Company, kind: Kind
+) -> None:
+    company.faults.choose = next_write(kind)
+    with pytest.raises(ProcessDeath):
+        company.follow(FIRST)
+    groups = Groups([SHOP], accepts=True)
+    groups.follow(company.context)
+    assert off(groups) == {"shop/acme", "shop/beta"}
+    assert company.vault.current(LIST) == LAST
+
+
+def test_of_two_processes_one_puts_it_right_and_both_say_so(company: Company) -> None:
+    company.vault.put(LIST, FIRST)
+    versions = []
+    both = [Groups([SHOP], accepts=True) for _ in range(2)]
+    for groups in both * 2:
+        groups.follow(company.process()[1])
+        assert off(groups) == {"shop/acme", "shop/beta"}
+        assert any("earlier list" in note for note in groups.notes())
+        versions.append(len(company.vault.paths[LIST]))
+    assert len(set(versions)) == 1
+
+
+def test_a_process_that_only_looks_changes_nothing_and_says_the_same(company: Company) -> None:
+    company.vault.put(LIST, FIRST)
+    groups = Groups([SHOP])
+    groups.follow(company.context)
+    assert off(groups) == {"shop/acme", "shop/beta"}
+    assert any("earlier list" in note for note in groups.notes())
+    assert company.vault.current(LIST) == FIRST
+
+
+def test_people_see_it_for_two_days(company: Company) -> None:
+    groups = company.follow(FIRST)
+    assert any("earlier list" in note for note in groups.notes())
+    company.lab.clock.sleep(timedelta(days=2).total_seconds())
+    assert groups.follow(company.context)
+    assert not list(groups.notes())
+
+
+def test_people_see_it_until_its_customers_have_what_it_says(company: Company) -> None:
+    groups = company.follow(FIRST)
+    for name, is_seen in (("acme", True), ("beta", False)):
+        groups.change(company.context, SHOP, {name: ON}, named=True)
+        groups.follow(company.context)
+        assert any("earlier list" in note for note in groups.notes()) is is_seen
+
+
+def test_a_command_that_brings_several_back_is_no_old_list(company: Company) -> None:
+    groups = company.follow(LAST)
+    groups.change(company.context, SHOP, {"acme": ON, "beta": ON})
+    groups.follow(company.context)
+    assert not off(groups)
+    assert not list(groups.notes())
+
+
+def test_a_command_and_a_write_that_it_finds_are_two(company: Company) -> None:
+    groups = company.follow(FIRST, FIRST)
+    company.vault.put(LIST, FIRST | {"beta": OFF})
+    groups.change(company.context, SHOP, {"acme": OFF}, named=True)
+    assert off(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
+
+
+def test_a_command_mends_an_old_list_that_it_finds(company: Company) -> None:
+    groups = company.follow(LAST)
+    company.vault.put(LIST, FIRST)
+    groups.change(company.context, SHOP, {"gamma": OFF}, named=True)
+    assert company.vault.current(LIST) == SUSPENDED
+    assert off(company.follow_once()) == {"shop/acme", "shop/beta", "shop/gamma"}
+
+
+def test_what_writes_changed_takes_no_room_from_customers(company: Company) -> None:
+    many = {f"customer-{number:05}": ON for number in range(9000)}
+    groups = company.follow(many)
+    path = FakeLedgers.prefix + document_name(SHOP, LIST)
+    bare = encode_roster(replace(groups.members()[0].followed.roster, writes=(), old=None))
+    assert size_of(company.vault.current(path)) - size_of(bare) < 64 * 1024
+    groups = company.follow(dict.fromkeys(many, OFF))
+    assert len(off(groups)) >= 9000
+    assert "writes" not in (company.vault.current(path) or {})

@@ -1,0 +1,253 @@
+"""A year in which customers try, buy, change and cancel: each can spend what was paid for, and no more."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections import Counter
+from dataclasses import dataclass, replace
+from datetime import UTC, date, datetime, time, timedelta
+from typing import Any
+
+import pytest
+
+from rotator.core.account.keys import window_start
+from rotator.core.customers.dated import changing
+from rotator.core.customers.group import MemberPlan
+from rotator.core.target import AtMost, Target
+from tests.unit.engine.actions.test_limits import UNSURE
+from tests.unit.engine.customers.test_year_of_plans import Shop
+
+DAYS = 365 if os.environ.get("ROTATOR_LONG") else 63
+CUSTOMERS = int(os.environ.get("ROTATOR_CUSTOMERS", "12"))
+DAY = timedelta(days=1)
+PRICES = {"free": 5.0, "pro": 50.0}
+DECISIONS = {
+    "free": ["tries", "tries", "upgrades", "buys credit", "renews"],
+    "pro": ["upgrades", "downgrades", "cancels", "buys credit from the next month on"],
+    "credit": ["buys credit"],
+}
+FASTEST = 0.5
+"""US dollars that a customer spends in an hour at most."""
+LATE = timedelta(hours=1 if CUSTOMERS < 100 else 4)
+"""What is written counts from the next look on."""
+SOON = timedelta(minutes=6)
+"""The same around midnight, where looks are closer."""
+
+
+@dataclass
+class Customer:
+    """What the shop knows of a customer: all that was paid for."""
+
+    name: str
+    changed: datetime
+    plan: str = "free"
+    then: tuple[datetime, str] | None = None
+    ends: datetime | None = None
+    credit: float = 0.0
+    renews: int | None = None
+
+    def plan_at(self, now: datetime) -> str:
+        return self.plan if self.then is None or now < self.then[0] else self.then[1]
+
+    def settings(self) -> dict[str, Any]:
+        plan = self.plan if self.then is None else changing(self.plan, *self.then)
+        state = "active" if self.ends is None else changing("active", self.ends, "ended")
+        bought = {"limit": self.credit} if "credit" in plan else {}
+        return {"state": state, "plan": plan, **bought}
+
+
+class Till(Shop):
+    """Sells plans by the month, credit, and months that begin on another day."""
+
+    def __init__(self, seed: int, customers: int = CUSTOMERS) -> None:
+        super().__init__(seed)
+        names = [f"p{number}" for number in range(customers)]
+        pace = random.Random(seed)
+        self.year.dies = 0  # so that the bounds are exact
+        self.year.gap = LATE
+        self.year.keeps_books = True  # they say what is left of credit that is more than max_limit
+        if CUSTOMERS >= 100:  # each listing takes a second
+            self.year.near = timedelta(minutes=5), timedelta(minutes=20)
+        self.year.wants = {f"shop/{name}": pace.uniform(0.01, FASTEST) for name in names}
+        self.customers = {name: Customer(name, self.year.now) for name in names}
+        plans = {name: MemberPlan(price, "monthly") for name, price in PRICES.items()}
+        self.group = replace(
+            self.group,
+            plans={**plans, "credit": MemberPlan(prepaid=True, policy="fast")},
+            max_ended=AtMost(share=1.0),
+        )
+        self.groups.configure([self.group])
+        self.again: list[tuple[datetime, str]] = []
+        self.secret = {}
+        for each in self.customers.values():
+            self.pay(each, "signs up")
+        self.write(*self.customers.values())
+
+    def change(self, what: str) -> None:
+        """Customers decide here, not the shop."""
+
+    def spent(self, name: str, since: date = date.min) -> float:
+        return sum(each for day, each in self.year.spent[f"shop/{name}"].items() if day >= since)
+
+    def left(self, each: Customer) -> float:
+        """Return what a customer can still spend of what was paid for."""
+        now = self.year.now
+        if each.ends is not None and each.ends <= now:
+            return 0.0
+        if (plan := each.plan_at(now)) == "credit":
+            return each.credit - self.spent(each.name)
+        return PRICES[plan] - self.spent(each.name, window_start("monthly", now).date())
+
+    def pay(self, each: Customer, what: str) -> None:
+        """Let something happen. What is true by then must be written now, and is once more later."""
+        now, rng = self.year.now, self.rng
+        month = window_start("monthly", window_start("monthly", now) + 32 * DAY)
+        each.plan, each.then = (
+            each.plan_at(now),
+            each.then if each.then and each.then[0] > now else None,
+        )
+        if what == "tries":
+            each.plan, each.then = "pro", None
+            each.ends = datetime.combine((now + 14 * DAY).date(), time(), UTC)
+        elif what == "upgrades":
+            each.plan, each.then, each.ends = "pro", None, None
+        elif what == "downgrades":
+            each.then = month, "free"
+        elif what == "cancels":
+            each.ends = month
+        elif what == "buys credit from the next month on":
+            each.then, each.ends, each.credit = (month, "credit"), None, 0.0
+        elif what == "buys credit":
+            if each.plan != "credit":
+                each.credit = self.spent(each.name)
+            each.plan, each.then, each.ends = "credit", None, None
+            each.credit += 20.0
+        elif what == "renews":
+            each.plan, each.then, each.ends = "credit", None, None
+            each.credit = self.spent(each.name) + PRICES["pro"]
+        each.changed = now
+        self.done[what] += 1
+        self.again.append((now + rng.uniform(0, 3) * DAY, each.name))
+
+    def write(self, *customers: Customer) -> None:
+        self.secret.update({each.name: each.settings() for each in customers})
+        self.year.lab.vault.put("secret/shop", self.secret)
+        self.follow()
+
+    def day(self) -> None:
+        """Let a day begin: with months that renew, what somebody decides, and events that come again."""
+        now = self.year.now
+        for each in self.customers.values():
+            if each.renews == now.day and each.plan_at(now) == "credit" and each.ends is None:
+                self.pay(each, "renews")
+        self.write(*(each for each in self.customers.values() if each.changed == now))
+        for each in self.rng.sample([*self.customers.values()], max(2, len(self.customers) // 250)):
+            plan = each.plan_at(now)
+            if each.ends is not None and each.ends <= now:
+                plan = "free"  # they come back
+            what = self.rng.choice(DECISIONS[plan])
+            if what == "renews":
+                each.renews = self.rng.randint(2, 28)
+            if each.renews is None or what == "renews":
+                self.pay(each, what)
+                self.write(each)
+        self.write(*(self.customers[name] for at, name in self.again if at <= now))
+        self.again = [(at, name) for at, name in self.again if at > now]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(7200 if CUSTOMERS < 100 else 0)
+def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
+    shop = Till(seed=int(os.environ.get("ROTATOR_SEED", "1")))
+    year = shop.year
+    wrong: list[str] = []
+    count: Counter[str] = Counter()
+
+    def who(target: Target) -> Customer:
+        return shop.customers[target.name.partition("/")[2]]
+
+    def is_followed(each: Customer) -> bool:
+        """Tell whether rotator has looked twice since something changed: what was paid, or the month."""
+        midnight = window_start("daily", year.now)
+        return year.now - each.changed > 2 * LATE and year.now - midnight > SOON
+
+    def refused(target: Target) -> None:
+        each = who(target)
+        count["refused"] += 1
+        if shop.left(each) > FASTEST and is_followed(each):
+            wrong.append(f"{year.now} {each} is refused, with {shop.left(each):.2f} left")
+
+    def spends(target: Target, amount: float) -> None:
+        each = who(target)
+        over = -shop.left(each)
+        bound = FASTEST * ((year.blind + UNSURE) / timedelta(hours=1))
+        if over > bound and is_followed(each):
+            wrong.append(f"{year.now} {each} spends {amount:.2f}, {over:.2f} too much")
+
+    year.refused, year.spends, year.looked = refused, spends, shop.follow
+    started = year.now
+    while year.now < started + DAYS * DAY and not wrong:
+        shop.day()
+        year.live(year.now + DAY, rotate=0.002)
+    print(shop.done, count, year.blind, year.deaths)
+    assert not wrong, wrong[:5]
+    assert count["refused"]
+    assert all(shop.done[each] for some in DECISIONS.values() for each in some)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_a_thousand_changes_at_one_midnight_are_a_thousand_calls_and_nobody_waits() -> None:
+    """Half of the customers go down to a limit below what they spent last month, and half end."""
+    shop = Till(seed=1, customers=0)
+    year, names = shop.year, [f"p{number}" for number in range(1000)]
+    shop.group = replace(shop.group, max_ended=AtMost(count=3))
+    shop.groups.configure([shop.group])
+    month = datetime(2026, 5, 1, tzinfo=UTC)
+    year.lab.clock.advance(month - 6 * LATE - year.now)
+    year.wants = dict.fromkeys((f"shop/{name}" for name in names), 4.0)
+    shop.secret = {name: {"plan": "pro"} for name in names}
+
+    def write() -> None:
+        year.lab.vault.put("secret/shop", shop.secret)
+        shop.follow()
+
+    write()
+    year.looked = shop.follow
+    year.live(month - 2 * LATE)
+    later = {"plan": changing("pro", month, "free")}, {"state": changing("active", month, "ended")}
+    shop.secret = {name: later[number % 2] for number, name in enumerate(names)}
+    write()
+    assert shop.done.pop("release"), "a person agreed when it was written"
+    year.live(month - LATE / 2)
+    before = len(year.lab.trail.lines)
+
+    def calls() -> int:
+        lines = year.lab.trail.lines[before:]
+        return sum(each.name.startswith("key.") for _, each in lines) // 2  # intent and outcome
+
+    year.live(month + timedelta(minutes=10))
+    assert calls() == len(names)
+    year.wants = dict.fromkeys(year.wants, 0.0)
+    year.live(month + 2 * LATE)
+    assert calls() == len(names), "also once OpenRouter's figures are sure"
+    assert "release" not in shop.done
+
+
+def test_who_comes_back_after_months_has_what_they_pay_on_top_of_what_they_spent() -> None:
+    """The sum is more than `max_limit`, and the books have forgotten them by then."""
+    shop = Till(seed=1, customers=2)
+    year, each = shop.year, shop.customers["p0"]
+    each.plan, each.credit, year.wants["shop/p0"] = "credit", 280.0, 20.0
+    shop.write(each)
+    year.live(year.now + 2 * DAY)
+    each.ends = window_start("daily", year.now)
+    shop.write(each)
+    year.live(year.now + 2 * DAY)
+    year.lab.clock.advance(100 * DAY)
+    year.live(year.now + DAY)
+    each.ends, each.credit = None, 330.0
+    shop.write(each)
+    year.live(year.now + DAY)
+    assert shop.spent("p0") == pytest.approx(330.0)

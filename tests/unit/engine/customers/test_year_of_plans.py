@@ -1,0 +1,153 @@
+"""A year of upgrades, downgrades, raises, new prices, plans that vanish and lists that are replaced."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections import Counter, defaultdict
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Any
+
+from rotator.core.account.keys import window_start
+from rotator.core.customers.group import Group, MemberPlan
+from rotator.core.customers.member import Raise
+from rotator.core.target import KeySettings, LimitReset, Policy, Target
+from rotator.engine.context import Context
+from rotator.engine.customers.members import Groups, WrongSettings
+from tests.support.fakes.faults import Faults
+from tests.support.fakes.sandbox import SandboxIssuer
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets
+from tests.unit.engine.actions.test_limits import UNSURE
+from tests.unit.engine.customers.test_members import group
+from tests.unit.engine.harness import POLICY
+from tests.unit.engine.year import Year
+
+DAYS = 365 if os.environ.get("ROTATOR_LONG") else 20
+PER_HOUR = 0.5
+CUSTOMERS = [f"c{number}" for number in range(12)]
+PERIODS: dict[str, LimitReset] = {
+    "free": "monthly",
+    "pro": "monthly",
+    "team": "weekly",
+    "trial": "daily",
+}
+PRICES = {"free": 5.0, "pro": 50.0, "team": 20.0, "trial": 2.0}
+MOST = 300.0
+
+
+class Shop:
+    """Somebody who sells plans, and changes something twice a day."""
+
+    def __init__(self, seed: int) -> None:
+        self.rng = random.Random(seed)
+        wants = {f"shop/{name}": PER_HOUR for name in CUSTOMERS}
+        self.year = Year((), wants, seed=seed, dies=0.002)
+        self.group: Group = replace(
+            group("shop"),
+            field="OPENROUTER_API_KEY",
+            policies={"standard": Policy(), "fast": replace(POLICY, every=timedelta(days=3))},
+            key=KeySettings(limit=10.0, limit_reset="monthly"),
+            max_limit=MOST,
+            plans={name: self.plan(name) for name in PRICES},
+        )
+        self.groups = Groups([self.group], accepts=True)
+        self.secret: dict[str, Any] = {}
+        self.done: Counter[str] = Counter()
+        self.change("replace_list")
+
+    @property
+    def context(self) -> Context:
+        """The daemon's, which dies only while it changes keys."""
+        lab, account = self.year.lab, self.year.account
+        faults = Faults(lab.clock.now, lab.clock.sleep)
+        issuer = SandboxIssuer(account, self.year.management_key, faults)
+        issuer.shown = self.year.shown
+        return replace(
+            self.year.daemon.context,
+            issuer=issuer,
+            secrets=FakeSecrets(lab.vault, faults),
+            ledgers=FakeLedgers(lab.vault, faults),
+        )
+
+    def plan(self, name: str) -> MemberPlan:
+        price = round(PRICES[name] * self.rng.uniform(0.5, 2), 2)
+        return MemberPlan(price, PERIODS[name], self.rng.choice((None, "fast")))
+
+    def change(self, what: str) -> None:
+        """Do one thing, and let rotator follow it."""
+        name, rng = self.rng.choice(CUSTOMERS), self.rng
+        self.done[what] += 1
+        if what == "replace_list":
+            chosen = rng.sample(CUSTOMERS, 8)
+            self.secret = {each: {"plan": rng.choice([*self.group.plans])} for each in chosen}
+        elif what == "choose_plan":
+            self.secret[name] = {"plan": rng.choice([*self.group.plans, "default"])}
+        elif what == "own_limit":
+            self.secret[name] = {**self.secret.get(name, {}), "limit": rng.uniform(0, 2 * MOST)}
+        elif what == "raise":
+            given = Raise(rng.uniform(1, MOST), self.year.now + timedelta(days=rng.uniform(0.5, 9)))
+            try:
+                self.groups.change(self.context, self.group, {name: {}}, {name: given}, named=True)
+                self.secret = dict(self.year.lab.vault.current("secret/shop") or {})
+            except WrongSettings:
+                self.done["refused"] += 1
+        elif what == "sale":
+            plans = {
+                each: replace(plan, limit=(plan.limit or 0.0) / 10)
+                for each, plan in self.group.plans.items()
+            }
+            self.sell(plans)
+        else:
+            plans = {**self.group.plans, (sold := rng.choice([*PRICES])): self.plan(sold)}
+            if what == "plan_vanishes" and len(plans) > 1:
+                del plans[sold]
+            self.sell(plans)
+        self.year.lab.vault.put("secret/shop", self.secret)
+        self.follow()
+
+    def sell(self, plans: dict[str, MemberPlan]) -> None:
+        self.group = replace(self.group, plans=plans)
+        self.groups.configure([self.group])
+
+    def follow(self) -> None:
+        if self.groups.follow(self.context):
+            self.year.configure(*self.groups.targets())
+        if any("rotator release" in note for note in self.groups.notes()):
+            self.done["release"] += 1
+            self.groups.release(self.context, self.group)
+            self.follow()
+
+
+def test_nobody_spends_more_than_the_limit_that_counts_whatever_is_sold() -> None:
+    shop = Shop(seed=3)
+    year = shop.year
+    over: dict[tuple[str, KeySettings, datetime], float] = defaultdict(float)
+
+    def spends(target: Target, amount: float) -> None:
+        """Add up what goes beyond the limit that counts. Of a lowered one, the rest was allowed before."""
+        began = window_start(target.key.reset(None), year.now)
+        days = year.spent[target.name].items()
+        spent = sum(each for day, each in days if day >= began.date())
+        beyond = spent - (target.key.limit or 0.0)
+        over[target.name, target.key, began] += min(amount, max(0.0, beyond))
+
+    year.spends = spends
+    changes = [
+        "choose_plan",
+        "own_limit",
+        "raise",
+        "raise",
+        "new_price",
+        "sale",
+        "plan_vanishes",
+        "replace_list",
+    ]
+    for _ in range(2 * DAYS):
+        shop.change(shop.rng.choice(changes))
+        year.live(year.now + timedelta(hours=12), rotate=0.01)
+        shop.follow()
+    print(shop.done, max(over.values()), year.blind)
+    assert 0 < max(over.values()) <= PER_HOUR * ((year.blind + UNSURE) / timedelta(hours=1))
+    assert all(shop.done[each] for each in changes)
+    assert shop.done["release"] > 1

@@ -1,0 +1,144 @@
+"""Two rotators with the same state and the same management key: a copy of Vault, or a restored one."""
+
+from __future__ import annotations
+
+import copy
+import itertools
+from datetime import timedelta
+
+from rotator.core.account.keys import IssuedKey
+from rotator.core.reasons import Reason
+from rotator.events import TargetAttention
+from tests.support.fakes.faults import Kind, nth
+from tests.unit.engine.harness import PATH, Lab
+
+HOUR = timedelta(hours=1)
+
+
+def without_hooks(lab: Lab) -> Lab:
+    """The account's hooks know one Vault only: the tests look at both."""
+    lab.account.on_make = lambda _: None
+    lab.account.on_disable = lab.account.on_delete = lambda _: None
+    return lab
+
+
+def copied(lab: Lab) -> Lab:
+    """A copy of Vault beside the first one, with a rotator of its own on the same account."""
+    other = Lab()
+    other.account, other.clock = lab.account, lab.clock
+    other.promises.account = lab.account
+    other.vault.paths, other.vault.now = copy.deepcopy(lab.vault.paths), lab.clock.now
+    other._ids = itertools.count(2**40)
+    other.process.boot()
+    without_hooks(lab)
+    return other
+
+
+def running() -> Lab:
+    lab = Lab()
+    lab.run()
+    lab.clock.advance(3 * HOUR)
+    return lab
+
+
+def rotated(lab: Lab) -> str:
+    """Rotate once by schedule, and return the new key."""
+    before = lab.served_hash()
+    lab.clock.advance(9 * HOUR + timedelta(minutes=1))
+    lab.run()
+    served = lab.served_hash()
+    assert served is not None
+    assert served != before
+    return served
+
+
+def told(lab: Lab) -> list[str | None]:
+    """The keys of which people were told that nobody knows who made them."""
+    events = lab.trail.events(TargetAttention.name)
+    return [each.key_hash for each in events if each.reason == Reason.UNEXPLAINED_KEY]
+
+
+def test_a_copy_of_vault_leaves_the_key_alone_that_the_original_serves() -> None:
+    production = running()
+    staging = copied(production)
+    served = rotated(production)
+    production.account.use(served)  # once a day
+    for _ in range(11):
+        production.clock.advance(HOUR)
+        staging.run(full=True)
+    assert production.account.accepts(served)
+    assert told(staging) == [served]
+
+
+def test_neither_the_copy_nor_the_original_removes_old_keys_while_both_make_new_ones() -> None:
+    production = running()
+    staging, old = copied(production), production.served_hash() or ""
+    ours = rotated(production)
+    staging.run()
+    theirs = staging.served_hash() or ""
+    assert theirs not in (ours, old)
+    for _ in range(11):
+        production.clock.advance(HOUR)
+        for lab in (production, staging):
+            lab.run(full=True)
+            lab.run()
+    assert all(production.account.accepts(each) for each in (old, ours, theirs))
+    assert (told(production), told(staging)) == ([theirs], [ours])
+
+
+def test_once_a_person_has_switched_the_strange_key_off_old_keys_are_removed_again() -> None:
+    production = running()
+    staging, old = copied(production), production.served_hash() or ""
+    rotated(production)
+    staging.run()
+    theirs = staging.served_hash() or ""
+    production.run(full=True)
+    production.live(12 * HOUR)
+    assert production.account.accepts(old)
+    production.account.change(theirs, disabled=True)
+    production.live(9 * HOUR)
+    assert old in production.account.deleted
+    assert theirs in production.account.keys, "nobody but a person touches it"
+
+
+def test_after_a_restore_a_person_takes_the_keys_over_that_the_backup_does_not_know() -> None:
+    lab = running()
+    backup = copy.deepcopy(lab.vault.paths)
+    newer = rotated(lab)
+    lab.vault.paths = backup
+    lab.process.boot()
+    lab.run()
+    assert told(lab) == [newer]
+    lab.adopt_all()
+    lab.live(10 * HOUR)
+    assert newer in lab.account.deleted
+    lab.check_at_rest()
+
+
+def test_a_key_that_another_process_makes_during_a_listing_is_not_strange() -> None:
+    lab = running()
+    lab.clock.advance(9 * HOUR + timedelta(minutes=1))
+    rival, list_keys = lab.another(), lab.context.issuer.list_keys
+
+    def meanwhile(workspace: str | None) -> tuple[IssuedKey, ...]:
+        rival.run()
+        return list_keys(workspace)
+
+    lab.context.issuer.list_keys = meanwhile  # type: ignore[method-assign]
+    lab.run(full=True)
+    assert told(lab) == []
+
+
+def test_a_key_of_an_attempt_that_was_given_up_unseen_is_not_strange_when_it_comes() -> None:
+    lab = running()
+    lab.clock.advance(9 * HOUR + timedelta(minutes=1))
+    lab.faults.choose = nth("openrouter.create", 1, Kind.VERY_LATE)
+    lab.run()
+    assert lab.faults.hit
+    value = lab.vault.current(PATH) or {}
+    lab.vault.put(PATH, value)  # somebody writes it again, so the new key may have been served
+    lab.live(10 * HOUR)
+    assert told(lab) == []
+    book = lab.ledger()
+    assert book is not None
+    assert [each.why for each in book.retiring] == [Reason.ORPHANED]

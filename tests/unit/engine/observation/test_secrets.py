@@ -1,0 +1,80 @@
+"""The look at applications' secrets each minute: who has news, and for how few calls."""
+
+from __future__ import annotations
+
+import pytest
+
+from rotator.core.account.keys import NewKey
+from rotator.engine.observing.secrets import SecretWatch
+from rotator.errors import Transient
+from tests.support.fakes.faults import Kind
+from tests.unit.engine.harness import PATH, Lab
+from tests.unit.engine.invariants import FIELD
+
+
+class Watcher:
+    """A process that looks at targets whose secret holds something else."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        self.watch = SecretWatch()
+        lab.run(full=True)
+
+    def news(self, path: str = PATH) -> tuple[str, ...]:
+        """Return the targets with news."""
+        reports = [self.lab.reports.get(each.name) for each in self.lab.targets]
+        seen = [each.snapshot for each in reports if each and each.snapshot]
+        return self.watch.news(self.lab.context, path, seen)
+
+    def calls(self) -> tuple[int, int]:
+        """Return how often the secrets' metadata and values were read."""
+        calls = self.lab.faults.calls
+        return calls.count("vault.metadata"), calls.count("vault.read")
+
+
+def test_a_secret_at_rest_costs_one_call_and_its_value_is_not_read() -> None:
+    watcher = Watcher(Lab())
+    asked, read = watcher.calls()
+    assert watcher.news() == ()
+    assert watcher.calls() == (asked + 1, read)
+
+
+@pytest.mark.parametrize("how", ["deleted", "pasted", "without the field"])
+def test_what_others_did_to_a_served_key_is_news_until_it_was_looked_at(how: str) -> None:
+    lab = Lab()
+    watcher = Watcher(lab)
+    pasted = lab.account.make(NewKey("made by hand")).secret.reveal()
+    lab.began.clear()
+    if how == "deleted":
+        lab.vault.delete(PATH)
+        lab.promises.other = None
+    else:
+        lab.vault.put(PATH, {"OTHER": "stays"} | ({FIELD: pasted} if how == "pasted" else {}))
+    assert watcher.news() == ("app",)
+    assert watcher.news() == ("app",), "the look that was under way may have missed it"
+    lab.run()
+    assert watcher.news() == ()
+
+
+def test_a_change_of_other_fields_is_read_once_and_no_news() -> None:
+    """If three hundred targets share a secret, looking at all of them would take 1,500 calls."""
+    lab = Lab()
+    watcher = Watcher(lab)
+    lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "OTHER": "changed"})
+    lab.promises.other = "changed"
+    asked, read = watcher.calls()
+    assert watcher.news() == ()
+    assert watcher.calls() == (asked + 1, read + 1)
+    assert watcher.news() == ()
+    assert watcher.calls() == (asked + 2, read + 1)
+
+
+def test_a_secret_that_does_not_answer_has_had_its_turn() -> None:
+    lab = Lab()
+    watcher = Watcher(lab)
+    paths = {PATH, "secret/other"}
+    assert watcher.watch.in_turn(paths)[-1] in paths
+    lab.faults.choose = lambda *_: Kind.ERROR
+    with pytest.raises(Transient):
+        watcher.news()
+    assert watcher.watch.in_turn(paths) == ["secret/other", PATH]

@@ -1,0 +1,191 @@
+"""The listing of every minute: what is news, and that it is news only once."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.account.keys import NewKey
+from rotator.core.account.marker import Marker
+from rotator.core.memory import edits
+from rotator.core.reasons import Reason
+from rotator.core.seen.demand import Demand
+from rotator.core.seen.snapshot import Look, Snapshot
+from rotator.engine.commands import Verdict
+from rotator.engine.observing.watch import observe_with, watch
+from rotator.engine.reconcile import Report, reconcile
+from rotator.engine.resync import resync
+from tests.support.fakes.faults import Kind, ProcessDeath, nth
+from tests.unit.engine.harness import INSTALLATION, Lab, command, target
+
+
+class Watcher:
+    """A process that lists the account's keys, and looks at the targets with news."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        self.reports: dict[str, Report] = {
+            each.target.name: each for each in resync(lab.context, lab.targets).reports
+        }
+
+    def snapshots(self) -> list[Snapshot]:
+        return [each.snapshot for each in self.reports.values() if each.snapshot is not None]
+
+    def watch(self) -> tuple[str, ...]:
+        """Return the targets with news, after a look at each."""
+        context = self.lab.context
+        account, news = watch(context, self.snapshots())
+        for each in self.lab.targets:
+            if each.name in news:
+                observation = observe_with(context, each, None, account)
+                self.reports[each.name] = reconcile(context, each, observation=observation)
+        return news
+
+
+def test_a_key_at_work_is_no_news_and_neither_is_one_of_somebody_else() -> None:
+    lab = Lab()
+    watcher = Watcher(lab)
+    lab.account.make(NewKey("made by hand"))
+    lab.account.make(NewKey(str(Marker("test", "ff" * 8, "app", "0" * 16))))
+    assert watcher.watch() == ()
+
+
+def test_a_served_key_that_somebody_moved_to_another_workspace_lives() -> None:
+    lab = Lab()
+    watcher = Watcher(lab)
+    served = lab.served_hash() or ""
+    lab.account.change(served, workspace_id="elsewhere")
+    assert watcher.watch() == ("app",)
+    assert watcher.watch() == ()
+    assert not lab.context.fleet.dead()
+    lab.run(full=True)
+    assert lab.served_hash() == served
+
+
+def test_a_served_key_that_somebody_deleted_is_replaced() -> None:
+    lab = Lab()
+    watcher = Watcher(lab)
+    served = lab.served_hash() or ""
+    lab.excused.add(served)
+    lab.account.keys.pop(served)
+    assert watcher.watch() == ("app",)
+    assert lab.account.accepts(lab.served_hash() or "")
+    assert watcher.watch() == ()
+
+
+def test_a_served_key_that_a_late_disable_hit_is_enabled() -> None:
+    lab = Lab()
+    lab.run()
+    old = lab.served_hash() or ""
+    lab.excused.add(old)
+    lab.run(demand=Demand())
+    assert command(lab.context, lab.targets[0]).retire(None).keys == (old,)
+    assert command(lab.context, lab.targets[0]).roll_back(None).new == old
+    watcher = Watcher(lab)
+    lab.account.set_disabled(old, disabled=True)
+    assert watcher.watch() == ("app",)
+    assert lab.account.accepts(old)
+    assert watcher.watch() == ()
+
+
+def test_an_emergency_that_was_cut_off_before_the_disable_is_finished() -> None:
+    lab = Lab()
+    watcher = Watcher(lab)
+    leaked = lab.served_hash() or ""
+    lab.excused.add(leaked)
+    operator = lab.another("operator")
+    operator.faults.choose = nth("openrouter.get", 2, Kind.DIE_BEFORE)  # the look before a disable
+    with pytest.raises(ProcessDeath):
+        command(operator.context, lab.targets[0]).rotate(Demand(compromised=True))
+    assert lab.served_hash() != leaked
+    assert lab.account.accepts(leaked)
+    assert watcher.watch() == ("app",)
+    assert not lab.account.accepts(leaked)
+
+
+def test_a_key_that_another_process_made_is_known_after_one_look() -> None:
+    lab = Lab()
+    watcher = Watcher(lab)
+    before = lab.served_hash()
+    command(lab.another().context, lab.targets[0]).rotate(Demand())
+    assert lab.served_hash() != before
+    assert watcher.watch() == ("app",)
+    served = watcher.snapshots()[0].ledger.served
+    assert served is not None
+    assert served.hash == lab.served_hash()
+    assert watcher.watch() == ()
+
+
+def test_a_key_of_ours_that_no_ledger_knows_is_retired() -> None:
+    lab = Lab()
+    watcher = Watcher(lab)
+    lost = lab.account.make(NewKey(str(Marker("test", INSTALLATION, "app", "0" * 16)))).key
+    assert watcher.watch() == ("app",)
+    ledger = lab.ledger()
+    assert ledger is not None
+    assert ledger.knows(lost.hash)
+    assert watcher.watch() == ()
+
+
+def test_when_many_keys_die_at_once_none_is_replaced_and_it_is_news_only_once() -> None:
+    others = tuple(target(f"app{number}", path=f"secret/app{number}") for number in range(5))
+    lab = Lab((target(), *others))
+    watcher = Watcher(lab)
+    minted = lab.account.minted
+    for each in list(lab.account.keys):
+        lab.excused.add(each)
+        lab.account.set_disabled(each, disabled=True)
+    assert len(watcher.watch()) == 6
+    reasons = {each.plan.reason for each in watcher.reports.values() if each.plan is not None}
+    assert reasons == {Reason.TOO_MANY_DEAD}
+    assert lab.account.minted == minted
+    lab.clock.advance(timedelta(minutes=1))
+    assert watcher.watch() == ()
+
+
+def test_a_key_that_was_taken_for_deleted_is_news() -> None:
+    """OpenRouter may answer 404 for a key that it has, and then the key works on unseen."""
+    lab = Lab()
+    lab.live(timedelta(hours=12, minutes=5))
+    old = next(each for each in lab.account.keys if each != lab.served_hash())
+    watcher = Watcher(lab)
+    report = watcher.reports["app"]
+    assert report.snapshot is not None
+    forgotten = edits.KeyRemoved(old).apply(report.snapshot.ledger)
+    stored = replace(report.snapshot.stored, ledger=forgotten)
+    snapshot = replace(report.snapshot, stored=stored, listing=None)
+    assert watch(lab.context, [snapshot])[1] == ("app",)
+
+
+def test_a_served_key_that_openrouter_denied_for_a_while_is_news() -> None:
+    """Its target stands still meanwhile, also if it was suspended and the key must go off."""
+    lab = Lab()
+    watcher = Watcher(lab)
+    report, served = watcher.reports["app"], lab.served_hash() or ""
+    assert report.snapshot is not None
+    denied = replace(report.snapshot, listing=None, looks={served: Look(None)})
+    watcher.reports["app"] = replace(report, snapshot=denied)
+    assert watcher.watch() == ("app",)
+    assert watcher.watch() == ()
+
+
+def test_a_key_that_a_command_served_again_and_somebody_disabled_is_news() -> None:
+    lab = Lab()
+    lab.live(timedelta(hours=12, minutes=30))  # the first key has its grace period
+    watcher = Watcher(lab)
+    assert watcher.watch() == ()
+    new = lab.served_hash() or ""
+    other = lab.another()
+    assert command(other.context, lab.targets[0]).roll_back(None).verdict is Verdict.ROLLED_BACK
+    old = lab.served_hash() or ""
+    assert old != new
+    lab.excused.add(old)
+    lab.account.change(old, disabled=True)
+    assert watcher.watch() == ("app",)
+    served = watcher.reports["app"].snapshot
+    assert served is not None
+    assert served.ledger.served is not None
+    assert served.ledger.served.hash == old
+    assert watcher.watch() == ()

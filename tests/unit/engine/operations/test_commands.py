@@ -1,0 +1,659 @@
+"""What an operator's command does, how long it waits, and what it answers."""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.account.keys import NewKey
+from rotator.core.reasons import Reason
+from rotator.core.seen.demand import Demand
+from rotator.core.target import SecretRef
+from rotator.engine.commands import Command, Outcome, UnknownKey, Verdict, whole_hash, why_of
+from rotator.engine.reconcile import Report
+from tests.support.fakes.faults import Kind, nth
+from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, command, target
+from tests.unit.engine.invariants import FIELD
+from tests.unit.engine.mutants import LeapingClock
+
+HOUR = timedelta(hours=1)
+
+
+def living(*, rotated: bool = False) -> Lab:
+    """A target that serves a key, an hour old; its second one, where it was rotated."""
+    lab = Lab()
+    lab.run()
+    lab.clock.advance(HOUR)
+    if rotated:
+        rotate(lab)
+        lab.clock.advance(timedelta(minutes=1))
+    return lab
+
+
+def by_hand() -> Lab:
+    """A target that serves a key that a person made and pasted, before anything was managed."""
+    lab = Lab()
+    minted = lab.account.make(NewKey("made by hand"))
+    lab.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
+    return lab
+
+
+def moved() -> Lab:
+    """A target that has left a key behind at its old path, and serves another at its new one."""
+    lab = living()
+    lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)),)
+    lab.vault.put("secret/new", {"OTHER": "stays"})
+    lab.began.clear()  # at the new path, nothing was served yet
+    lab.process.boot()
+    lab.run()
+    lab.clock.advance(timedelta(minutes=5))
+    return lab
+
+
+def interrupted() -> Lab:
+    """A target that serves a key, and whose rotation has just died after the new key was made."""
+    lab = living()
+    lab.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
+    lab.run(demand=Demand())
+    lab.faults.choose = lambda *_: None
+    lab.clock.advance(timedelta(seconds=5))
+    return lab
+
+
+def given(lab: Lab, limit: float = 600.0) -> Command:
+    """Return a command for the first target."""
+    return command(lab.context, lab.targets[0], limit)
+
+
+def rotate(lab: Lab, *, named: bool = True, compromised: bool = False) -> Outcome:
+    """Give the command to rotate."""
+    return given(lab).rotate(Demand(named=named, compromised=compromised))
+
+
+def refuse(lab: Lab, call: str) -> None:
+    """From now on a call is refused for certain."""
+    lab.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == call else None
+
+
+def vault_away(lab: Lab, span: timedelta = timedelta(days=1)) -> None:
+    """Vault cannot be asked for a while."""
+    again = lab.clock.now() + span
+    lab.faults.choose = lambda service, *_: (
+        Kind.ERROR if service == "vault" and lab.clock.now() < again else None
+    )
+
+
+# rotate
+
+
+def test_a_rotation_ends_with_the_new_key_read_back() -> None:
+    lab = living()
+    old = lab.served_hash()
+    outcome = rotate(lab)
+    new = lab.served_hash()
+    assert new != old
+    assert (outcome.verdict, outcome.old, outcome.new) == (Verdict.ROTATED, old, new)
+    assert outcome.version == len(lab.vault.paths[PATH])
+    assert lab.account.accepts(old or ""), "its grace is not over"
+
+
+@pytest.mark.parametrize(
+    ("named", "verdict"), [(False, Verdict.HELD), (True, Verdict.ROTATED)], ids=["all", "named"]
+)
+def test_a_target_on_hold_is_left_alone_by_a_rotation_of_all(named: bool, verdict: Verdict) -> None:
+    lab = living()
+    given(lab).hold("audit week")
+    assert rotate(lab, named=named).verdict is verdict
+
+
+@pytest.mark.parametrize("named", [False, True], ids=["all", "named"])
+def test_a_foreign_value_needs_attention_whether_its_target_was_named_or_not(named: bool) -> None:
+    lab = living()
+    lab.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
+    lab.excused.add(lab.served_hash() or "")
+    outcome = rotate(lab, named=named)
+    assert (outcome.verdict, outcome.reason) == (Verdict.ATTENTION, Reason.FOREIGN_VALUE)
+
+
+def test_a_definite_no_ends_the_command_at_once() -> None:
+    lab = living()
+    refuse(lab, "create")
+    began = lab.clock.now()
+    outcome = rotate(lab)
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.MINT_REFUSED)
+    assert (outcome.old, outcome.new) == (lab.served_hash(), None)
+    assert outcome.detail.endswith("openrouter: create: refused")
+    assert lab.clock.now() - began < timedelta(minutes=1)
+
+
+def test_what_cannot_be_observed_at_first_is_waited_for_and_told_once() -> None:
+    lab = living()
+    vault_away(lab, timedelta(seconds=30))
+    told: list[str] = []
+    waiting = Command(lab.context, lab.targets[0], by="me@here", limit=600.0, tell=told.append)
+    assert waiting.rotate(Demand()).verdict is Verdict.ROTATED
+    assert len(lab.faults.hit) > 1
+    (line,) = told
+    assert line.startswith("app: waiting: ")
+
+
+def test_a_command_ends_when_its_time_is_over_and_says_what_it_waited_for() -> None:
+    lab = living()
+    vault_away(lab)
+    began, old = lab.clock.now(), lab.served_hash()
+    outcome = given(lab, 20.0).rotate(Demand())
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.UNAVAILABLE)
+    assert outcome.detail.startswith("not done within 20 s: ")
+    assert lab.clock.now() - began <= timedelta(seconds=20)
+    assert lab.served_hash() == old
+
+
+def test_a_command_that_is_asked_to_stop_ends_after_the_pass_that_is_under_way() -> None:
+    lab = living()
+    vault_away(lab)
+    lab.process.context = replace(lab.context, stopping=lambda: True)
+    outcome = rotate(lab)
+    assert outcome.verdict is Verdict.FAILED
+    assert outcome.detail.startswith("asked to stop: ")
+
+
+def test_a_clock_that_is_set_back_before_the_claim_has_the_key_rotated_once() -> None:
+    lab = living()
+    clock = LeapingClock(lab.clock, ahead=timedelta(minutes=4))
+    lab.process.context = replace(lab.context, clock=clock)
+
+    def set_right() -> None:
+        clock.ahead = timedelta()
+
+    lab.faults.after_each = set_right
+    made = lab.account.minted
+    outcome = rotate(lab)
+    assert (outcome.verdict, outcome.new) == (Verdict.ROTATED, lab.served_hash())
+    assert lab.account.minted == made + 1
+
+
+def test_a_rotation_that_another_process_has_begun_is_waited_for_before_another_is_made() -> None:
+    lab = interrupted()
+    old, began = lab.served_hash(), lab.clock.now()
+    outcome = rotate(lab)
+    assert outcome.verdict is Verdict.ROTATED
+    assert lab.clock.now() - began > timedelta(minutes=4), "as long as the claim of the dead stood"
+    assert outcome.new == lab.served_hash() != old
+
+
+def test_a_command_that_gives_up_says_what_was_served_before() -> None:
+    lab = interrupted()
+    outcome = given(lab, 20.0).rotate(Demand())
+    assert (outcome.verdict, outcome.old) == (Verdict.FAILED, lab.served_hash())
+
+
+def test_a_command_that_waits_for_a_pause_says_once_when_it_ends() -> None:
+    lab = living()
+    asked = itertools.count()
+
+    def limited(_service: str, name: str, _acts: bool) -> Kind | None:
+        return Kind.LIMITED if name == "create" and not next(asked) else None
+
+    lab.faults.choose = limited
+    lab.context.gate.pause(60.0)
+    told: list[str] = []
+    waiting = Command(lab.context, lab.targets[0], by="me@here", limit=600.0, tell=told.append)
+    ends = lab.clock.now() + timedelta(minutes=1)
+    assert waiting.rotate(Demand()).verdict is Verdict.ROTATED
+    assert [f"{ends:%H:%M:%S} UTC" in each for each in told] == [True, False]
+    assert all("OpenRouter asked for a pause (HTTP 429)" in each for each in told)
+
+
+def test_what_is_done_but_cannot_be_read_back_is_told_as_a_failure() -> None:
+    lab = living()
+    published: list[bool] = []
+
+    def choose(service: str, name: str, acts: bool) -> Kind | None:
+        published.extend([acts] * ((service, name) == ("vault", "write")))
+        return Kind.ERROR if published and (service, name) == ("vault", "read") else None
+
+    lab.faults.choose = choose
+    outcome = rotate(lab)
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.UNAVAILABLE)
+    assert outcome.new == lab.served_hash()
+    assert outcome.detail.startswith("done, but the secret could not be read back: ")
+
+
+# rotate --compromised
+
+
+@pytest.mark.parametrize("noticed", [True, False], ids=["noticed", "unnoticed"])
+def test_what_a_person_enabled_in_its_quarantine_is_off_once_all_keys_are_called_compromised(
+    noticed: bool,
+) -> None:
+    lab = living()
+    old = lab.served_hash()
+    assert old is not None
+    lab.live(timedelta(hours=12))
+    while not lab.account.keys[old].disabled:
+        lab.live(timedelta(minutes=10))
+    lab.account.change(old, disabled=False)
+    lab.excused.add(old)
+    if noticed:
+        lab.live(timedelta(hours=4))
+        book = lab.ledger()
+        entry = book.entry(old) if book is not None else None
+        assert entry is not None
+        assert entry.enabled_by_hand
+    lab.excused.add(lab.served_hash() or "")  # it goes without its grace
+    assert rotate(lab, compromised=True).verdict is Verdict.ROTATED
+    assert not lab.account.accepts(old)
+
+
+def shared(*, rotated: bool = False) -> tuple[Lab, str]:
+    """Two targets that serve the same key, which has leaked; the first may have a newer one."""
+    lab = living()
+    leaked, value = lab.served_hash(), (lab.vault.current(PATH) or {})[FIELD]
+    assert leaked is not None
+    lab.excused.add(leaked)
+    if rotated:
+        rotate(lab)
+        lab.excused.add(lab.served_hash() or "")
+    lab.targets = (*lab.targets, target("search", path="secret/search"))
+    lab.vault.put("secret/search", {FIELD: value})
+    lab.run(full=True)
+    return lab, leaked
+
+
+@pytest.mark.parametrize("rotated", [False, True], ids=["served", "retiring"])
+def test_a_leaked_key_is_replaced_in_every_target_that_serves_it(rotated: bool) -> None:
+    lab, leaked = shared(rotated=rotated)
+    outcome = rotate(lab, compromised=True)
+    assert outcome.verdict is Verdict.ROTATED, outcome
+    assert leaked in outcome.keys
+    assert [(each.name, each.verdict) for each in outcome.elsewhere] == [
+        ("search", Verdict.ROTATED)
+    ]
+    assert not lab.account.accepts(leaked)
+    assert lab.account.accepts(lab.served_hash("secret/search") or "")
+    assert lab.account.accepts(lab.served_hash() or "")
+
+
+def test_only_the_leaked_key_goes_without_its_grace_in_the_other_targets() -> None:
+    lab = living()
+    leaked, value = lab.served_hash() or "", (lab.vault.current(PATH) or {})[FIELD]
+    lab.excused.add(leaked)
+    lab.targets = (*lab.targets, target("search", path="secret/search"))
+    lab.vault.put("secret/search", {})
+    lab.run(full=True)
+    own = lab.served_hash("secret/search") or ""
+    lab.vault.put("secret/search", {FIELD: value})  # somebody pastes the leaked key there
+    lab.run(full=True)
+    assert rotate(lab, compromised=True).verdict is Verdict.ROTATED
+    assert not lab.account.accepts(leaked)
+    assert lab.account.accepts(own), "consumers may use it until its grace is over"
+    lab.live(timedelta(minutes=30))
+    assert lab.account.accepts(own)
+
+
+def test_nobody_is_asked_to_replace_a_key_that_the_command_replaces_itself() -> None:
+    lab, _ = shared()
+    told: list[str] = []
+    command = Command(lab.context, lab.targets[0], by="me@here", limit=600.0, tell=told.append)
+    assert command.rotate(Demand(compromised=True)).verdict is Verdict.ROTATED
+    assert told == []
+
+
+def test_a_leaked_key_that_another_target_cannot_give_up_is_named() -> None:
+    lab, leaked = shared()
+    minted = itertools.count(1)
+    lab.faults.choose = lambda _service, name, _acts: (
+        Kind.REFUSED if name == "create" and next(minted) > 1 else None
+    )
+    outcome = rotate(lab, compromised=True)
+    assert outcome.verdict is Verdict.FAILED
+    assert f"{leaked[:12]} still works, because search uses it" in outcome.detail
+    assert outcome.new == lab.served_hash() != leaked
+
+
+@pytest.mark.parametrize("kind", [Kind.REFUSED, Kind.ERROR], ids=["refused", "not in time"])
+def test_a_leaked_key_that_cannot_be_disabled_is_said_to_work_still(kind: Kind) -> None:
+    lab = living()
+    old = lab.served_hash() or ""
+    lab.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
+    outcome = given(lab, 60.0).rotate(Demand(compromised=True))
+    assert outcome.verdict is Verdict.FAILED
+    assert (outcome.old, outcome.new) == (old, lab.served_hash())
+    assert outcome.detail.startswith(f"{old[:12]} still works (`rotator retire app` tries again): ")
+
+
+def test_compromised_keys_are_replaced_though_one_was_left_behind_at_an_old_path() -> None:
+    lab = moved()
+    old = lab.served_hash("secret/new")
+    lab.excused.add(old or "")
+    outcome = rotate(lab, compromised=True)
+    new = lab.served_hash("secret/new")
+    assert (outcome.verdict, outcome.old, outcome.new) == (Verdict.ROTATED, old, new)
+    assert outcome.keys == (old,)
+    assert new != old
+    assert not lab.account.accepts(old or "")
+    assert lab.account.accepts(lab.served_hash(PATH) or "")
+
+
+def test_a_leaked_key_that_is_still_served_at_an_old_path_is_not_called_off() -> None:
+    lab = living()
+    leaked = lab.served_hash() or ""
+    lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)),)
+    lab.vault.put("secret/new", {"OTHER": "stays"})
+    lab.began.clear()
+    outcome = rotate(lab, compromised=True)
+    new = lab.served_hash("secret/new")
+    assert (outcome.verdict, outcome.old, outcome.new) == (Verdict.FAILED, leaked, new)
+    assert outcome.detail.startswith(f"{leaked[:12]} still works, because secret/app#")
+    lab.excused.add(leaked)
+    lab.vault.delete(PATH)
+    assert given(lab).retire(leaked[:12]).verdict is Verdict.DONE
+    assert not lab.account.accepts(leaked)
+
+
+def test_a_key_left_behind_in_a_secret_that_is_gone_holds_up_no_other() -> None:
+    lab = living(rotated=True)  # the first key has its grace period at the old path
+    lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)),)
+    lab.vault.put("secret/new", {"OTHER": "stays"})
+    lab.began.clear()
+    lab.run(full=True)
+    lab.excused.update(lab.account.keys)
+    lab.vault.delete(PATH)
+    leaked = lab.served_hash("secret/new") or ""
+    assert rotate(lab, compromised=True).verdict is Verdict.ROTATED
+    assert not lab.account.accepts(leaked)
+
+
+def test_retire_ends_an_emergency_although_a_group_cannot_be_read() -> None:
+    lab = living()
+    leaked = lab.served_hash() or ""
+    lab.excused.add(leaked)
+    lab.context.fleet.complete = False
+    lab.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
+    assert given(lab, 60.0).rotate(Demand(compromised=True)).verdict is Verdict.FAILED
+    lab.faults.choose = lambda *_: None
+    assert given(lab).retire(None).verdict is Verdict.DONE
+    assert not lab.account.accepts(leaked)
+
+
+def test_for_a_leaked_key_under_a_foreign_value_the_advice_is_as_urgent() -> None:
+    lab = living()
+    lab.excused.add(lab.served_hash() or "")
+    lab.vault.put(PATH, {"OTHER": "stays", FIELD: "REVOKED"})
+    lab.excused.add(lab.served_hash() or "")
+    outcome = rotate(lab, compromised=True)
+    assert "`rotator rotate app --compromised --overwrite-foreign`" in outcome.detail
+
+
+def test_a_disable_that_is_put_off_is_waited_for_though_a_key_was_left_behind() -> None:
+    lab = moved()
+    old = lab.served_hash("secret/new")
+    lab.excused.add(old or "")
+    minted = lab.account.minted
+    paused: list[str] = []
+
+    def pause_once() -> None:
+        if lab.account.minted > minted and not paused:
+            paused.append("after the new key was made")
+            lab.context.gate.pause(120.0)
+
+    lab.faults.after_each = pause_once
+    assert rotate(lab, compromised=True).verdict is Verdict.ROTATED
+    assert paused
+    assert not lab.account.accepts(old or "")
+
+
+# rollback
+
+
+def test_the_way_back_serves_the_key_that_was_served_before() -> None:
+    lab = living()
+    first = lab.served_hash()
+    rotate(lab)
+    second = lab.served_hash()
+    outcome = given(lab).roll_back(None)
+    assert (outcome.verdict, outcome.old, outcome.new) == (Verdict.ROLLED_BACK, second, first)
+    assert lab.served_hash() == first
+
+
+def test_the_way_back_to_a_key_that_is_named_by_how_its_hash_begins() -> None:
+    lab = living()
+    first = lab.served_hash()
+    assert first is not None
+    rotate(lab)
+    assert given(lab).roll_back(first[:8]).new == first
+    again = given(lab).roll_back(first[:8])
+    assert (again.verdict, again.old, again.new) == (Verdict.UNCHANGED, first, first)
+    with pytest.raises(UnknownKey, match="no key whose hash begins with 'xyz'"):
+        given(lab).roll_back("xyz")
+
+
+def test_without_an_older_key_there_is_no_way_back() -> None:
+    outcome = given(living()).roll_back(None)
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.NO_OLDER_KEY)
+
+
+def test_a_key_that_began_to_be_served_while_the_command_waited_is_for_a_person_to_see() -> None:
+    lab = living(rotated=True)
+    value = lab.vault.paths[PATH][1].data
+    assert value is not None
+    lab.vault.put(PATH, value)  # a person was faster, and nobody has noted it yet
+    outcome = given(lab).roll_back(None)
+    assert (outcome.verdict, outcome.reason) == (Verdict.ATTENTION, Reason.VALUE_MOVED)
+
+
+def test_an_old_key_that_does_not_work_is_no_way_back() -> None:
+    lab = living()
+    first = lab.served_hash()
+    assert first is not None
+    rotate(lab)
+    lab.account.refuses.add(first)
+    outcome = given(lab).roll_back(None)
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.OLD_KEY_REFUSED)
+    assert lab.served_hash() != first
+
+
+def test_there_is_no_way_back_for_a_secret_that_a_person_deleted() -> None:
+    lab = living(rotated=True)
+    lab.promises.began, lab.promises.other = set(), None  # a person deletes both
+    lab.vault.delete(PATH)
+    outcome = given(lab).roll_back(None)
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.NO_LIVE_VERSION)
+    assert lab.served_hash() is None
+
+
+def test_a_failure_from_before_a_way_back_does_not_end_it() -> None:
+    lab = living(rotated=True)
+    refuse(lab, "create")
+    assert rotate(lab).reason is Reason.MINT_REFUSED
+    lab.faults.choose = lambda *_: None
+    assert given(lab).roll_back(None).verdict is Verdict.ROLLED_BACK
+
+
+# adopt
+
+
+def test_a_key_of_ours_is_under_management_already() -> None:
+    lab = living()
+    outcome = given(lab).adopt()
+    assert (outcome.verdict, outcome.new) == (Verdict.UNCHANGED, lab.served_hash())
+    assert outcome.old == outcome.new
+
+
+def test_a_key_that_a_person_made_is_taken_under_management() -> None:
+    lab = by_hand()
+    outcome = given(lab).adopt()
+    assert (outcome.verdict, outcome.new) == (Verdict.ADOPTED, lab.served_hash())
+
+
+def test_where_nothing_is_served_there_is_nothing_to_adopt() -> None:
+    outcome = given(Lab()).adopt()
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.NOTHING_TO_ADOPT)
+
+
+def test_an_earlier_failure_of_the_target_is_none_of_its_adoption() -> None:
+    lab = living()
+    refuse(lab, "create")
+    assert rotate(lab).reason is Reason.MINT_REFUSED
+    lab.faults.choose = lambda *_: None
+    book = lab.ledger()
+    assert book is not None
+    assert book.failure is not None
+    assert given(lab).adopt().verdict is Verdict.UNCHANGED
+
+
+def test_an_adoption_waits_for_what_another_process_has_begun() -> None:
+    lab = interrupted()
+    began = lab.clock.now()
+    assert given(lab).adopt().verdict is Verdict.UNCHANGED
+    assert lab.clock.now() - began > timedelta(minutes=4)
+
+
+@pytest.mark.parametrize(
+    ("service", "kind", "reason"),
+    [
+        ("vault", Kind.UNAUTHORISED, Reason.UNAUTHORISED),
+        ("audit", Kind.ERROR, Reason.AUDIT_UNAVAILABLE),
+    ],
+)
+def test_an_adoption_that_cannot_succeed_ends_at_once(
+    service: str, kind: Kind, reason: Reason
+) -> None:
+    lab = living()
+    lab.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
+    lab.excused.add(lab.served_hash() or "")
+    asked: list[str] = []
+
+    def choose(each: str, _name: str, _acts: bool) -> Kind | None:
+        asked.append(each)
+        return kind if each == service and len(asked) > 1 else None  # who asked is written down
+
+    lab.faults.choose = choose
+    outcome = given(lab).adopt()
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, reason)
+
+
+@pytest.mark.parametrize("what", ["rotate", "roll back", "adopt"])
+def test_a_command_waits_until_vault_can_be_asked_again(what: str) -> None:
+    lab = living(rotated=True)
+    waiting = given(lab)
+    vault_away(lab, timedelta(seconds=20))
+    outcome = {
+        "rotate": lambda: waiting.rotate(Demand()),
+        "roll back": lambda: waiting.roll_back(None),
+        "adopt": waiting.adopt,
+    }[what]()
+    assert outcome.verdict in (Verdict.ROTATED, Verdict.ROLLED_BACK, Verdict.UNCHANGED)
+    assert outcome.new == lab.served_hash()
+
+
+# hold, release, retire
+
+
+def test_a_hold_returns_once_no_change_is_in_progress() -> None:
+    lab = interrupted()
+    began = lab.clock.now()
+    assert given(lab).hold("audit week").verdict is Verdict.DONE
+    assert lab.clock.now() - began >= CLAIM_TIMEOUT - timedelta(seconds=10)
+    book = lab.ledger()
+    assert book is not None
+    assert book.hold is not None
+    assert (book.hold.why, book.hold.by) == ("audit week", "me@here")
+
+
+def test_a_hold_can_end_by_itself() -> None:
+    lab = living()
+    first, ends = lab.served_hash(), lab.clock.now() + timedelta(hours=20)
+    given(lab).hold("audit week", ends)
+    lab.live(timedelta(hours=19))
+    assert lab.served_hash() == first
+    lab.live(timedelta(hours=2))
+    assert lab.served_hash() != first
+
+
+def test_a_hold_says_that_it_stands_though_a_change_is_not_finished_in_time() -> None:
+    lab = interrupted()
+    outcome = given(lab, 20.0).hold("audit week")
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.CLAIMED)
+    assert outcome.detail.startswith("It is on hold, but process-1 is still finishing a rotate")
+
+
+def test_a_release_ends_the_hold_and_makes_one_pass() -> None:
+    lab = living()
+    first = lab.served_hash()
+    given(lab).hold("audit week")
+    lab.clock.advance(timedelta(hours=13))
+    lab.run()
+    assert lab.served_hash() == first
+    assert given(lab).release().verdict is Verdict.DONE
+    assert lab.served_hash() != first
+
+
+def test_a_retired_key_is_disabled_once_the_command_returns_and_a_second_one_changes_nothing() -> (
+    None
+):
+    lab = living()
+    old = lab.served_hash() or ""
+    rotate(lab)
+    lab.excused.add(old)  # it goes without its grace
+    outcome = given(lab).retire(old[:8])
+    assert (outcome.verdict, outcome.keys) == (Verdict.DONE, (old,))
+    assert not lab.account.accepts(old)
+    assert given(lab).retire(None).verdict is Verdict.UNCHANGED
+
+
+def test_a_key_that_a_person_enabled_again_is_retired_though_nobody_noticed_it_yet() -> None:
+    lab = living()
+    old = lab.served_hash() or ""
+    lab.excused.add(old)
+    rotate(lab)
+    given(lab).retire(None)
+    lab.account.change(old, disabled=False)
+    outcome = given(lab).retire(None)
+    assert (outcome.verdict, outcome.keys) == (Verdict.DONE, (old,))
+    assert not lab.account.accepts(old)
+
+
+@pytest.mark.parametrize(
+    ("kind", "reason"),
+    [(Kind.REFUSED, Reason.REFUSED), (Kind.ERROR, Reason.UNAVAILABLE)],
+    ids=["refused", "not in time"],
+)
+def test_a_key_that_cannot_be_retired_is_said_to_work_still(kind: Kind, reason: Reason) -> None:
+    lab = living()
+    old = lab.served_hash() or ""
+    rotate(lab)
+    lab.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
+    outcome = given(lab, 60.0).retire(None)
+    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, reason)
+    assert outcome.detail.startswith(f"{old[:12]} still works: ")
+    assert lab.account.accepts(old)
+
+
+# words
+
+
+def test_a_hash_is_named_by_how_it_begins_where_that_is_enough() -> None:
+    lab = living(rotated=True)
+    book, it = lab.ledger(), lab.targets[0]
+    assert book is not None
+    assert book.served is not None
+    (old,) = book.retiring
+    assert whole_hash(it, book, old.hash[:10].upper()) == old.hash
+    with pytest.raises(UnknownKey, match="more than one key whose hash begins with ''"):
+        whole_hash(it, book, "")
+    with pytest.raises(UnknownKey, match="no old key"):
+        whole_hash(it, book, book.served.hash, served=False)
+    assert whole_hash(it, book, "", served=False) == old.hash
+    with pytest.raises(UnknownKey, match="no key whose hash begins with"):
+        whole_hash(it, replace(book, served=None), book.served.hash)
+
+
+def test_a_report_without_a_plan_says_that_nothing_was_observed() -> None:
+    lab = Lab()
+    assert (
+        why_of(Report(lab.targets[0], lab.clock.now(), None, None)) == "nothing could be observed"
+    )

@@ -1,0 +1,260 @@
+"""A leaked key is refused ten seconds after `rotate NAME --compromised`, whatever the state of things.
+
+The clock counts what calls take, and what the command waits for besides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from datetime import datetime, timedelta
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from rotator.adapters.audit import EmergencyAuditTrail
+from rotator.core.account.keys import IssuedKey
+from rotator.core.seen.demand import Demand
+from rotator.core.target import Blackout, Target
+from rotator.engine.commands import Command, Outcome, Verdict
+from rotator.engine.commands.rotation import hurried
+from rotator.engine.context import Fleet
+from rotator.engine.observing.inventory import find_owner
+from rotator.errors import Transient
+from rotator.patience import EMERGENCY, Patience
+from rotator.ports import SecretMetadata
+from tests.integration.adapters.audit.samples import notice
+from tests.support.fakes.faults import Kind, nth
+from tests.support.fakes.vault import FakeLedgers, FakeSecrets
+from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+
+OTHER, THIRD = "secret/other", "secret/third"
+TAKES = {"openrouter": 0.4, "vault": 0.1, "audit": 0.01}
+"""Seconds for each call, on a bad day."""
+
+STATES: dict[str, Callable[[Lab], object]] = {}
+
+
+def state(arrange: Callable[[Lab], object]) -> Callable[[Lab], object]:
+    """Add a state in which the key may leak."""
+    STATES[arrange.__name__.replace("_", " ")] = arrange
+    return arrange
+
+
+@state
+def nothing_special(lab: Lab) -> None:
+    del lab
+
+
+@state
+def openrouter_asked_for_a_pause(lab: Lab) -> None:
+    lab.context.gate.pause(90_000)
+
+
+@state
+def the_target_is_on_hold(lab: Lab) -> None:
+    command(lab.context, lab.targets[0]).hold("audit week")
+
+
+@state
+def a_blackout(lab: Lab) -> None:
+    today = lab.clock.now().date()
+    closed = replace(POLICY, blackouts=(Blackout(today, today + timedelta(days=9)),))
+    lab.targets = (replace(lab.targets[0], policy=closed), *lab.targets[1:])
+
+
+@state
+def the_last_attempt_failed(lab: Lab) -> None:
+    lab.faults.choose = nth("openrouter.create", 1, Kind.ERROR)
+    lab.run(demand=Demand())
+
+
+@state
+def another_target_uses_the_key(lab: Lab) -> None:
+    lab.vault.put(OTHER, lab.vault.current(PATH) or {})
+    lab.run(full=True)
+
+
+@state
+def the_ledger_is_lost(lab: Lab) -> None:
+    lab.vault.forget(f"{FakeLedgers.prefix}targets/app")
+    assert lab.ledger() is None
+
+
+@state
+def another_target_is_missing_in_the_configuration(lab: Lab) -> None:
+    fleet = Fleet(lab.targets[:1], complete=False)
+    lab.process.context = replace(lab.context, fleet=fleet)
+
+
+def died(call: str, demand: Demand) -> Callable[[Lab], object]:
+    def arrange(lab: Lab) -> None:
+        rival = lab.another()
+        rival.faults.choose = nth(call, 1, Kind.DIE_AFTER)
+        rival.run(demand=demand)
+        assert rival.faults.hit
+        lab.excused.update(lab.account.keys)
+        lab.promises._fits = lambda *_: True  # type: ignore[method-assign]
+
+    return arrange
+
+
+for call in ("vault.write_ledger", "openrouter.create", "vault.write"):
+    STATES[f"a process died after {call}"] = died(call, Demand())
+
+
+def silent(lab: Lab, silent_path: str) -> None:
+    """Let one target not answer, however long somebody waits for it."""
+
+    class Silent(FakeSecrets):
+        def metadata(self, path: str) -> SecretMetadata:
+            if path == silent_path:
+                raise Transient("vault", f"read {path}", "no answer in time")
+            return super().metadata(path)
+
+    def in_parallel(
+        work: Callable[[Target], None], targets: Iterable[Target], seconds: float | None
+    ) -> None:
+        """Threads wait for the answer, and nobody waits longer for them than asked."""
+        for each in targets:
+            work(each)
+        lab.clock.advance(timedelta(seconds=seconds or 60.0))
+
+    lab.clock.advance(timedelta(hours=3))
+    lab.process.boot()
+    secrets = Silent(lab.vault, lab.faults)
+    lab.process.context = replace(lab.context, secrets=secrets, in_parallel=in_parallel)
+
+
+@state
+def another_target_does_not_answer(lab: Lab) -> None:
+    silent(lab, OTHER)
+
+
+WAYS: dict[str, Callable[[Command, str], Outcome]] = {
+    "any key leaked": lambda command, _: command.rotate(Demand(compromised=True)),
+    "this key leaked": lambda command, key: command.stop_leak(key),
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("name", STATES)
+def test_a_leaked_key_is_refused_within_ten_seconds(name: str, way: str) -> None:
+    lab = Lab(targets=(target(), target("other", path=OTHER)))
+    lab.vault.put(OTHER, {"OTHER": "stays"})
+    lab.run(full=True)
+    lab.clock.advance(timedelta(hours=1))
+    leaked = lab.served_hash() or ""
+    STATES[name](lab)
+    lab.excused.update(lab.account.keys)
+
+    def slow(service: str, _name: str, _acts: bool, effect: Callable[[], Any]) -> Any:
+        lab.clock.advance(timedelta(seconds=TAKES[service]))
+        return effect()
+
+    lab.faults.instead = slow
+    refused_at: list[datetime] = []
+    checked = lab.faults.after_each
+
+    def check() -> None:
+        checked()
+        if not refused_at and not lab.account.accepts(leaked):
+            refused_at.append(lab.clock.now())
+
+    lab.faults.after_each = check
+    began = lab.clock.now()
+    outcome = WAYS[way](command(lab.context, lab.targets[0]), leaked)
+    assert outcome.verdict is Verdict.ROTATED, outcome
+    assert refused_at[0] - began <= timedelta(seconds=10)
+    assert lab.account.accepts(lab.served_hash() or "")
+    assert lab.account.accepts(lab.served_hash(OTHER) or "")
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_while_it_works_the_others_are_waited_for_only_once(way: str) -> None:
+    """Two targets use the key, and a third does not answer, whichever of them is replaced."""
+    lab = Lab(targets=(target(), target("other", path=OTHER), target("third", path=THIRD)))
+    lab.vault.put(OTHER, {"OTHER": "stays"})
+    lab.vault.put(THIRD, {"OTHER": "stays"})
+    lab.run(full=True)
+    leaked = lab.served_hash() or ""
+    another_target_uses_the_key(lab)
+    lab.excused.update(lab.account.keys)
+    silent(lab, THIRD)
+    waits, wait = [], lab.context.in_parallel
+
+    def in_parallel(
+        work: Callable[[Target], None], targets: Iterable[Target], seconds: float | None
+    ) -> None:
+        if lab.account.accepts(leaked):
+            waits.append(seconds)
+        wait(work, targets, seconds)
+
+    lab.process.context = replace(lab.context, in_parallel=in_parallel)
+    outcome = WAYS[way](command(lab.context, lab.targets[0]), leaked)
+    assert outcome.verdict is Verdict.ROTATED, outcome
+    assert not lab.account.accepts(leaked)
+    assert waits == [EMERGENCY]
+
+
+def after_a_full_disk(lab: Lab, path: Path) -> Patience:
+    """Give a command the patience of an emergency, and let its first event meet a file that fails."""
+    patience = Patience(lab.clock.monotonic, EMERGENCY)
+    trail = EmergencyAuditTrail(
+        path,
+        instance="test",
+        clock=lab.clock,
+        stream=BytesIO(),
+        tell=lambda _: None,
+        patience=patience,
+    )
+    trail.append(notice())
+    lab.process.context = replace(lab.context, patience=patience)
+    return patience
+
+
+def test_without_any_patience_left_the_target_that_serves_the_key_is_found_all_the_same() -> None:
+    """A full disk may have taken all of it, but Vault answers at once."""
+    lab = Lab()
+    lab.run(full=True)
+    context = replace(lab.context, patience=Patience(lab.clock.monotonic, 0.0))
+    key = IssuedKey(lab.served_hash() or "", "a name that tells of no target", disabled=False)
+    assert find_owner(hurried(context), lab.targets, key).of(key).target == "app"
+
+
+def test_a_full_disk_and_another_process_are_waited_for_together(tmp_path: Path) -> None:
+    lab = Lab()
+    lab.run(full=True)
+    leaked = lab.served_hash() or ""
+    STATES["a process died after vault.write_ledger"](lab)
+    began = lab.clock.monotonic()
+    after_a_full_disk(lab, tmp_path)
+    outcome = command(lab.context, lab.targets[0]).stop_leak(leaked)
+    assert outcome.verdict is Verdict.ROTATED, outcome
+    assert not lab.account.accepts(leaked)
+    assert 2 < lab.clock.monotonic() - began < EMERGENCY + 1
+
+
+@pytest.mark.parametrize("hanging", ["vault", "vault.write_ledger", "vault.write"])
+def test_a_full_disk_and_a_vault_that_hangs_are_waited_for_together(
+    tmp_path: Path, hanging: str
+) -> None:
+    lab = Lab()
+    lab.run(full=True)
+    leaked = lab.served_hash() or ""
+    began = lab.clock.monotonic()
+    patience = after_a_full_disk(lab, tmp_path)
+
+    def hangs(service: str, name: str, _acts: bool, effect: Callable[[], Any]) -> Any:
+        if hanging not in (service, f"{service}.{name}"):
+            return effect()
+        with patience.waiting(in_vain=True):
+            lab.clock.sleep(patience.for_one(2.0))
+            raise Transient("vault", name, "no answer in time")
+
+    lab.faults.instead = hangs
+    outcome = command(lab.context, lab.targets[0]).stop_leak(leaked)
+    assert outcome.verdict is Verdict.FAILED, outcome  # `rotator leaked` disables the key then
+    assert 2 < lab.clock.monotonic() - began < EMERGENCY + 1

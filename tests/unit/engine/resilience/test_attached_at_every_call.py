@@ -1,0 +1,99 @@
+"""Everything that can go wrong at one call of a rotation, with a key that has all attachments.
+
+No application reads a key with less protection than the one before, unless that one was dead.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from functools import cache
+
+import pytest
+
+from rotator.core.account.marker import parse_marker
+from tests.unit.engine.actions.test_attached import ALL, HOUR, NOW, adopted, attached
+from tests.unit.engine.crash import broken_by
+from tests.unit.engine.faults import TROUBLES, Trouble
+from tests.unit.engine.harness import Lab
+from tests.unit.engine.invariants import BrokenPromiseError
+
+LIFE = timedelta(hours=8)
+"""Long enough for the rotation, its predecessor deleted, and a delay."""
+
+FEW = 12
+"""`make test` tries one call in so many, `make long` each."""
+
+
+def due() -> Lab:
+    """Return a target that knows what its key has, at the moment at which that is due."""
+    lab = adopted(*ALL)
+    lab.run(demand=NOW)
+    lab.live(timedelta(hours=11, minutes=50))
+    lab.clock.advance(HOUR / 4)
+    lab.faults.calls.clear()
+    return lab
+
+
+@cache
+def calls() -> tuple[str, ...]:
+    """Return the names of all calls of the undisturbed rotation."""
+    lab = due()
+    lab.run()
+    return tuple(lab.faults.calls)
+
+
+def watch(lab: Lab) -> None:
+    """Let no served key have less than it had, or than the one had whose place it takes."""
+    check, (key, has), known = lab.faults.after_each, (lab.served_hash(), ALL), {*lab.account.keys}
+
+    def each() -> None:
+        nonlocal key, has
+        check()
+        new = lab.served_hash()
+        if not all(lab.account.lists.values()):
+            raise BrokenPromiseError("a list is empty, which means all keys")
+        if new not in lab.account.keys:
+            return  # a person wrote something else there
+        put_there = new in known or parse_marker(lab.account.keys[new].name) is None
+        counts = new == key or (lab.account.accepts(key or "") and not put_there)
+        if counts and not attached(lab, new) >= has:
+            raise BrokenPromiseError("an application reads a key with less protection")
+        key, has = new, attached(lab, new)
+        known.add(new)
+
+    lab.faults.after_each = lab.late.after_each = each
+
+
+def broken(trouble: Trouble, number: int) -> str | None:
+    """Return the promise that is broken if something goes wrong at the call of a number, or None."""
+    lab = due()
+    watch(lab)
+    trouble.begin(lab, number)
+    error = broken_by(lab, (LIFE + trouble.lasts,))
+    by_hand = trouble.name == "console key pasted"  # such a key is as a person wants it
+    return error or (None if by_hand or attached(lab) == ALL else "it lacks some in the end")
+
+
+def cells(trouble: Trouble) -> list[int]:
+    """Return the numbers of the calls at which a trouble can make a difference."""
+    return [number for number, call in enumerate(calls(), start=1) if trouble.calls(call)]
+
+
+def test_the_table_has_every_call_about_attachments() -> None:
+    assert {
+        "openrouter.guardrails",
+        "openrouter.provider_keys",
+        "openrouter.log_destinations",
+        "openrouter.attach",
+    } <= {*calls()}
+    assert sum(len(cells(each)) for each in TROUBLES) >= 1181
+
+
+@pytest.mark.parametrize(
+    "every", [FEW, pytest.param(1, marks=pytest.mark.long)], ids=["some", "all"]
+)
+@pytest.mark.parametrize("trouble", TROUBLES, ids=lambda each: each.name)
+def test_no_application_reads_a_key_with_less(trouble: Trouble, every: int) -> None:
+    tried = cells(trouble)[TROUBLES.index(trouble) % every :: every]
+    found = {f"call {each} ({calls()[each - 1]})": broken(trouble, each) for each in tried}
+    assert not {call: error for call, error in found.items() if error}

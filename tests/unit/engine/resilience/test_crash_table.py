@@ -1,0 +1,59 @@
+"""The crash table: each single trouble, at every port call of a rotation's life.
+
+Each cell runs the whole life of two rotations from nothing, lets one thing go wrong at
+one call, checks the promises after every other call, and demands that everything comes
+to rest. `tests.unit.engine.faults` has the rows.
+"""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from tests.unit.engine.crash import LIFE, LONGER, broken_by, calls, history, undisturbed
+from tests.unit.engine.faults import TROUBLES, Trouble
+from tests.unit.engine.harness import Lab
+
+pytestmark = pytest.mark.long
+
+WHOLE = bool(os.environ.get("ROTATOR_LONG"))
+MANY = 10
+"""If a trouble can come at more calls, every fourth one is tried, the others with ROTATOR_LONG=1."""
+
+
+def test_the_undisturbed_life_reaches_every_kind_of_call() -> None:
+    """So that the table has no empty column."""
+    assert set(calls()) >= {
+        "audit.append",
+        "openrouter.create",
+        "openrouter.delete",
+        "openrouter.disable",
+        "openrouter.get",
+        "openrouter.list",
+        "openrouter.whoami",
+        "vault.metadata",
+        "vault.read",
+        "vault.read_ledger",
+        "vault.write",
+        "vault.write_ledger",
+    }
+
+
+@pytest.mark.parametrize("trouble", TROUBLES, ids=lambda each: each.name)
+def test_a_single_trouble_at_any_call_breaks_no_promise(trouble: Trouble) -> None:
+    """Some lives go otherwise than without."""
+    calm = undisturbed(LIFE + LONGER + trouble.lasts)
+    broken: list[str] = []
+    otherwise = 0
+    cells = [each for each in enumerate(calls(), start=1) if trouble.calls(each[1])]
+    if not WHOLE and len(cells) > MANY:
+        cells = cells[TROUBLES.index(trouble) % 4 :: 4]
+    for number, name in cells:
+        lab = Lab()
+        trouble.begin(lab, number)
+        if error := broken_by(lab, (LIFE, LONGER + trouble.lasts)):
+            broken.append(f"call {number} ({name}): {error}")
+        otherwise += history(lab) != calm
+    assert not broken, "\n".join(broken)
+    assert otherwise

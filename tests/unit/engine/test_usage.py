@@ -1,0 +1,347 @@
+"""What targets spent in weeks and months that are over, against an account's true books."""
+
+from __future__ import annotations
+
+import random
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+import pytest
+
+from rotator.core.account.keys import IssuedKey, Spent, window_start
+from rotator.core.account.marker import Marker
+from rotator.core.memory import edits
+from rotator.core.memory.ledger import ClaimKind, Ledger, Spending
+from rotator.core.money.spending import Amount, Books, KeySpending, name_of
+from rotator.core.target import KeySettings
+from rotator.engine.books import keep_books
+from rotator.engine.context import Context
+from rotator.engine.observing.account import Account
+from rotator.engine.observing.observe import without_secret
+from rotator.engine.records.parts import read_whole
+from rotator.engine.records.reports import read_period
+from tests.support.fakes.faults import Kind, nth
+from tests.unit.core.builders import (
+    claim,
+    h,
+    issued,
+    ledger,
+    quarantined,
+    served,
+    snapshot,
+    target,
+)
+from tests.unit.engine.actions.test_limits import TARGETS, WANTS
+from tests.unit.engine.harness import Lab
+from tests.unit.engine.year import Year
+
+DAY = timedelta(days=1)
+
+
+def keep(
+    context: Context,
+    ledgers: Mapping[str, Ledger],
+    keys: Mapping[str, IssuedKey],
+    *,
+    limit: float | None = None,
+) -> None:
+    """Keep the books of targets that have a monthly limit, or none."""
+    now = context.clock.now()
+    settings = KeySettings(limit=limit, limit_reset="monthly")
+    seen = (
+        snapshot(book, target=target(name=name, key=settings), now=now, vault_now=now)
+        for name, book in ledgers.items()
+    )
+    keep_books(context, seen, Account.of(now, keys, frozenset(), "0" * 16))
+
+
+class Life:
+    """Targets whose keys are used, rotated and deleted, and processes that keep books of it."""
+
+    def __init__(self, seed: int) -> None:
+        self.draw = random.Random(seed)
+        self.lab = Lab()
+        self.clock = self.lab.clock
+        self.spent: dict[str, dict[datetime, float]] = defaultdict(lambda: defaultdict(float))
+        self.truth: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))
+        self.keys = (h(f"key {number}") for number in range(10_000))
+        self.made_for: dict[str, str] = {}
+        self.ledgers: dict[str, Ledger] = {}
+        self.processes = [self.lab.process, self.lab.another()]
+
+    def add(self, name: str, *, history: float = 0.0) -> None:
+        """Add a target: with a new key, or with one that others made and used before."""
+        key = next(self.keys)
+        if history:
+            self.spent[key][self.clock.now() - 400 * DAY] = history
+        else:
+            self.made_for[key] = name
+        first = served(key, minted_by_us=not history)
+        self.ledgers[name] = ledger(served=first, first_seen=self.clock.now())
+
+    def use(self, name: str, usd: float) -> None:
+        """Spend with one of a target's working keys."""
+        book, now = self.ledgers[name], self.clock.now()
+        keys = [book.served, *(each for each in book.retiring if each.disabled_at is None)]
+        key = self.draw.choice([each.hash for each in keys if each is not None])
+        self.spent[key][now] += usd
+        for length in ("weekly", "monthly"):
+            self.truth[name_of(length, now)][name] += usd
+
+    def rotate(self, name: str) -> None:
+        """Serve a new key; the old one is disabled, and deleted later."""
+        book = self.ledgers[name]
+        assert book.served is not None
+        ours = book.served.minted_by_us
+        old = quarantined(book.served.hash, disabled_at=self.clock.now(), minted_by_us=ours)
+        key = next(self.keys)
+        self.made_for[key] = name
+        self.ledgers[name] = replace(book, served=served(key), retiring=(*book.retiring, old))
+
+    def delete(self, name: str) -> None:
+        """Delete the oldest key of a target, as the engine does."""
+        for entry in self.ledgers[name].retiring[:1]:
+            seen = self.shown(entry.hash)
+            spending = Spending(self.clock.now(), seen.credits, seen.byok)
+            taken = edits.TakeClaim(claim(ClaimKind.DELETE, key=entry.hash), spending)
+            book = taken.apply(self.ledgers[name])
+            self.ledgers[name] = edits.KeyRemoved(entry.hash).apply(book)
+            del self.spent[entry.hash]
+
+    def shown(self, key: str) -> IssuedKey:
+        """Return a key as OpenRouter shows it.
+
+        Just after midnight it may show old figures; and new ones before it, if our clock is slow.
+        """
+        now = self.clock.now()
+        lag = timedelta(minutes=self.draw.choice([-5, 0, 5]))
+
+        def since(began: datetime) -> float:
+            return sum(usd for at, usd in self.spent[key].items() if at >= began)
+
+        daily, weekly, monthly = (
+            since(window_start(each, now - lag)) for each in ("daily", "weekly", "monthly")
+        )
+        target = self.made_for.get(key)
+        marker = str(Marker("test", "0" * 16, target, key[:16])) if target else "by hand"
+        total = sum(self.spent[key].values())
+        return issued(key, name=marker, credits=Spent(total, daily, weekly, monthly))
+
+    def look(self, *, whole: bool = False) -> None:
+        """Let one of the processes keep its books, which may have started anew."""
+        process = self.draw.choice(self.processes)
+        if self.draw.random() < 0.1:
+            process.boot()
+        known = [each for book in self.ledgers.values() for each in (book.served, *book.retiring)]
+        keys = {each.hash: self.shown(each.hash) for each in known if each is not None}
+        unread = None if whole else self.draw.choice([None] * 9 + list(self.ledgers))
+        seen = {name: book for name, book in self.ledgers.items() if name != unread}
+        keep(process.context, seen, keys)
+
+    def live(self, days: int) -> Iterator[None]:
+        """Live for some days in steps of about an hour."""
+        until = self.clock.now() + days * DAY
+        while self.clock.now() < until:
+            self.clock.advance(timedelta(minutes=self.draw.randrange(20, 80)))
+            name = self.draw.choice(list(self.ledgers))
+            what = self.draw.random()
+            if what < 0.6:
+                self.use(name, self.draw.randrange(1, 500) / 100)
+            elif what < 0.65:
+                self.rotate(name)
+            elif what < 0.7:
+                self.delete(name)
+            yield
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_every_week_and_month_is_right_to_the_cent(seed: int) -> None:
+    life = Life(seed)
+    life.add("old", history=5000.0)
+    life.add("new")
+    life.look(whole=True)
+    for step, _ in enumerate(life.live(45)):
+        if step == 300:
+            life.add("later")
+        life.look()
+    context = life.lab.context
+    ended = {
+        name: dict(spent)
+        for name, spent in life.truth.items()
+        if name not in (name_of("weekly", life.clock.now()), name_of("monthly", life.clock.now()))
+    }
+    assert len(ended) >= 2 + 6
+    for name, truth in ended.items():
+        period = read_period(context.ledgers, name)
+        assert period is not None, name
+        found = {target: amount.credits for target, amount in period.targets.items()}
+        assert found == pytest.approx(truth, abs=0.001), name
+
+
+def test_the_engine_itself_tells_a_week_to_the_cent() -> None:
+    """Keys are made, limited and deleted by it, and it looks at everything once a day."""
+    year = Year(TARGETS, WANTS, seed=3)
+    for _ in range(10):
+        year.live(year.now + DAY, rotate=0.05)
+        year.daemon.boot()
+        year.configure()  # else it goes by what the last process has seen
+        year.configure(*TARGETS)
+    year.live(year.now + timedelta(hours=2))
+    week = read_period(year.daemon.context.ledgers, "2026-W10")
+    assert week is not None
+    assert any(event.name == "key.delete" for _, event in year.lab.trail.lines)
+    for each in TARGETS:
+        days = year.spent[each.name].items()
+        truth = sum(amount for day, amount in days if day.isocalendar()[:2] == (2026, 10))
+        assert week.targets[each.name].credits == pytest.approx(truth, abs=0.01), each.name
+
+
+def test_what_a_deleted_key_had_spent_is_known_without_the_books_if_its_value_is_put_back() -> None:
+    lab = Lab()
+    now, back = lab.clock.now(), h("B")
+    spent = Spending(now, Spent(8.0), Spent(0.0))
+    gone = quarantined(back, delete_claimed=True, spending=spent)
+    book = ledger(retiring=(quarantined(back),), deleted=(gone,))
+
+    def last_spent() -> Mapping[str, Spending]:
+        return without_secret(lab.context, target(), snapshot(book).stored, now).last_spent
+
+    assert last_spent() == {back: spent}
+    for listed_at, latest in ((now - DAY, spent), (now + DAY, replace(spent, seen_at=now + DAY))):
+        listed = KeySpending("app", replace(spent, seen_at=listed_at))
+        lab.context.fleet.books = Books(listed_at, {}, keys={back[:16]: listed})
+        assert last_spent() == {back: latest}
+
+
+def test_a_month_in_which_nobody_looked_is_not_reported_with_another_ones_spending() -> None:
+    life = Life(1)
+    life.add("svc")
+    for at, usd in (("03-20", 0.0), ("03-25", 1000.0), ("04-10", 7.0)):
+        life.clock.advance(datetime.fromisoformat(f"2026-{at}T12:00Z") - life.clock.now())
+        if usd:
+            life.use("svc", usd)
+        else:
+            life.look(whole=True)
+    life.clock.advance(datetime.fromisoformat("2026-05-04T12:00Z") - life.clock.now())
+    life.look(whole=True)
+    assert read_period(life.lab.context.ledgers, "2026-04") is None
+
+
+def test_what_a_newer_rotator_wrote_into_the_books_stays() -> None:
+    life = Life(1)
+    life.add("svc")
+    life.look(whole=True)
+    path = "state/spend/so-far"
+    written = life.lab.vault.current(path) or {}
+    written["targets"] = {
+        name: [*figures, 0, 0, 0, 7.5] for name, figures in written["targets"].items()
+    }
+    life.lab.vault.put(path, {**written, "currency": "USD"})
+    life.use("svc", 3.0)
+    life.clock.advance(DAY)
+    life.lab.process.boot()
+    life.look(whole=True)
+    found = life.lab.vault.current(path) or {}
+    assert found["at"] != written["at"]
+    assert found["targets"]["svc"][1] == 3.0
+    assert found["currency"] == "USD"
+
+
+def test_the_document_says_what_a_customer_may_see_of_a_limit() -> None:
+    lab = Lab()
+    key = issued(h("key"), credits=Spent(9.0, 0.5, 1.0, 3.25))
+    books = {"customers/acme": ledger(served=served(key.hash))}
+    path = "state/spend/so-far"
+    keep(lab.context, books, {key.hash: key}, limit=20.0)
+    written = lab.vault.current(path) or {}
+    march = "2026-04-01T00:00:00.000Z"
+    acme = {"spent": 3.25, "limit": 20.0, "until": march}
+    assert written["allowances"] == {"customers/acme": acme}
+    lab.vault.put(path, {**written, "allowances": {"customers/acme": {**acme, "plan": "pro"}}})
+    lab.clock.advance(DAY)
+    lab.process.boot()
+    keep(lab.context, books, {key.hash: key}, limit=50.0)
+    written = lab.vault.current(path) or {}
+    changed = {"spent": 3.25, "limit": 50.0, "until": march, "plan": "pro"}
+    assert written["allowances"] == {"customers/acme": changed}, "a newer rotator wrote the plan"
+    lab.clock.advance(DAY)
+    keep(lab.context, books, {key.hash: key})
+    assert "allowances" not in (lab.vault.current(path) or {}), "it has no limit any more"
+
+
+def _many(count: int, spent: Spent) -> tuple[dict[str, Ledger], dict[str, IssuedKey]]:
+    """Return customers, and a key for each that has spent the same."""
+    names = {f"customers/{h(str(number))[:36]}": h(f"key {number}") for number in range(count)}
+    keys = {key: issued(key, credits=spent) for key in names.values()}
+    return {name: ledger(served=served(key)) for name, key in names.items()}, keys
+
+
+def test_five_thousand_customers_with_limits_take_two_writes() -> None:
+    lab = Lab()
+    books, keys = _many(5000, Spent(1234.123456, 1.123456, 12.123456, 123.123456))
+    keep(lab.context, books, keys, limit=250.0)
+    assert lab.faults.calls.count("vault.write_ledger") == 2
+    lab.clock.advance(timedelta(hours=1))
+    keep(lab.context, books, keys, limit=250.0)
+    assert lab.faults.calls.count("vault.write_ledger") == 2, "nobody has spent anything since"
+    written = lab.vault.current("state/spend/so-far") or {}
+    assert len(written["allowances"]) == 5000
+
+
+def test_on_consul_a_long_list_is_in_parts() -> None:
+    lab, written = Lab(), list[str]()
+    lab.vault.largest, lab.vault.on_write = 384 * 1024, written.append
+    keep(lab.context, *_many(5000, Spent(1234.123456, 1.123456, 12.123456, 123.123456)))
+    first = lab.vault.current("state/spend/so-far") or {}
+    whole = read_whole(lab.context.ledgers, "spend/so-far").document or {}
+    assert len(first["targets"]) < len(whole["targets"]) == 5000
+    refused = lab.faults.calls.count("vault.write_ledger") - len(written)
+    assert refused == 1, "the size is remembered after one refusal"
+
+
+def test_a_report_into_which_a_newer_rotator_writes_more_can_be_read() -> None:
+    lab = Lab()
+    month = {"from": "2026-01-01T00:00:00Z", "to": "2026-02-01T00:00:00Z", "currency": "USD"}
+    lab.vault.put("state/spend/2026-01", {**month, "targets": {"svc": [1.5, 0.5, 7]}})
+    found = read_period(lab.context.ledgers, "2026-01")
+    assert found is not None
+    assert found.targets == {"svc": Amount(1.5, 0.5)}
+
+
+def _books_of_many(lab: Lab, spent: float, month: float, limit: float | None = None) -> None:
+    """Keep the books of 10,001 customers, each of which has spent the same."""
+    books, keys = _many(10_001, Spent(spent, 0.0, 0.0, month))
+    keep(lab.context, books, keys, limit=limit)
+
+
+def test_more_targets_than_vault_takes_at_once_are_reported_whatever_write_fails() -> None:
+    lab = Lab()
+    _books_of_many(lab, 1.0, 1.0)
+    lab.clock.advance(31 * DAY)
+    lab.process.boot()
+    lab.faults.choose = nth("vault.write_ledger", 2, Kind.ERROR)  # after one part of the month
+    _books_of_many(lab, 3.0, 0.5)
+    assert lab.faults.hit
+    assert read_period(lab.context.ledgers, "2026-03") is None
+    _books_of_many(lab, 3.0, 0.5)
+    month = read_period(lab.context.ledgers, "2026-03")
+    assert month is not None
+    assert len(month.targets) == 10_001
+    assert set(month.targets.values()) == {Amount(2.5)}
+    first = lab.vault.current("state/spend/2026-03") or {}
+    assert len(first["targets"]) == 10_000, "release 2 can read these"
+
+
+def test_of_a_long_list_each_customers_limit_is_in_one_of_the_parts() -> None:
+    lab = Lab()
+    _books_of_many(lab, 3.0, 0.5, limit=20.0)
+    path = "state/spend/so-far"
+    first = lab.vault.current(path) or {}
+    assert len(first["targets"]) == 10_000, "release 2 can read these"
+    others = [lab.vault.current(f"{path}.{2 + n}") or {} for n in range(len(first["parts"]))]
+    found = [name for part in (first, *others) for name in part["allowances"]]
+    assert len(found) == len(set(found)) == 10_001
+    whole = read_whole(lab.context.ledgers, "spend/so-far").document or {}
+    assert len(whole["allowances"]) == len(whole["targets"]) == 10_001

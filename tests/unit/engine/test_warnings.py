@@ -1,0 +1,36 @@
+"""People hear once of each share of a limit, through rotations, resets and dying processes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from datetime import datetime, timedelta
+
+from rotator.core.account.keys import window_start
+from rotator.core.money.near_limit import SHARES
+from rotator.events import Event, TargetSpending
+from tests.unit.engine.actions.test_limits import TARGETS, WANTS
+from tests.unit.engine.year import Year
+
+
+def test_each_share_of_a_limit_is_told_once_in_each_window() -> None:
+    year = Year(TARGETS, WANTS, seed=2)
+    told: dict[tuple[str, datetime], list[int]] = defaultdict(list)
+    resets = {each.name: each.key.reset(None) for each in TARGETS}
+
+    def heard(event: Event) -> None:
+        if isinstance(event, TargetSpending):
+            assert event.target is not None
+            began = window_start(resets[event.target], year.now)
+            told[event.target, began].append(event.share)
+
+    year.lab.trail.on_append = heard
+    for _ in range(12):
+        year.live(year.now + timedelta(days=1), rotate=0.03)
+        year.daemon.boot()  # it remembers nothing, as a cron job
+    for target in TARGETS:
+        for began, spent in year.windows(target).items():
+            shares = told.pop((target.name, began), [])
+            assert shares == sorted(set(shares))
+            passed = [each for each in SHARES if spent >= (target.key.limit or 0) * each / 100]
+            assert shares[-1:] == passed[-1:], (target.name, began)
+    assert not told

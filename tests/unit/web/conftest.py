@@ -1,0 +1,13 @@
+"""The time by which a sample fleet is judged."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.fakes.clock import FakeClock
+from tests.unit.core.builders import NOW
+
+
+@pytest.fixture
+def clock() -> FakeClock:
+    return FakeClock(NOW)

@@ -1,0 +1,128 @@
+"""Which request gets which response: probes, the metrics, and who may see the page."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from rotator.core.money.near_limit import Use
+from rotator.secret import Secret
+from rotator.web.app import App, Request, Response
+from tests.support.fakes.clock import FakeClock
+from tests.unit.web.samples import app, fleet, heard
+
+
+def get(whole: App, path: str, host: str = "localhost") -> Response:
+    return whole.respond(Request("GET", path, "", host))
+
+
+def test_health_follows_the_daemon_and_nothing_else(clock: FakeClock) -> None:
+    ill = app(fleet(3, bad=3), clock, key_refused="401", resync_error="503")
+    assert get(ill, "/healthz").status == 200
+    assert get(app(fleet(3), clock, ready=False, heartbeat_at=None), "/healthz").status == 200
+    late = get(app(fleet(3), clock, heartbeat_at=clock.monotonic() - 61.0), "/healthz")
+    assert (late.status, late.body) == (503, b"no heartbeat for 61 s\n")
+    wrong = get(app(fleet(3), clock, hanging=True), "/healthz")
+    assert (wrong.status, wrong.body[:60]) == (
+        503, b"worker-1 (billing-api) has waited for openrouter.create for ",
+    )  # fmt: skip
+
+
+def test_readiness_follows_the_first_login_to_vault(clock: FakeClock) -> None:
+    assert get(app(fleet(1), clock, ready=False), "/readyz").status == 503
+    assert get(app(fleet(1), clock, hanging=True), "/readyz").status == 200
+
+
+@pytest.mark.parametrize("path", ["/healthz", "/readyz", "/metrics"])
+def test_probes_and_scrapers_may_come_under_any_name(path: str, clock: FakeClock) -> None:
+    for page in (True, False):
+        whole = app(fleet(1), clock, page=page)
+        for host in ("10.1.2.3:9464", "rotator.prod.svc", "evil.example", ""):
+            assert get(whole, path, host).status == 200
+
+
+@pytest.mark.parametrize(
+    "host",
+    ["localhost", "LOCALHOST:9464", "127.0.0.1:9464", "[::1]:9464", "10.1.2.3", "box.internal:9464"],
+)  # fmt: skip
+def test_the_page_is_served_under_an_address_or_the_configured_name(
+    host: str, clock: FakeClock
+) -> None:
+    assert get(app(fleet(1), clock, host="box.internal"), "/", host).status == 200
+
+
+@pytest.mark.parametrize(
+    "host",
+    ["", "evil.example", "evil.example:9464", "localhost.evil.example", "127.0.0.1.evil.example",
+     "127.0.0.1@evil.example", "localhost:80:80", "evil.example:"],
+)  # fmt: skip
+def test_the_page_is_not_served_under_a_name_that_a_stranger_can_choose(
+    host: str, clock: FakeClock
+) -> None:
+    whole = app(fleet(1), clock)
+    refused = get(whole, "/", host)
+    assert refused.status == 421
+    assert b"billing" not in refused.body
+
+
+def test_without_the_page_nothing_of_it_is_served(clock: FakeClock) -> None:
+    whole = app(fleet(1), clock, page=False)
+    for path in ("/", "/icon-fine.svg", "/index.html"):
+        assert get(whole, path).status == 404
+    assert b"page = true" in get(whole, "/").body
+
+
+@pytest.mark.parametrize("path", ["/nothing", "/metrics/", "//", "/style-0.css", "/../etc/passwd"])
+def test_another_path_is_not_found(path: str, clock: FakeClock) -> None:
+    assert get(app(fleet(1), clock), path).status == 404
+
+
+@pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "TRACE"])
+def test_nothing_can_be_sent(method: str, clock: FakeClock) -> None:
+    refused = app(fleet(1), clock).respond(Request(method, "/", "", "localhost"))
+    assert refused.status == 405
+    assert refused.headers == {"Allow": "GET, HEAD"}
+
+
+def test_the_page_forbids_all_that_it_does_not_need(clock: FakeClock) -> None:
+    headers = get(app(fleet(1), clock), "/").all_headers()
+    policy = headers["Content-Security-Policy"]
+    assert policy.startswith("default-src 'none'; style-src 'self'; img-src 'self';")
+    assert "unsafe" not in policy
+    assert "script" not in policy
+    assert "frame-ancestors 'none'" in policy
+    assert headers["Cache-Control"] == "no-store"
+    assert headers["X-Content-Type-Options"] == "nosniff"
+    assert headers["Referrer-Policy"] == "no-referrer"
+    assert headers["Content-Type"] == "text/html; charset=utf-8"
+
+
+def test_a_defect_in_one_response_is_told_without_its_cause_and_the_next_is_sent(
+    clock: FakeClock,
+) -> None:
+    whole = app(fleet(1), clock, table=None)
+    failed = get(whole, "/metrics")
+    assert (failed.status, failed.body) == (500, b"internal error\n")
+    assert get(whole, "/healthz").status == 200
+
+
+def test_a_web_application_asks_what_a_customer_has_spent(clock: FakeClock) -> None:
+    uses = {"customers/acme": Use(9.5, 9.0, 20.0, "monthly", 11.0, clock.now()), "b": Use(3.5)}
+    state = fleet(1).state(clock, uses=uses)
+    whole = App(state, heard(clock), host="127.0.0.1", page=False, token=lambda: Secret("right"))
+
+    def ask(path: str, token: str = "Bearer right") -> Response:
+        return whole.respond(Request("GET", f"/allowances/{path}", authorization=token))
+
+    assert ask("customers/acme").status == 503, "nothing was listed yet"
+    state.used_at = clock.now()
+    found = json.loads(ask("customers/acme").body)
+    assert (found["spent"], found["limit"]) == (9.0, 20.0)
+    assert found["at"] == found["until"]
+    assert json.loads(ask("b").body)["spent"] == 3.5
+    assert ask("customers/beta").status == 404
+    for wrong in ("", "Bearer ", "Bearer wrong", "right\u00e9", "Basic right"):
+        assert ask("customers/acme", wrong).status == 401
+    without = App(state, heard(clock), host="127.0.0.1", page=False)
+    assert without.respond(Request("GET", "/allowances/b", authorization="Bearer ")).status == 404

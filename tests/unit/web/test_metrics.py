@@ -1,0 +1,216 @@
+"""The metrics: what is measured, that it is there from the first scrape, and how much there is."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+import pytest
+
+from rotator import __version__
+from rotator.core.reasons import Reason, State
+from rotator.core.seen.changes import Finding
+from rotator.errors import AuditUnavailable
+from rotator.web.metrics import DESCRIBED, FORMER, MOST_TARGETS, STEPS, TYPE, Metrics
+from rotator.web.overview import Overviews
+from rotator.web.recorder import AuditRecorder
+from tests.support.fakes.clock import FakeClock
+from tests.support.paths import ROOT
+from tests.unit.core.builders import DAY, NOW, plan
+from tests.unit.web.samples import Sample, Sink, fleet, heard, name_of, of
+
+
+class Line(NamedTuple):
+    """One sample of a scrape."""
+
+    name: str
+    labels: dict[str, str]
+    value: float
+
+
+def lines(text: str) -> Iterator[Line]:
+    for line in text.splitlines():
+        if line.startswith("#"):
+            continue
+        found = re.fullmatch(r"(\w+)(?:\{(.*)\})? (\S+)", line)
+        assert found is not None, line
+        labels = dict(re.findall(r'(\w+)="((?:[^"\\]|\\.)*)"', found[2] or ""))
+        yield Line(found[1], labels, float(found[3]))
+
+
+def scrape(
+    sample: Sample, clock: FakeClock, recorder: AuditRecorder | None = None, **state: Any
+) -> list[Line]:
+    of_daemon = sample.state(clock, **state)
+    metrics = Metrics(of_daemon, recorder or heard(clock), Overviews(of_daemon))
+    return list(lines(metrics.text().decode()))
+
+
+def value(found: list[Line], name: str, **labels: str) -> float:
+    (one,) = [line.value for line in found if line.name == name and line.labels == labels]
+    return one
+
+
+def test_every_metric_of_ours_is_there_from_the_first_scrape(clock: FakeClock) -> None:
+    sample = fleet(2)
+    sample.told.clear()
+    found = scrape(sample, clock, AuditRecorder(Sink(), clock))
+    there = {line.name for line in found}
+    missing = {each.name for each in DESCRIBED} - there
+    assert missing == {"rotator_target_attention", "rotator_group_members"}
+    assert value(found, "rotator_target_next_due_timestamp_seconds", target=name_of(0)) == 0
+    for step in STEPS:
+        assert value(found, "rotator_steps_total", step=step, result="done") == 0
+    assert value(found, "rotator_targets", state="unseen") == 2
+    for state in set(State) - {State.UNSEEN}:
+        assert value(found, "rotator_targets", state=state) == 0
+    assert value(found, "rotator_audit_failures_total") == 0
+
+
+def test_a_pause_that_openrouter_asked_for_is_there_with_its_end(clock: FakeClock) -> None:
+    name, sample = "rotator_paused_until_timestamp_seconds", fleet(1)
+    assert value(scrape(sample, clock), name) == 0
+    ends = clock.now().timestamp() + 240
+    assert value(scrape(sample, clock, paused=240.0), name) == ends
+
+
+def test_no_metric_of_ours_is_undescribed_and_labels_are_as_described(clock: FakeClock) -> None:
+    sample = fleet(40, bad=14, busy=True)
+    described = {each.name: set(each.labels) for each in (*DESCRIBED, *FORMER)}
+    for line in scrape(sample, clock):
+        if line.name.startswith("process_"):
+            continue
+        assert set(line.labels) == described[line.name], line
+
+
+def test_times_are_absolute(clock: FakeClock) -> None:
+    sample = Sample()
+    sample.add(of(0, age=10 * DAY))
+    found = scrape(sample, clock)
+    name = name_of(0)
+    born = NOW - 10 * DAY
+    assert value(found, "rotator_target_served_timestamp_seconds", target=name) == born.timestamp()
+    due = value(found, "rotator_target_next_due_timestamp_seconds", target=name)
+    assert datetime.fromtimestamp(due, UTC) == born + 30 * DAY
+    oldest = value(found, "rotator_target_max_age_timestamp_seconds", target=name)
+    assert datetime.fromtimestamp(oldest, UTC) == born + 45 * DAY
+    clock.advance(DAY)
+    again = scrape(sample, clock)
+    assert value(again, "rotator_target_next_due_timestamp_seconds", target=name) == due
+
+
+def test_what_needs_a_person_is_named_with_its_reason_and_counted(clock: FakeClock) -> None:
+    sample = fleet(14, bad=14)
+    found = scrape(sample, clock)
+    for number, reason in ((0, "foreign_value"), (2, "blocked"), (5, "wrong_account")):
+        assert value(found, "rotator_target_attention", target=name_of(number), reason=reason) == 1
+        assert value(found, "rotator_targets_attention", reason=reason) == 2
+    assert value(found, "rotator_target_failures", target=name_of(1)) == 14
+    since = value(found, "rotator_target_failing_timestamp_seconds", target=name_of(1))
+    assert datetime.fromtimestamp(since, UTC) == NOW - 2 * DAY / 24
+    assert value(found, "rotator_targets", state="unreachable") == 2
+
+
+def test_more_targets_than_the_cap_are_counted_and_the_worst_keep_their_series(
+    clock: FakeClock,
+) -> None:
+    sample = fleet(MOST_TARGETS + 200)
+    sample.unreachable(of(1199).target, "vault: no route")
+    found = scrape(sample, clock)
+    named = {line.labels["target"] for line in found if "target" in line.labels}
+    assert len(named) == MOST_TARGETS
+    assert name_of(1199) in named
+    assert value(found, "rotator_targets_without_series") == 200
+    assert sum(line.value for line in found if line.name == "rotator_targets") == 1200
+
+
+def test_there_are_no_more_series_than_the_page_says(clock: FakeClock) -> None:
+    text = (ROOT / "docs" / "metrics.md").read_text()
+    fixed, by_target = re.findall(r"(\d+) series for (?:the process|each target)", text)
+    found = scrape(fleet(10), clock, AuditRecorder(Sink(), clock))
+    assert sum(1 for line in found if "target" in line.labels) == 10 * int(by_target)
+    process = [line for line in found if "target" not in line.labels]
+    assert len(process) <= int(fixed)
+
+
+def test_the_state_of_the_process_is_measured(clock: FakeClock) -> None:
+    found = scrape(
+        fleet(1),
+        clock,
+        key_refused="401",
+        reload_error="bad",
+        resync_error="503",
+        hanging=True,
+        key_expires_at=NOW + DAY,
+    )
+    for name in (
+        "management_key_refused",
+        "config_reload_failing",
+        "resync_failing",
+        "workers_wedged",
+        "workers_busy",
+        "ready",
+    ):
+        assert value(found, f"rotator_{name}") == 1, name
+    ends = value(found, "rotator_management_key_expiry_timestamp_seconds")
+    assert ends == (NOW + DAY).timestamp()
+    assert value(found, "rotator_build_info", version=__version__) == 1
+
+
+def test_rules_of_the_first_release_see_that_a_daemon_works(clock: FakeClock) -> None:
+    assert value(scrape(fleet(1), clock), "rotator_leader") == 1
+    assert value(scrape(fleet(1), clock, context=None), "rotator_leader") == 0
+
+
+def test_steps_and_failures_of_the_audit_trail_are_counted(clock: FakeClock) -> None:
+    sink = Sink()
+    recorder = heard(clock, sink)
+    found = scrape(fleet(1), clock, recorder)
+    assert value(found, "rotator_steps_total", step="key.create", result="done") == 3
+    assert value(found, "rotator_steps_total", step="key.disable", result="failed") == 1
+    assert value(found, "rotator_rotations_total") == 3
+    kinds = {
+        line.labels["kind"]: line.value for line in found if line.name == "rotator_account_keys"
+    }
+    assert kinds == {"served": 30, "retiring": 25, "orphan": 0, "foreign": 2}  # each key once
+    assert value(found, "rotator_audit_failing") == 0
+    sink.broken = AuditUnavailable("no space left")
+    with pytest.raises(AuditUnavailable):
+        recorder.append(None)  # type: ignore[arg-type]
+    found = scrape(fleet(1), clock, recorder)
+    assert value(found, "rotator_audit_failing") == 1
+    assert value(found, "rotator_audit_failures_total") == 1
+
+
+def test_odd_names_do_not_break_the_format(clock: FakeClock) -> None:
+    sample = Sample()
+    snapshot = of(0)
+    odd = replace(snapshot.target, name='a"b\\c\nd')
+    found = Finding(Reason.WRONG_ACCOUNT)
+    sample.note(replace(snapshot, target=odd), replace(plan(snapshot, NOW), findings=(found,)))
+    state = sample.state(clock)
+    text = Metrics(state, heard(clock), Overviews(state)).text().decode()
+    assert 'target="a\\"b\\\\c\\nd"' in text
+    list(lines(text))
+
+
+def test_each_old_name_in_the_changelog_has_a_successor_that_is_measured(clock: FakeClock) -> None:
+    found = list(scrape(fleet(1), clock))
+    page = (ROOT / "CHANGELOG.md").read_text()
+    _, old_names = page.split("\n### Names of the first release\n")
+    rows = re.findall(r"^\| `(rotator_[^`]+)` \| .*`([^`]*rotator_[^`]+)`", old_names, re.MULTILINE)
+    assert {each.name for each in FORMER} <= {old for old, _ in rows}
+    for old, successor in rows:
+        (selector,) = re.findall(r"rotator_\w+(?:\{.*\})?", successor)
+        assert selector != old
+        (line,) = lines(f"{selector} 0")
+        assert any(
+            each.name == line.name and each.labels.items() >= line.labels.items() for each in found
+        ), successor
+
+
+def test_the_answer_is_of_the_type_that_prometheus_expects() -> None:
+    assert TYPE.startswith("text/plain; version=0.0.4")

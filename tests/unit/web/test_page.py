@@ -1,0 +1,405 @@
+"""The status page as HTML: what it says, what it leaves out, and that nothing in it can act."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from rotator.core.money.near_limit import Use
+from rotator.core.reasons import Reason
+from rotator.core.seen.changes import Finding
+from rotator.core.target import SecretRef
+from rotator.web.app import App, Request
+from rotator.web.page import PER_PAGE, style, style_name
+from tests.support.fakes.clock import FakeClock
+from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, plan
+from tests.unit.web.html import Page
+from tests.unit.web.samples import Sample, app, fleet, heard, name_of, of
+
+
+def shown(sample: Sample, clock: FakeClock, query: str = "", **state: Any) -> Page:
+    return asked(app(sample, clock, **state), query)
+
+
+def asked(whole: App, query: str) -> Page:
+    """The page for a query, which must be well-formed."""
+    response = whole.respond(Request("GET", "/", query, "localhost:9464"))
+    assert response.status == 200
+    page = Page(response.body.decode())
+    assert page.mistakes == []
+    return page
+
+
+def names(page: Page) -> list[str]:
+    """The targets that are listed, as cards and as lines, in order."""
+    return [each.text for each in page.all("span", "name") if each.text in NAMES]
+
+
+def test_what_is_no_text_does_not_take_the_page_away(clock: FakeClock) -> None:
+    page = shown(fleet(3), clock, reload_error="\udc80 <b>")
+    assert "\\udc80 <b>" in page.one("section", "notice").text
+
+
+NAMES = {name_of(number) for number in range(1000)}
+
+
+@pytest.mark.parametrize(
+    ("sample", "headline", "tone"),
+    [
+        (fleet(0), "No target is configured", "wait"),
+        (fleet(1), "The one target is fine", "fine"),
+        (fleet(30), "All 30 targets are fine", "fine"),
+        (fleet(30, busy=True), "No target needs attention", "fine"),
+        (fleet(30, bad=1), "1 of 30 targets needs attention", "bad"),
+        (fleet(30, bad=3), "3 of 30 targets need attention", "bad"),
+        (fleet(1, bad=1), "The one target needs attention", "bad"),
+        (fleet(30, bad=30), "All 30 targets need attention", "bad"),
+        (fleet(1000, bad=1000), "All 1,000 targets need attention", "bad"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_one_sentence_says_how_everything_is(
+    sample: Sample, headline: str, tone: str, clock: FakeClock
+) -> None:
+    page = shown(sample, clock)
+    assert page.one("h1").text == headline
+    assert tone in page.one("section", "verdict").classes
+    assert page.all("title")[0].text.startswith(headline)
+
+
+def test_targets_that_were_not_looked_at_yet_are_no_problem_and_not_in_order(
+    clock: FakeClock,
+) -> None:
+    sample = fleet(3)
+    sample.told.clear()
+    page = shown(sample, clock)
+    assert page.one("h1").text == "3 of 3 targets are still to be checked"
+    assert page.all("article") == []
+
+
+def test_before_vault_answered_the_page_says_that_it_waits_for_it(clock: FakeClock) -> None:
+    sample = fleet(3)
+    sample.told.clear()
+    page = shown(sample, clock, ready=False)
+    assert page.one("h1").text == "Waiting for Vault"
+
+
+def test_what_needs_a_person_comes_before_all_else_with_its_reason(clock: FakeClock) -> None:
+    page = shown(fleet(30, bad=3), clock)
+    cards = page.all("article")
+    assert {name_of(0), name_of(1), name_of(2)} == set(names(page)[:3])
+    text = " ".join(card.text for card in cards)
+    assert Reason.FOREIGN_VALUE.meaning in text
+    assert "14 times in a row, for 2h. Next try in 9m" in text
+    assert Reason.BLOCKED.meaning in text
+    lines = page.all("li", "row")
+    assert len(lines) == 27
+    assert all("fine" in line.classes for line in lines)
+
+
+def test_a_key_past_its_greatest_age_is_overdue_as_soon_as_the_clock_says_so(
+    clock: FakeClock,
+) -> None:
+    sample = Sample()
+    seen = of(5, age=44 * DAY)
+    slow = replace(seen.target, policy=replace(seen.target.policy, every=60 * DAY))
+    sample.add(replace(seen, target=slow))
+    assert "overdue" not in shown(sample, clock).source
+    clock.advance(2 * DAY)
+    page = shown(sample, clock)
+    assert page.one("span", "badge").text == "overdue"
+    assert Reason.MAX_AGE.meaning in page.one("article").text
+
+
+def test_a_rotation_that_did_not_come_is_shown_as_late(clock: FakeClock) -> None:
+    sample = Sample()
+    sample.add(of(5, age=29 * DAY))
+    clock.advance(DAY + 3 * HOUR)
+    page = shown(sample, clock)
+    assert page.one("div", "next").text == "3h late"
+    assert len(page.all("rect", "late")) == 1
+
+
+def test_the_life_of_keys_is_a_line_of_time(clock: FakeClock) -> None:
+    sample = Sample()
+    sample.add(of(0, age=4 * HOUR))
+    page = shown(sample, clock)
+    kinds = [
+        name
+        for rect in page.all("rect")
+        for name in rect.classes & {"served", "ahead", "before", "grace", "drain", "quarantine"}
+    ]
+    assert kinds == ["served", "ahead", "before", "grace"]
+    label = page.one("svg", "life").attributes["aria-label"]
+    assert label.startswith("served for 4h, next in 30d, old key ")
+    assert label.endswith(" grace for 20h")
+    for rect in page.all("rect"):
+        x = float(rect.attributes.get("x", "0").rstrip("%"))
+        width = float(rect.attributes["width"].rstrip("%"))
+        assert 0 <= x <= 100
+        assert x + width <= 100.5
+
+
+def test_only_a_page_of_a_thousand_targets_is_shown_and_the_rest_is_linked(
+    clock: FakeClock,
+) -> None:
+    sample = fleet(1000)
+    first = shown(sample, clock)
+    assert len(names(first)) == PER_PAGE
+    assert "1 to 50 of 1,000" in first.one("nav", "pager").text
+    (link,) = [a for a in first.all("a") if a.attributes.get("rel") == "next"]
+    assert link.attributes["href"] == "/?page=2"
+    seen: list[str] = []
+    whole = app(sample, clock)
+    for number in range(1, 21):
+        seen += names(asked(whole, f"page={number}"))
+    assert sorted(seen) == sorted(NAMES)
+    assert names(shown(sample, clock, "page=99999")) == seen[-PER_PAGE:]
+
+
+def test_every_target_that_needs_a_person_can_be_reached_and_causes_are_counted(
+    clock: FakeClock,
+) -> None:
+    sample = fleet(1000, bad=1000)
+    seen: list[str] = []
+    whole = app(sample, clock)
+    for number in range(1, 21):
+        seen += names(asked(whole, f"bad={number}"))
+    assert sorted(seen) == sorted(NAMES)
+    causes = shown(sample, clock).one("ul", "causes")
+    assert f"286 {Reason.UNAVAILABLE.meaning} unavailable" in causes.text
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("state=foreign", [name_of(0)]),
+        ("state=failing", [name_of(1)]),
+        ("why=blocked", [name_of(2)]),
+        ("q=billing-chat", ["billing-chat"]),
+        ("q=APPS/billing/chat", ["billing-chat"]),
+        ("q=nothing+like+this", []),
+    ],
+)
+def test_a_query_chooses_targets(query: str, expected: list[str], clock: FakeClock) -> None:
+    page = shown(fleet(30, bad=3), clock, query)
+    assert names(page) == expected
+    assert page.one("h1").text == "3 of 30 targets need attention"
+
+
+@pytest.mark.parametrize(
+    "query",
+    ["state=nonsense", "why=nonsense", "page=-1", "page=1e9", "page=٣", "bad=" + "9" * 40, "%ff=%00"],
+)  # fmt: skip
+def test_what_makes_no_sense_in_a_query_is_left_out(query: str, clock: FakeClock) -> None:
+    assert names(shown(fleet(30, bad=3), clock, query)) == names(shown(fleet(30, bad=3), clock))
+
+
+def test_a_query_with_too_many_parameters_is_refused(clock: FakeClock) -> None:
+    query = "&".join(f"a{number}=1" for number in range(11))
+    answer = app(fleet(1), clock).respond(Request("GET", "/", query, "localhost"))
+    assert answer.status == 400
+
+
+def test_what_stops_the_whole_process_is_said_first(clock: FakeClock) -> None:
+    recorder = heard(clock)
+    recorder.failing = "no space left"
+    state = fleet(3).state(
+        clock,
+        key_refused="openrouter: 401",
+        reload_error="unknown key polcy",
+        resync_error="openrouter: 503",
+        hanging=True,
+        key_expires_at=NOW + 5 * DAY,
+    )
+    page = asked(App(state, recorder, host="127.0.0.1", page=True), "")
+    titles = [each.text.split(".")[0] for each in page.all("section", "notice")]
+    assert [title[:30] for title in titles] == [
+        "OpenRouter refuses the managem",
+        "The audit trail cannot be writ",
+        "A thread hangs billing-api: op",
+        "The configuration file is not ",
+        "The last resync failed Lost ke",
+        "The management key expires in ",
+    ]
+
+
+def test_where_nothing_can_be_changed_the_page_is_not_green(clock: FakeClock) -> None:
+    page = shown(fleet(3), clock, key_refused="openrouter: 401")
+    assert page.one("h1").text == "OpenRouter refuses the management key"
+    assert "bad" in page.one("section", "verdict").classes
+
+
+def test_a_rotation_that_is_late_is_not_announced_as_the_next(clock: FakeClock) -> None:
+    sample = Sample()
+    sample.add(of(5, age=31 * DAY))
+    sample.add(of(6, age=20 * DAY))
+    assert f"Next rotation: {name_of(6)} in 10d." in shown(sample, clock).source
+
+
+def test_the_next_rotation_has_the_zone_of_its_schedule(clock: FakeClock) -> None:
+    sample, seen = Sample(), of(6, age=20 * DAY)
+    policy = replace(seen.target.policy, timezone=ZoneInfo("Asia/Kolkata"))
+    sample.add(replace(seen, target=replace(seen.target, policy=policy)))
+    assert re.search(r'title="[-\d]+ \d\d:\d\d Asia/Kolkata"', shown(sample, clock).source)
+
+
+def test_whatever_stands_in_names_and_messages_is_text(clock: FakeClock) -> None:
+    evil = '"><script>alert(1)</script><img src=x onerror=y>'
+    sample = Sample()
+    snapshot = of(1)
+    snapshot = replace(
+        snapshot, target=replace(snapshot.target, secret=SecretRef(f"secret/{evil}", evil))
+    )
+    found = Finding(Reason.WRONG_ACCOUNT, evil)
+    sample.note(snapshot, replace(plan(snapshot, NOW), findings=(found,)))
+    told = {"instance": evil, "reload_error": evil}
+    page = shown(sample, clock, "q=%22%3E%3Cscript%3E", **told)
+    assert page.all("script") == []
+    page = shown(sample, clock, **told)
+    assert page.all("script") == []
+    assert len(page.all("img")) == 1
+    assert evil in page.one("article").text
+
+
+def test_no_element_carries_a_script_or_a_style_of_its_own(clock: FakeClock) -> None:
+    page = shown(fleet(30, bad=12, busy=True), clock)
+    for element in page.elements:
+        assert element.tag not in {"script", "style", "iframe", "object", "base"}
+        assert not [name for name in element.attributes if name.startswith("on") or name == "style"]
+        assert "javascript:" not in str(element.attributes)
+
+
+def test_every_link_of_the_page_leads_to_something_that_is_served(clock: FakeClock) -> None:
+    whole = app(fleet(200, bad=60), clock)
+    page = Page(whole.respond(Request("GET", "/", "", "localhost")).body.decode())
+    links = {
+        each.attributes[name]
+        for each in page.elements
+        for name in ("href", "src", "action")
+        if name in each.attributes
+    }
+    assert len(links) > 5
+    for link in links:
+        path, _, query = link.partition("?")
+        assert whole.respond(Request("GET", path, query, "localhost")).status == 200, link
+
+
+def test_hashes_are_shortened_and_no_plaintext_is_there(clock: FakeClock) -> None:
+    page = shown(fleet(30, bad=7), clock)
+    assert not re.search(r"[0-9a-f]{16}", page.source.replace(style_name(style()), ""))
+    assert "sk-or-" not in page.source
+
+
+def test_the_page_asks_for_itself_again_with_what_was_chosen(clock: FakeClock) -> None:
+    page = shown(fleet(3), clock, "state=ok")
+    refresh = [m for m in page.all("meta") if m.attributes.get("http-equiv") == "refresh"]
+    assert [each.attributes["content"] for each in refresh] == ["30"]
+
+
+def test_the_last_audit_events_are_shown_the_newest_first(clock: FakeClock) -> None:
+    page = shown(fleet(3), clock)
+    events = page.one("ol", "events")
+    assert events.text.startswith("12:00:00 target.attention found")
+    assert events.text.endswith("process.start done run")
+
+
+def test_what_looks_like_a_credential_in_an_event_is_masked(clock: FakeClock) -> None:
+    from rotator.events import Phase, Result, TargetAttention
+
+    recorder = heard(clock)
+    recorder.append(
+        TargetAttention(
+            phase=Phase.OUTCOME, op="x/y", target="a", result=Result.FOUND,
+            detail="got sk-or-v1-0123456789abcdef0123456789abcdef",
+        )
+    )  # fmt: skip
+    assert recorder.events[0].text == "got sk-or-***"
+
+
+def test_the_style_sheet_knows_both_schemes_and_its_name_follows_its_content() -> None:
+    sheet = style().decode()
+    assert "prefers-color-scheme: dark" in sheet
+    assert "url(" not in sheet
+    assert style_name(b"a") != style_name(b"b")
+
+
+def luminance(colour: str) -> float:
+    """The relative luminance of a colour (https://www.w3.org/TR/WCAG21/#dfn-relative-luminance)."""
+    digits = colour.lstrip("#")
+    if len(digits) == 3:
+        digits = "".join(2 * digit for digit in digits)
+    parts = [int(digits[index : index + 2], 16) / 255 for index in (0, 2, 4)]
+    linear = [p / 12.92 if p <= 0.03928 else ((p + 0.055) / 1.055) ** 2.4 for p in parts]
+    return 0.2126 * linear[0] + 0.7152 * linear[1] + 0.0722 * linear[2]
+
+
+def contrast(one: str, other: str) -> float:
+    light, dark = sorted((luminance(one), luminance(other)), reverse=True)
+    return (light + 0.05) / (dark + 0.05)
+
+
+@pytest.mark.parametrize("scheme", [0, 1], ids=["light", "dark"])
+def test_all_text_stands_out_from_what_is_behind_it(scheme: int) -> None:
+    roots = re.findall(r":root \{(.*?)\}", style().decode(), re.DOTALL)
+    colours = dict(re.findall(r"--([\w-]+): (#[0-9a-f]{3,6})", roots[scheme]))
+    pairs = [(text, back) for text in ("text", "mute") for back in ("back", "card")]
+    pairs += [(tone, f"{tone}-back") for tone in ("bad", "wait", "busy", "fine")]
+    pairs += [("text", f"{tone}-back") for tone in ("bad", "wait", "busy", "fine")]
+    pairs += [("mute", f"{tone}-back") for tone in ("bad", "wait", "busy", "fine")]
+    pairs += [("bad", "card"), ("fine", "card"), ("wait", "card")]
+    weak = {pair: round(contrast(colours[pair[0]], colours[pair[1]]), 2) for pair in pairs}
+    assert {pair: ratio for pair, ratio in weak.items() if ratio < 4.5} == {}
+
+
+def test_the_page_follows_a_new_report(clock: FakeClock) -> None:
+    sample = fleet(2)
+    state = sample.state(clock)
+    whole = App(state, heard(clock), host="127.0.0.1", page=True)
+    assert asked(whole, "").one("h1").text == "All 2 targets are fine"
+    target = sample.made[name_of(1)]
+    sample.unreachable(target, "vault: no route", NOW + MINUTE)
+    state.table.note(target, sample.told[target.name], HOUR)
+    clock.advance(timedelta(seconds=1))
+    assert asked(whole, "").one("h1").text == "1 of 2 targets needs attention"
+
+
+def test_a_pause_that_openrouter_asked_for_is_shown_with_its_end(clock: FakeClock) -> None:
+    ends = clock.now() + timedelta(minutes=4)
+    text = shown(fleet(3), clock, paused=240.0).source
+    assert "OpenRouter asked for a pause" in text
+    assert f"It ends at {ends:%H:%M:%S} UTC." in text
+
+
+def test_a_target_on_hold_has_no_time_for_its_next_rotation(clock: FakeClock) -> None:
+    sample = fleet(11, busy=True)
+    page = shown(sample, clock, f"q={name_of(10)}")
+    assert [each.text for each in page.all("div", "next")] == ["on hold"]
+
+
+def test_the_top_spenders_are_shown_with_their_limits_however_many_there_are(
+    clock: FakeClock,
+) -> None:
+    assert not shown(fleet(3), clock).all("ul", "spenders")
+    uses = {f"customers/{number}": Use(0.01, 0.01, 20.0, "monthly") for number in range(10_000)}
+    uses |= {
+        "spent": Use(50.0, 20.0, 20.0, "daily"),
+        "near": Use(40.0, 36.4, 40.0, "weekly"),
+        "free": Use(30.5),
+    }
+    page = shown(fleet(3), clock, uses=uses)
+    assert [each.text for each in page.all("a", "name")][:3] == ["spent", "near", "free"]
+    amounts = [each.text for each in page.all("span", "spent")]
+    assert len(amounts) == 8
+    assert amounts[:3] == [
+        "$50.00 this month, $20.00 of $20.00 today",
+        "$40.00 this month, $36.40 of $40.00 this week",
+        "$30.50 this month, no limit",
+    ]
+    told = "$220.50 this month by 10,003 targets. 2 targets have spent 90 % of a limit or more."
+    assert told in [each.text for each in page.all("p", "filter")]

@@ -1,0 +1,219 @@
+"""The installation: agreed on, never overwritten, and recognised when its Vault was copied or lost."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Any
+
+import pytest
+
+from rotator.core.account.installation import Installation, Wanted, id_of_copy
+from rotator.core.account.marker import Marker
+from rotator.engine.context import Context
+from rotator.engine.observing.installation import adopt_all, open_installation, read_installation
+from rotator.errors import OutcomeUnknown, Refused, Undecided
+from rotator.ports import LedgerStore, Written
+from rotator.wiring import connect
+from tests.support.stand import Stand
+
+ID = "0123456789abcdef"
+OTHER = "f" * 16
+PROD = Wanted("prod", None, "secret/rotator", frozenset())
+STAGING = replace(PROD, instance="staging")
+COPY = replace(STAGING, copy_of="prod")
+TEST = replace(PROD, instance="test")  # as the configuration says
+
+
+@pytest.fixture
+def context(stand: Stand) -> Iterator[Context]:
+    with closing(connect(stand.config(), mode="status")) as services:
+        yield replace(services.context(), draw=lambda: ID)
+
+
+def stored(stand: Stand) -> dict[str, Any]:
+    data: dict[str, Any] = stand.sandbox.vault.read("rotator/installation")["data"]
+    return data
+
+
+def test_it_is_made_once_and_read_from_then_on(stand: Stand, context: Context) -> None:
+    assert read_installation(context.ledgers) is None
+    assert open_installation(context, PROD) == Installation(ID, "prod")
+    assert open_installation(replace(context, draw=lambda: OTHER), PROD).id == ID
+    assert read_installation(context.ledgers) == Installation(ID, "prod")
+    assert stored(stand) == {"id": ID, "schema": 1, "instance": "prod"}
+    assert stand.sandbox.vault.read("rotator/installation")["metadata"]["version"] == 1
+
+
+class Overtaken:
+    """A store in which somebody else does something right before our write."""
+
+    def __init__(self, inner: LedgerStore, before: Callable[[], None]) -> None:
+        self._inner = inner
+        self._before = before
+
+    def read(self, name: str, version: int | None = None) -> Any:
+        return self._inner.read(name, version)
+
+    def write(self, name: str, document: Mapping[str, Any], cas: int) -> Written:
+        self._before()
+        return self._inner.write(name, document, cas)
+
+    def names(self, folder: str) -> tuple[str, ...]:
+        return self._inner.names(folder)
+
+
+def test_two_processes_that_start_at_once_agree(context: Context) -> None:
+    overtaken = Overtaken(
+        context.ledgers, lambda: None if read_installation(context.ledgers) else other()
+    )
+
+    def other() -> None:
+        open_installation(context, PROD)
+
+    ours = replace(context, ledgers=overtaken, draw=lambda: OTHER)
+    assert open_installation(ours, PROD).id == ID
+
+
+def test_a_write_whose_answer_is_lost_is_settled_by_reading_again(context: Context) -> None:
+    def lost() -> None:
+        context.ledgers.write("installation", {"id": ID, "schema": 1, "instance": "prod"}, 0)
+        raise OutcomeUnknown("vault", "write", "the answer was lost")
+
+    ours = replace(context, ledgers=Overtaken(context.ledgers, lost), draw=lambda: OTHER)
+    assert open_installation(ours, PROD).id == ID
+
+
+@pytest.mark.parametrize(
+    ("document", "why"),
+    [
+        ({"id": ID, "schema": 2}, "newer than this program's"),
+        ({"id": "short", "schema": 1}, "cannot be understood"),
+        ({"id": ID.upper(), "schema": 1}, "cannot be understood"),
+        ({"id": ID, "schema": True}, "cannot be understood"),
+        ({"schema": 1}, "cannot be understood"),
+        ({}, "cannot be understood"),
+    ],
+)
+def test_what_cannot_be_used_is_refused_and_left_as_it_is(
+    stand: Stand, context: Context, document: dict[str, Any], why: str
+) -> None:
+    stand.sandbox.vault.write("rotator/installation", document)
+    for opens in (open_installation, adopt_all):
+        with pytest.raises(Refused, match=why):
+            opens(context, PROD)
+    assert stored(stand) == document
+
+
+def test_one_of_an_earlier_release_gets_its_name_without_a_question(
+    stand: Stand, context: Context
+) -> None:
+    stand.sandbox.vault.write("rotator/installation", {"id": ID, "schema": 1})
+    assert open_installation(context, STAGING, may_name=False) == Installation(ID)
+    assert open_installation(context, PROD) == Installation(ID, "prod")
+    assert stored(stand)["instance"] == "prod"
+
+
+def test_where_the_policy_of_an_earlier_release_forbids_that_it_goes_on_without_a_name(
+    stand: Stand, context: Context
+) -> None:
+    stand.sandbox.vault.write("rotator/installation", {"id": ID, "schema": 1})
+
+    def denied() -> None:
+        raise Refused("vault", "write", "permission denied", status=403)
+
+    ours = replace(context, ledgers=Overtaken(context.ledgers, denied))
+    assert open_installation(ours, PROD) == Installation(ID)
+    with pytest.raises(Refused, match="permission denied"):
+        open_installation(ours, COPY)
+
+
+def test_a_deleted_one_is_made_again_only_by_a_person_and_from_the_keys(
+    stand: Stand, context: Context
+) -> None:
+    open_installation(context, PROD)
+    stand.make_key(str(Marker("prod", ID, "billing-api", "a" * 16)))
+    stand.sandbox.vault.delete("rotator/installation")
+    with pytest.raises(Refused, match=r"deleted; .* `rotator adopt --all`"):
+        open_installation(context, PROD)
+    assert adopt_all(replace(context, draw=lambda: OTHER), PROD).id == ID
+    assert open_installation(context, PROD).id == ID
+
+
+@pytest.fixture
+def aged(stand: Stand, context: Context) -> Context:
+    """An installation with a key, of which Vault deleted the document for its age."""
+    stand.sandbox.vault.delete_version_after["rotator/installation"] = timedelta(minutes=5)
+    open_installation(context, TEST)
+    assert stand.call("run", "--once").exit_code == 0
+    stand.times.shift = timedelta(minutes=6)
+    with pytest.raises(Refused, match="`rotator run --once` makes it again"):
+        read_installation(context.ledgers)
+    return replace(context, draw=lambda: OTHER)
+
+
+def test_one_that_vault_deleted_for_its_age_is_made_again_from_the_keys(aged: Context) -> None:
+    assert open_installation(aged, TEST) == Installation(ID, "test")
+
+
+def test_in_a_copy_of_vault_that_needs_a_person_who_makes_it_a_copy_again(aged: Context) -> None:
+    of_this = replace(COPY, copy_of="test")
+    for wanted in (STAGING, of_this):
+        with pytest.raises(Refused, match="`rotator adopt --all`"):
+            open_installation(aged, wanted)
+    copy = adopt_all(aged, of_this)
+    assert (copy.id, copy.copied_from) == (id_of_copy(ID, "staging"), ID)
+
+
+def test_another_name_in_the_configuration_needs_a_person(context: Context) -> None:
+    open_installation(context, PROD)
+    with pytest.raises(Undecided, match=r'"prod".*"staging".*copy_of = "prod".*adopt --all'):
+        open_installation(context, STAGING)
+    assert adopt_all(context, STAGING).id == ID, "it was only renamed"
+    assert open_installation(context, STAGING).instance == "staging"
+
+
+def test_a_copy_gets_an_id_of_its_own_by_which_the_original_knows_it(context: Context) -> None:
+    open_installation(context, PROD)
+    copy = open_installation(context, COPY)
+    assert (copy.id, copy.instance, copy.copied_from) == (id_of_copy(ID, "staging"), "staging", ID)
+    assert copy.adopted_until is not None
+    assert open_installation(context, COPY) == copy
+    assert open_installation(context, STAGING) == copy
+
+
+def test_without_a_document_working_keys_of_that_name_need_a_person(
+    stand: Stand, context: Context
+) -> None:
+    stand.make_key(str(Marker("prod", OTHER, "billing-api", "a" * 16)))
+    with pytest.raises(Undecided, match=r"1 working key of .*adopt --all.*`instance` of its own"):
+        open_installation(context, PROD)
+    assert open_installation(context, STAGING).id == ID, "another name is another installation"
+
+
+def test_keys_that_no_longer_work_ask_nothing(stand: Stand, context: Context) -> None:
+    stand.make_key(str(Marker("prod", OTHER, "billing-api", "a" * 16)))
+    (key,) = stand.issued()
+    stand.sandbox.account.set_disabled(key, disabled=True)
+    assert open_installation(context, PROD).id == ID
+
+
+def test_nobody_can_tell_which_of_two_lost_installations_it_was(
+    stand: Stand, context: Context
+) -> None:
+    for installation in (ID, OTHER):
+        stand.make_key(str(Marker("prod", installation, "billing-api", "a" * 16)))
+    with pytest.raises(Undecided, match="2 installations have keys"):
+        adopt_all(context, PROD)
+
+
+def test_what_is_adopted_are_all_keys_until_now_by_openrouter_s_clock(
+    stand: Stand, context: Context
+) -> None:
+    open_installation(context, PROD)
+    ahead = datetime.fromisoformat("2040-01-01T00:00:00+00:00")
+    stand.sandbox.account.now = lambda: ahead
+    stand.make_key(str(Marker("prod", ID, "billing-api", "a" * 16)))
+    assert adopt_all(context, PROD).adopted_until == ahead

@@ -1,0 +1,165 @@
+"""The composition root: what each command gets, and where our own secrets come from."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+
+import pytest
+
+from rotator.adapters.audit import FileAuditTrail, StreamAuditTrail
+from rotator.engine.context import Context
+from rotator.engine.observing.installation import NONE_YET
+from rotator.errors import AuditUnavailable, ConfigurationError, Transient, Unauthorised
+from rotator.wiring import READ_ONLY, Services, connect
+from rotator.wiring.services import NoAudit
+from tests.integration.adapters.openrouter.raw_server import RawServer, answer
+from tests.support.stand import Stand
+
+
+def opened(stand: Stand, mode: str) -> tuple[Context, Services]:
+    services = connect(stand.config(), mode=mode)
+    return services.context(), services
+
+
+def test_a_process_has_a_name_of_its_own_at_each_start(stand: Stand) -> None:
+    holders = set()
+    for _ in range(2):
+        context, services = opened(stand, "rotate")
+        services.close()
+        holders.add(context.identity.holder)
+        assert re.fullmatch(r"[A-Za-z0-9.-]+-\d+-[0-9a-f]{8}", context.identity.holder)
+    assert len(holders) == 2
+
+
+def test_the_settings_are_those_of_the_configuration(stand: Stand) -> None:
+    stand.write([f"t{number}" for number in range(60)])
+    context, services = opened(stand, "run")
+    services.close()
+    assert context.settings.max_dead == 6
+    assert context.settings.claim_timeout == timedelta(seconds=8)
+    assert context.identity.instance == "test"
+
+
+@pytest.mark.parametrize("mode", sorted(READ_ONLY))
+def test_a_command_that_changes_nothing_writes_nothing_and_gets_no_audit_trail(
+    stand: Stand, mode: str
+) -> None:
+    before = stand.state()
+    context, services = opened(stand, mode)
+    services.close()
+    assert context.identity.installation == NONE_YET.id
+    assert isinstance(context.audit, NoAudit)
+    assert not stand.audit.exists()
+    assert stand.state() == before
+    assert context.audit.head().digest == "0" * 64
+    with pytest.raises(AuditUnavailable):
+        services.audit_start(context)
+
+
+def test_the_audit_trail_is_a_file_or_standard_output(stand: Stand) -> None:
+    services = connect(stand.config(), mode="run")
+    services.close()
+    assert isinstance(services.audit, FileAuditTrail)
+    stand.write(audit="-")
+    result = stand.run("run", "--once")
+    assert result.returncode == 0
+    assert '"event":"process.start"' in result.stdout
+    assert StreamAuditTrail.__name__ not in result.stderr
+
+
+def test_an_audit_file_that_cannot_be_opened_stops_a_command_that_acts(stand: Stand) -> None:
+    stand.write(audit="/nowhere/at/all/audit.jsonl")
+    with pytest.raises(AuditUnavailable):
+        connect(stand.config(), mode="rotate")
+
+
+def test_every_missing_reference_is_told_at_once(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in stand.environment:
+        monkeypatch.delenv(name)
+    with pytest.raises(ConfigurationError) as caught:
+        connect(stand.config(), mode="rotate")
+    assert len(caught.value.problems) == 2
+    with pytest.raises(ConfigurationError):
+        connect(stand.config(), mode="run")
+
+
+def test_a_management_key_that_cannot_be_read_is_no_key_that_was_refused_by_chance(
+    stand: Stand,
+) -> None:
+    stand.install()
+    stand.write(management_key='{ vault = "secret/nowhere#key" }')
+    context, services = opened(stand, "rotate")
+    with pytest.raises(Unauthorised, match="there is no secret"):
+        context.issuer.whoami_management()
+    stand.sandbox.vault.sealed = True
+    with pytest.raises(Transient, match="sealed"):
+        context.issuer.whoami_management()
+    services.close()
+
+
+def test_a_key_in_vault_is_remembered_and_read_again_once_it_was_refused(stand: Stand) -> None:
+    stand.sandbox.vault.write("root", {"key": stand.sandbox.management_key})
+    stand.write(management_key='{ vault = "secret/root#key" }')
+    context, services = opened(stand, "rotate")
+
+    def reads() -> int:
+        return sum(1 for call in stand.sandbox.calls.last() if call.path.endswith("/data/root"))
+
+    for _ in range(3):
+        context.issuer.list_keys(None)
+    assert reads() == 1
+    context.gate.refuse("HTTP 401")
+    context.issuer.list_keys(None)
+    assert reads() == 2
+    services.close()
+
+
+def test_a_management_key_in_a_file_is_the_one_that_stands_there_now(stand: Stand) -> None:
+    file = stand.folder / "management-key"
+    file.write_text("sk-or-v1-" + "0" * 64)
+    stand.install()
+    stand.write(management_key=f'{{ file = "{file}" }}')
+    context, services = opened(stand, "rotate")
+    with pytest.raises(Unauthorised):
+        context.issuer.whoami_management()
+    file.write_text(stand.sandbox.management_key)
+    assert context.issuer.whoami_management().is_management_key
+    file.unlink()
+    with pytest.raises(Unauthorised, match="cannot be read"):
+        context.issuer.whoami_management()
+    services.close()
+
+
+def test_the_password_of_a_proxy_comes_by_reference(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stand.install()
+    stand.write(management_key='{ env = "STAND_MANAGEMENT_KEY" }\nproxy = { env = "WAY" }')
+    with pytest.raises(ConfigurationError, match=r"openrouter\.proxy: env WAY: is not set"):
+        connect(stand.config(), mode="check")
+    monkeypatch.setenv("WAY", "me:word@proxy")
+    with pytest.raises(ConfigurationError, match=r"openrouter\.proxy: must be http") as caught:
+        connect(stand.config(), mode="check")
+    assert "word" not in str(caught.value)
+    with RawServer() as proxy:
+        proxy.will(answer(200, {"data": {"total_credits": 5, "total_usage": 2}}))
+        monkeypatch.setenv("WAY", f"http://me:word@{proxy.host_and_port}")
+        services = connect(stand.config(), mode="check")
+        assert services.issuer.credit() == 3
+        services.close()
+        assert proxy.asked[0].headers["proxy-authorization"] == "Basic bWU6d29yZA=="
+
+
+def test_an_approle_logs_in(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+    role_id, secret_id = stand.sandbox.vault.add_approle(("root",))
+    monkeypatch.setenv("SECRET_ID", secret_id)
+    text = stand.path.read_text()
+    line = next(line for line in text.splitlines() if line.startswith("auth"))
+    auth = f'auth = {{ method = "approle", role_id = "{role_id}", secret_id = {{ env = "SECRET_ID" }} }}'
+    stand.path.write_text(text.replace(line, auth))
+    context, services = opened(stand, "rotate")
+    services.close()
+    assert context.identity.installation != NONE_YET.id
