@@ -1,3 +1,3 @@
 """Keeps OpenRouter API keys young: mints, publishes to HashiCorp Vault, and retires the predecessors."""
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"

@@ -1,16 +1,12 @@
-"""What a version offers to people and their scripts: commands, settings, fields, metrics, words.
+"""The public interface of this version as JSON: ``python -m tests.compatibility.api_snapshot``.
 
-It records the rotator that Python imports. So an old one can be recorded, too, if Python also finds
-what its requirements/run.txt names::
-
-    git archive v0.3.0 rotator docs deploy | tar x -C /tmp/old
-    PYTHONPATH=/tmp/old:$PWD .venv/bin/python tests/compatibility/api_snapshot.py
+`make release` stores the output as ``fixtures/release-VERSION/api.json``, and
+``test_api_snapshot.py`` checks that every later version still has all of it.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import re
 import sys
 import typing
@@ -33,10 +29,10 @@ from rotator.cli.run import run
 from rotator.config.load import TABLES, Head
 from rotator.web.metrics import DESCRIBED
 from sandbox.server import Sandbox
+from tests.compatibility.stored_fields import full_documents
 from tests.integration.daemon.test_http import asked, ended, running, table
+from tests.support.paths import ROOT
 from tests.support.stand import Stand, Times
-
-TREE = Path(rotator.__file__).resolve().parents[1]
 
 OPEN_LABELS = {"group", "target", "version"}
 """Labels of metrics whose values are names, not words of ours."""
@@ -45,6 +41,7 @@ WORDS = {
     "state of a target": ("core", "State"),
     "stage of an old key": ("core", "Stage"),
     "change": ("core", "Change", "Step"),
+    "need": ("core", "Need"),
     "claim": ("core", "ClaimKind"),
     "state of a customer": ("core", "Access"),
     "result of a command": ("engine", "Verdict"),
@@ -56,7 +53,7 @@ WORDS = {
 """Closed lists of words: the package that has each, and what it is or was called there."""
 
 
-def offers(stand: Stand) -> dict[str, Any]:
+def snapshot(stand: Stand) -> dict[str, Any]:
     """Return everything, in a stable order."""
     metrics, routes = served(stand)
     return {
@@ -72,6 +69,10 @@ def offers(stand: Stand) -> dict[str, Any]:
         "routes": routes,
         "words": {name: words(*where) for name, where in WORDS.items()},
         "chart": sorted(chart()),
+        "stored documents": {
+            name: sorted(set(fields(document))) for name, document in full_documents().items()
+        },
+        "exports": exports(),
     }
 
 
@@ -127,7 +128,7 @@ def settings(kind: Any, place: str) -> Iterator[str]:
 def documents() -> dict[str, Any]:
     """Return a sample for each command."""
     found: dict[str, Any] = json.loads(
-        (TREE / "docs/json-samples.json").read_text(encoding="utf-8")
+        (ROOT / "docs/json-samples.json").read_text(encoding="utf-8")
     )
     return found
 
@@ -145,7 +146,7 @@ def fields(value: Any, place: str = "") -> Iterator[str]:
 
 
 def audit_events() -> dict[str, list[str]]:
-    schema = json.loads((TREE / "docs/audit-event.schema.json").read_text(encoding="utf-8"))
+    schema = json.loads((ROOT / "docs/audit-event.schema.json").read_text(encoding="utf-8"))
     found = [each["properties"] for each in schema["$defs"].values() if "properties" in each]
     return {each["event"]["const"]: sorted(each) for each in found}
 
@@ -161,7 +162,7 @@ def served(stand: Stand) -> tuple[dict[str, Any], list[str]]:
                 labels = metrics.setdefault(sample.name, {})
                 for label in sample.labels.keys() - OPEN_LABELS:
                     labels.setdefault(label, set()).add(sample.labels[label])
-    source = "".join(file.read_text() for file in (TREE / "rotator/web").glob("*.py"))
+    source = "".join(file.read_text() for file in (ROOT / "rotator/web").glob("*.py"))
     paths = sorted(set(re.findall(r'"(/[a-z]*)"', source)))
     routes = [path for path in paths if asked(port, path)[0] != 404]
     ended(process)
@@ -185,8 +186,18 @@ def words(package: str, *names: str) -> list[str]:
     return []
 
 
+def exports() -> dict[str, list[str]]:
+    """Return the names in each `__all__` that can really be imported, by module."""
+    names = [module.name for module in walk_packages(rotator.__path__, "rotator.")]
+    return {
+        module.__name__: sorted(name for name in module.__all__ if hasattr(module, name))
+        for module in map(import_module, ["rotator", *names])
+        if hasattr(module, "__all__")
+    }
+
+
 def chart() -> Iterator[str]:
-    schema = TREE / "deploy/helm/values.schema.json"
+    schema = ROOT / "deploy/helm/values.schema.json"
     if schema.exists():
         yield from properties(json.loads(schema.read_text(encoding="utf-8")), "")
 
@@ -201,8 +212,7 @@ def main() -> None:
     times = Times()
     with TemporaryDirectory() as folder, Sandbox(now=times, seed=7) as sandbox:
         stand = Stand(Path(folder), sandbox, times)
-        stand.environment["PYTHONPATH"] = os.environ.get("PYTHONPATH", "")
-        json.dump(offers(stand), sys.stdout, indent=1)
+        json.dump(snapshot(stand), sys.stdout, indent=1)
         stand.close()
     print()
 

@@ -10,8 +10,10 @@ from typing import NamedTuple
 
 from tests.support.paths import ROOT
 
-COMMITS = {1: "8ada692", 2: "9771bf2", 3: "7d0359d"}
+COMMITS = {1: "8ada692", 2: "9771bf2", 3: "7d0359d", 4: "86ce948"}
 """The last commit of each release."""
+
+PREVIOUS = max(COMMITS)
 
 
 class Release(NamedTuple):

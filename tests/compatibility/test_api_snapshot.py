@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from tests.compatibility.api_snapshot import fields, offers
+from tests.compatibility.api_snapshot import fields, snapshot
 from tests.compatibility.stored_state import FIXTURES, GROUP, restore
 from tests.support.stand import Stand
 
@@ -71,7 +71,7 @@ def missing(before: Any, now: Any, place: str) -> Iterator[str]:
 
 
 def test_whatever_a_release_offered_is_still_there(stand: Stand) -> None:
-    shown = offers(stand)
+    shown = snapshot(stand)
     today = {**shown, "json": printed(stand)}
     records = {
         **RECORDS,

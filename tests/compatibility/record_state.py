@@ -1,0 +1,71 @@
+"""Record what this version stores: ``python -m tests.compatibility.record_state RELEASE``.
+
+A real daemon and real commands bring one target into each stage of its lifecycle, and customers
+get each kind of setting. The resulting documents, the audit trail and the example configuration
+are written to ``fixtures/release-RELEASE/``. All keys come from the sandbox.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from sandbox.server import Sandbox
+from tests.compatibility.stages import Program, Scene
+from tests.compatibility.stored_state import fixtures_of
+from tests.support.paths import ROOT
+from tests.support.stand import Stand, Times, eventually
+
+STATE = "rotator/"
+
+CUSTOMER_COMMANDS = (
+    "member add trial --limit 20 --until 2099-01-15",
+    "member add raised --limit 20",
+    "member set raised --limit 100 --until 2099-01-01",
+)
+
+
+def bring_to_stages(stand: Stand) -> None:
+    """Leave the sandbox's Vault with a document of each kind."""
+    program, scene = Program(stand), Scene(stand, 'watch = "1s"', customers=True)
+    daemon = scene.begin(program)
+    with scene.applications() as applications:
+        eventually(
+            lambda: len(applications.report().calls_by_key) >= len(scene.calling), "first calls"
+        )
+        scene.bring_to_stages(program, daemon)
+    for command in CUSTOMER_COMMANDS:
+        program.do(command)
+    program.do("rotate in-grace --compromised")
+
+
+def save(stand: Stand, folder: Path) -> None:
+    """Write the stored documents, the audit trail and the example configuration."""
+    vault = stand.sandbox.vault
+    for path in vault.secrets:
+        if path.startswith(STATE):
+            # `restore` derives a target's name from its file, and a slash would make it a customer.
+            name = path.removeprefix(STATE).replace("targets/customers/", "targets/customer-")
+            file = folder / "state" / f"{name}.json"
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(json.dumps(vault.read(path)["data"], indent=2) + "\n", encoding="utf-8")
+    shutil.copy(stand.audit, folder / "audit.jsonl")
+    shutil.copy(ROOT / "config.example.toml", folder)
+
+
+def main(release: str) -> None:
+    times = Times()
+    with TemporaryDirectory() as folder, Sandbox(now=times, seed=7) as sandbox:
+        stand = Stand(Path(folder), sandbox, times)
+        try:
+            bring_to_stages(stand)
+            save(stand, fixtures_of(release))
+        finally:
+            stand.close()
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

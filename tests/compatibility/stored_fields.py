@@ -1,0 +1,109 @@
+"""The field names of every document that rotator stores in Vault, for the API snapshot.
+
+Several encoders take these names from dataclass fields, so a rename in Python would change the
+stored format. Recorded state cannot reveal that for a field that no fixture happens to set.
+Therefore each document is written here by its real encoder, with every optional field present.
+"""
+
+from __future__ import annotations
+
+import itertools
+import types
+import typing
+from collections.abc import Mapping
+from dataclasses import MISSING, fields, is_dataclass, replace
+from datetime import UTC, datetime, timedelta
+from enum import Enum
+from typing import Any
+
+from rotator.core.customers.member import Member
+from rotator.core.customers.roster import Roster, encode_roster
+from rotator.core.memory.codec import encode_ledger
+from rotator.core.memory.ledger import Ledger
+from rotator.core.money.spending import Books, Period
+from rotator.core.seen.last_run import LastRun
+from rotator.core.seen.troubles import Told, encode_told
+from rotator.engine.context import Context
+from rotator.engine.observing import installation
+from rotator.engine.records import quota
+from rotator.engine.records.parts import write_whole
+from tests.unit.engine.harness import Lab
+
+NAME = "NAME"
+"""Stands for any text, and for a JSON key that is data, such as the name of a target."""
+
+_SCALARS = {str: NAME, int: 1, float: 1.5, timedelta: timedelta(seconds=1), Any: None}
+_seconds = itertools.count()
+
+
+def full_documents() -> dict[str, Mapping[str, Any]]:
+    """Return one document of each kind, with every optional field present."""
+    member = populated(Member)
+    rosters = {
+        "roster": member,
+        # A lifetime limit is stored under another name than a limit that resets.
+        "roster with a lifetime limit": replace(member, limit_reset="never"),
+    }
+    return {
+        "ledger": encode_ledger(populated(Ledger)),
+        **{
+            name: encode_roster(replace(populated(Roster), members={NAME: customer}))
+            for name, customer in rosters.items()
+        },
+        "installation": installation._stored(populated(installation.Installation)),
+        "usage": populated(Books).to_json(),
+        "spending report": populated(Period).to_json(),
+        "sent notifications": encode_told(populated(Told)),
+        "last run": populated(LastRun).to_json(),
+        "write quota": _write_quota(),
+        "first part of a large document": _first_part(),
+    }
+
+
+def populated(kind: Any, default: Any = MISSING) -> Any:
+    """Return a value of a type that is not empty and differs from `default`, at every depth."""
+    origin, arguments = typing.get_origin(kind), typing.get_args(kind)
+    if origin in (types.UnionType, typing.Union):
+        return populated(arguments[0], default)
+    if origin is Mapping:
+        return {NAME: populated(arguments[1])}
+    if origin in (tuple, frozenset):
+        return origin([populated(arguments[0])])
+    if is_dataclass(kind):
+        hints = typing.get_type_hints(kind)
+        values = {field.name: populated(hints[field.name], field.default) for field in fields(kind)}
+        return kind(**values)
+    if kind is datetime:  # Encoders omit a timestamp that equals another one.
+        return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=next(_seconds))
+    if kind in _SCALARS:
+        return _SCALARS[kind]
+    if origin is typing.Literal:
+        choices = arguments
+    elif kind is bool:
+        choices = (True, False)
+    else:
+        assert issubclass(kind, Enum), f"add {kind} to _SCALARS"
+        choices = tuple(kind)
+    return next(choice for choice in choices if choice != default)
+
+
+def _context() -> Context:
+    process = Lab().process
+    # The invariant checker expects the writes of a rotation, which these are not.
+    process.faults.before_each = process.faults.after_each = lambda *_: None
+    return process.context
+
+
+def _write_quota() -> Mapping[str, Any]:
+    context = _context()
+    context.gate.obtain()
+    quota.share_writes(context)
+    return context.ledgers.read(quota.DOCUMENT).document
+
+
+def _first_part() -> Mapping[str, Any]:
+    context = _context()
+    context.fleet.largest = 2000
+    too_large = {"targets": {NAME: "x" * 900, "second": "x" * 900}}
+    write_whole(context, "large", too_large, 0, "spending")
+    return context.ledgers.read("large").document
