@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from sandbox.server import Sandbox
-from tests.sandbox.published import DOCUMENT, HOW_TO_GET_IT, Published
+from tests.sandbox.published import Published
 
 
 class StillClock:
@@ -39,6 +39,4 @@ def sandbox(clock: StillClock) -> Iterator[Sandbox]:
 @pytest.fixture
 def published(sandbox: Sandbox) -> Published:
     """Every answer of the sandbox, judged by the published document."""
-    if not DOCUMENT.is_file():
-        pytest.skip(HOW_TO_GET_IT)
     return Published(sandbox)

@@ -1,31 +1,19 @@
-"""The published OpenAPI document as the judge of the simulated provider's answers.
-
-The document is not part of this project. It is looked for where ROTATOR_OPENAPI says, else beside the
-project; tests that need it skip, loudly, where it is not.
-"""
+"""Validates the simulated OpenRouter's responses against an extract of its OpenAPI document."""
 
 from __future__ import annotations
 
 import http.client
 import json
-import os
 import re
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-import yaml
 from jsonschema import Draft202012Validator
 from referencing import Registry
 from referencing.jsonschema import DRAFT202012
 
 from sandbox.server import Sandbox
-from tests.support.paths import ROOT
-
-DOCUMENT = Path(
-    os.environ.get("ROTATOR_OPENAPI", ROOT.parent / "shared/reference/openrouter.openapi.yaml")
-)
-HOW_TO_GET_IT = f"no OpenAPI document at {DOCUMENT}: name it by ROTATOR_OPENAPI"
+from tests.support.schemas.extract import OPENROUTER
 
 
 class Published:
@@ -33,7 +21,7 @@ class Published:
 
     def __init__(self, sandbox: Sandbox) -> None:
         self.sandbox = sandbox
-        self.spec = yaml.safe_load(DOCUMENT.read_text(encoding="utf-8"))
+        self.spec = json.loads(OPENROUTER.read_bytes())
         resource = DRAFT202012.create_resource(self.spec)
         self.registry: Registry[Any] = Registry().with_resource("urn:spec", resource)
         self.judged: set[tuple[str, str, int]] = set()
@@ -57,9 +45,9 @@ class Published:
 
     def template(self, path: str) -> str:
         """Return the document's own name of a path."""
-        if path in self.spec["paths"]:
+        if path in self.spec["responses"]:
             return path
-        known: list[str] = list(self.spec["paths"])
+        known: list[str] = list(self.spec["responses"])
         return next(
             template
             for template in known
@@ -68,14 +56,11 @@ class Published:
 
     def judge(self, method: str, path: str, status: int, value: Any) -> None:
         template = self.template(path)
-        responses = self.spec["paths"][template][method.lower()]["responses"]
+        responses = self.spec["responses"][template][method.lower()]
         assert str(status) in responses, f"{method} {template} is not known to answer {status}"
         place = "/".join(
             part.replace("~", "~0").replace("/", "~1").replace("{", "%7B").replace("}", "%7D")
-            for part in (
-                *("paths", template, method.lower(), "responses", str(status)),
-                *("content", "application/json", "schema"),
-            )
+            for part in ("responses", template, method.lower(), str(status))
         )
         schema = {"$ref": f"urn:spec#/{place}"}
         checker = Draft202012Validator.FORMAT_CHECKER

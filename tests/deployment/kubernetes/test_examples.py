@@ -1,31 +1,30 @@
 """The examples for operators, judged by an API server that knows the operators' resources.
 
-Their published definitions are not part of this project: they are looked for where ROTATOR_CRDS says,
-else beside the project.
+The definitions are extracts of the published ones: see `tests/support/schemas/extract.py`.
 """
 
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support.paths import ROOT
+from tests.support.schemas.extract import OPERATORS
 from tests.support.servers.kubernetes_server import KubernetesServer
 
-DEFINITIONS = Path(os.environ.get("ROTATOR_CRDS", ROOT.parent / "shared/reference/crds"))
 EXAMPLES = sorted((ROOT / "examples/kubernetes").glob("*.yaml"))
 
 
 @pytest.fixture(scope="module")
 def operators(cluster: KubernetesServer) -> KubernetesServer:
     """The cluster, after both operators' definitions were installed."""
-    if not DEFINITIONS.is_dir():
-        pytest.skip(f"no definitions of the operators at {DEFINITIONS}: name them by ROTATOR_CRDS")
-    cluster.kubectl("create", "-f", str(DEFINITIONS))
+    for definition in json.loads(OPERATORS.read_bytes())["definitions"]:
+        file = cluster.home / "definition.json"
+        file.write_text(json.dumps(definition), encoding="utf-8")
+        cluster.kubectl("create", "-f", str(file))
     cluster.kubectl("wait", "--for=condition=Established", "crd", "--all", "--timeout=60s")
     return cluster
 
