@@ -1,4 +1,4 @@
-# Everything a developer does here. Needs Python 3.11 or newer, and Go only for `make servers` and `make homes`.
+# Development tasks. They need Python 3.11 or newer and install everything else themselves.
 
 PYTHON  ?= python3
 VENV    := .venv
@@ -19,42 +19,53 @@ VERSION ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo test long homes examples simulate pairs soak chaos day prices midnight coverage bench lint docs format servers lock dist release clean
+.PHONY: help venv tools demo test test-slow test-deployment test-full examples simulate pairs chaos day prices midnight coverage bench lint docs format lock dist release clean
 
 help:  ## list these targets
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-9s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-venv: $(STAMP)  ## create .venv with everything that the lock names
+PIP_INSTALL = $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
-$(STAMP): requirements/dev.txt pyproject.toml rotator/__init__.py
+$(VENV)/.created:
 	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(f"Python 3.11 or newer is needed; $(PYTHON) is {v[0]}.{v[1]}" if v < (3, 11) else 0)'
-	@echo "==> creating or updating $(VENV)"
+	@echo "==> creating $(VENV)"
 	@$(PYTHON) -m venv $(VENV)
-	@echo "==> installing the locked dependencies (about a minute the first time)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/dev.txt
+	@touch $@
+
+venv: $(STAMP)  ## create .venv with rotator and all development tools
+
+$(STAMP): requirements/dev.txt pyproject.toml rotator/__init__.py | $(VENV)/.created
+	@echo "==> installing the development tools into $(VENV) (about 850 MB; a minute the first time)"
+	@$(PIP_INSTALL) --require-hashes -r requirements/dev.txt
 	@echo "==> installing rotator itself, editable"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
+	@$(PIP_INSTALL) --no-deps --no-build-isolation -e .
 	@touch $@
 	@echo "==> $(VENV) is ready"
+
+tools: venv  ## install Vault, jq and curl from conda-forge, unless they are on PATH
+	@$(BIN)/python -m tests.support.programs vault jq curl
 
 demo: venv  ## watch a whole rotation on this machine, without accounts
 	$(BIN)/python -m sandbox demo $(ARGS)
 
-# Twice as many workers as cores: half of the time a test waits, for a server or for a process that it started.
+# Twice as many workers as cores, because tests often wait for a server or a child process.
 PYTEST = $(BIN)/python -m pytest -n $$(( 2 * $$(getconf _NPROCESSORS_ONLN) )) --dist loadfile --no-loadscope-reorder
 
-test: venv  ## run the tests on all cores; ARGS="-k name" is passed to pytest
+test: tools  ## run the tests for every commit; ARGS="-k name" is passed to pytest
 	$(PYTEST) -m "not long" $(ARGS)
 
-long: venv  ## run the tests that `make test` leaves out, because each takes minutes
+test-slow: tools  ## run the end-to-end tests and a seeded sample of the exhaustive suites
 	$(PYTEST) -m long $(ARGS)
 
-homes: venv servers  ## run rotator in real homes: systemd, Kubernetes, image (root, Debian, Go); ARGS as above
-	@tests/support/servers/kubernetes/build
+test-deployment: tools  ## test the image, Kubernetes, systemd and the status page (needs root on Debian)
+	@$(BIN)/python -m tests.support.programs kubernetes actionlint
 	@tests/deployment/install
-	$(BIN)/python -m pytest tests/deployment tests/e2e/browser -n 2 --dist loadfile --no-loadscope-reorder $(ARGS)
+	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder tests/deployment tests/e2e/browser $(ARGS)
 
-examples: venv  ## look for new examples that fail a random test, a thousand for each
+test-full: tools  ## run everything but the deployment tests, with whole tables, chaos and all releases
+	ROTATOR_LONG=1 $(PYTEST) $(ARGS)
+
+examples: tools  ## look for new examples that fail a random test, a thousand for each
 	$(BIN)/python -m pytest -m hypothesis --hypothesis-profile=new -n auto $(ARGS)
 
 simulate: venv  ## run SEEDS simulated lives from seed FIRST on
@@ -63,27 +74,22 @@ simulate: venv  ## run SEEDS simulated lives from seed FIRST on
 pairs: venv  ## run a rotation with every two things that can go wrong in it (an hour and a half)
 	$(BIN)/python -m tests.unit.engine.pairs $(ARGS)
 
-soak: venv  ## twenty targets under load, every fault path, twenty take-overs, ten thousand signals
-	ROTATOR_LONG=1 $(BIN)/python -m pytest -s tests/e2e/test_many_targets.py tests/e2e/test_canaries.py \
-		tests/e2e/test_replicas.py tests/integration/daemon/test_storm.py tests/unit/engine/actions/test_limits.py tests/unit/engine/resilience/test_crash_table.py \
-		tests/repo/test_examples.py
-
-chaos: venv  ## kill the daemon for MINUTES beside a real Vault; MODE=raft or MODE=releases: see tests/README.md
+chaos: tools  ## kill the daemon for MINUTES beside a real Vault; MODE=raft or MODE=releases: see tests/README.md
 	$(BIN)/python -m tests.chaos $(MINUTES) $(MODE) $(SEED)
 
-day: venv  ## people work beside a daemon with its defaults and a real Vault, for MINUTES
+day: tools  ## people work beside a daemon with its defaults and a real Vault, for MINUTES
 	$(BIN)/python -m tests.chaos.operator_workload $(MINUTES) $(SEED)
 
-prices: venv  ## change the prices of plans for CUSTOMERS (5000), beside release 2 and a real Vault
+prices: tools  ## change the prices of plans for CUSTOMERS (5000), beside release 2 and a real Vault
 	$(BIN)/python -m tests.e2e.new_prices $(CUSTOMERS)
 
-midnight: venv  ## let CHANGES (1000) of CUSTOMERS (5000) come at one midnight, beside a real Vault
+midnight: tools  ## let CHANGES (1000) of CUSTOMERS (5000) come at one midnight, beside a real Vault
 	$(BIN)/python -m tests.e2e.one_midnight $(CUSTOMERS) $(CHANGES)
 
-coverage: venv  ## run the tests and list the lines that they never reach
+coverage: tools  ## run the tests and list the lines that they never reach
 	$(BIN)/python -m pytest --cov $(ARGS)
 
-bench: venv  ## what rotation, start and memory cost, beside bare calls and bare imports (10 minutes)
+bench: tools  ## what rotation, start and memory cost, beside bare calls and bare imports (10 minutes)
 	$(BIN)/python -m bench.start
 	$(BIN)/python -m bench.rotate
 	$(BIN)/python -m bench.daemon
@@ -103,9 +109,6 @@ docs: venv  ## write the tables of what the program has, and the schema of the a
 format: venv  ## format the code and mend what can be mended by itself
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
-
-servers:  ## get the real Vault that the tests drive: by micromamba, or built with Go in 6 minutes
-	@tests/support/servers/build-vault
 
 lock: venv  ## resolve the dependencies again and write requirements/*.txt
 	@compile="$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-strip-extras --no-emit-index-url $(ARGS)" && \

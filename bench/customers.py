@@ -25,8 +25,8 @@ import httpx
 import hvac
 
 from bench.servers import FIELD, Servers, servers
+from tests.support.programs import find_program
 from tests.support.servers.vault_cluster import VaultCluster
-from tests.support.servers.vault_server import find_vault
 
 GROUP = """
 [daemon]
@@ -160,9 +160,7 @@ def until(done: Callable[[], int], wanted: int, what: str, during: Callable[[], 
 @contextmanager
 def on_raft() -> Iterator[Servers]:
     """Give a simulated OpenRouter, and a real Vault that stores on disk as in production."""
-    binary = find_vault()
-    if binary is None:
-        sys.exit("this needs the real Vault: make servers")
+    binary = find_program("vault")
     with ExitStack() as stack:
         place = stack.enter_context(servers())
         cluster = stack.enter_context(VaultCluster(binary, place.folder, 1, raft=True))
@@ -172,7 +170,6 @@ def on_raft() -> Iterator[Servers]:
             place.management_key,
             cluster.address,
             cluster.root_token,
-            vault_is_real=True,
         )
 
 

@@ -101,8 +101,7 @@ def main() -> None:
         for _ in range(chosen.runs):
             bare.append(timed([sys.executable, "-m", "bench.bare"], input=given))
             product.append(timed(rotate, env=place.environment))
-    kind = "a real Vault" if place.vault_is_real else "a simulated Vault"
-    print(f"\nrotate --all: {chosen.targets} targets, {THREADS} threads, {kind}")
+    print(f"\nrotate --all: {chosen.targets} targets, {THREADS} threads, a real Vault")
     print(f"{'':12}{'seconds':>9}{'processor':>11}   medians of {chosen.runs}")
     rows = [[median(each) for each in zip(*runs, strict=True)] for runs in (bare, product)]
     for name, row in zip(("bare loop", "rotator"), rows, strict=True):

@@ -1,7 +1,6 @@
 """What the benchmarks run against: OpenRouter and Vault, each in a process of its own.
 
-In one process with the caller they would share its interpreter lock. Vault is the real one if
-`make servers` has built it, else the sandbox's.
+In one process with the caller they would share its interpreter lock. Vault is the real server.
 """
 
 from __future__ import annotations
@@ -17,7 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import rotator
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer
 
 FIELD = "OPENROUTER_API_KEY"
 CONFIG = """\
@@ -43,7 +43,6 @@ class Servers:
     management_key: str
     vault: str
     vault_token: str
-    vault_is_real: bool
 
     def configure(self, names: Iterable[str]) -> list[str]:
         """Write a configuration with these targets; return the command line that uses it."""
@@ -67,21 +66,13 @@ def servers() -> Iterator[Servers]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         openrouter = stack.enter_context(_sandbox(folder, "--no-vault"))
-        if binary := find_vault():
-            real = VaultServer(binary)
-            stack.callback(real.close)
-            real.start()
-            vault, token = real.address, real.root_token
-        else:
-            simulated = stack.enter_context(_sandbox(folder))
-            vault, token = simulated["Vault"], simulated["Vault token"]
+        vault = stack.enter_context(VaultServer(find_program("vault")))
         yield Servers(
             folder=folder,
             openrouter=openrouter["OpenRouter"],
             management_key=openrouter["Management key"],
-            vault=vault,
-            vault_token=token,
-            vault_is_real=binary is not None,
+            vault=vault.address,
+            vault_token=vault.root_token,
         )
 
 

@@ -31,7 +31,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))  # and it never listens
         url = f"http://127.0.0.1:{refusing.getsockname()[1]}"
-        place = Servers(Path(folder), url, "none", url, "none", vault_is_real=False)
+        place = Servers(Path(folder), url, "none", url, "none")
         rotator_with = place.configure(["app"])
 
         environment = place.environment

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
@@ -12,16 +11,13 @@ import pytest
 from hypothesis import settings
 
 from sandbox.server import Sandbox
-from tests.compatibility.history import HistoryMissingError, unpack
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.compatibility.history import unpack
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import Stand, Times
-
-HOW_TO_GET_VAULT = "no Vault on PATH and none built: run `make servers` (once; needs micromamba, or Go and 6 minutes)"
 
 collect_ignore = ["deployment", "e2e/browser"]
 """What needs root and a machine of its own runs by `make homes`, or where its folder is named."""
-
-IN_CI = os.environ.get("CI", "").lower() in {"1", "true"}
 
 # Everybody gets the same examples, so that nobody's first run fails by chance; `make examples` looks
 # for new ones. No example is judged by its time.
@@ -46,16 +42,7 @@ def logging_as_it_was() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def vault_binary() -> Path:
-    """The real server's binary.
-
-    Without it the tests skip, and the summary says so; with CI set they fail instead.
-    """
-    binary = find_vault()
-    if binary is None:
-        if IN_CI:
-            pytest.fail(f"CI must run the tests against the real Vault: {HOW_TO_GET_VAULT}")
-        pytest.skip(HOW_TO_GET_VAULT)
-    return binary
+    return find_program("vault")
 
 
 @pytest.fixture(scope="session")
@@ -78,21 +65,8 @@ def real_vault(vault_session: VaultServer) -> VaultServer:
 
 @pytest.fixture(scope="session")
 def released(tmp_path_factory: pytest.TempPathFactory) -> Callable[[int], Path]:
-    """Gives the folder with the files of an earlier release.
-
-    Without the repository's history the tests skip; with CI set they fail instead.
-    """
-
-    @cache
-    def files_of(release: int) -> Path:
-        try:
-            return unpack(release, tmp_path_factory.mktemp("released"))
-        except HistoryMissingError as error:
-            if IN_CI:
-                pytest.fail(str(error))
-            pytest.skip(str(error))
-
-    return files_of
+    """Return a function that gives the folder with the files of an earlier release."""
+    return cache(lambda release: unpack(release, tmp_path_factory.mktemp("released")))
 
 
 @pytest.fixture
@@ -105,19 +79,3 @@ def stand(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stand]:
             monkeypatch.setenv(name, value)
         yield made
         made.close()
-
-
-def pytest_report_header() -> str:
-    """Say at the start which Vault the tests will drive."""
-    return f"real Vault: {find_vault() or 'none'}"
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Say once, loudly, that a part of the tests did not run."""
-    reports = terminalreporter.stats.get("skipped", [])
-    if skipped := sum(HOW_TO_GET_VAULT in str(report.longrepr) for report in reports):
-        terminalreporter.write_line(
-            f"!!! {skipped} tests against the real Vault did NOT run: {HOW_TO_GET_VAULT}",
-            yellow=True,
-            bold=True,
-        )

@@ -10,8 +10,7 @@ from pathlib import Path
 
 from tests.chaos.run import Wanted, chaos
 from tests.compatibility.history import COMMITS, HistoryMissingError, Release, unpack
-from tests.conftest import HOW_TO_GET_VAULT
-from tests.support.servers.vault_server import find_vault
+from tests.support.programs import find_program
 
 MODES = ("single", "raft", "releases")
 """One Vault that is restarted, three whose leader is killed, or each release with today's program."""
@@ -22,9 +21,9 @@ def main(arguments: list[str]) -> int:
     minutes = float(arguments[0]) if arguments else 5.0
     mode = arguments[1] if len(arguments) > 1 else MODES[0]
     seed = int(arguments[2]) if len(arguments) > 2 else random.randrange(1_000_000)
-    vault = find_vault()
-    if mode not in MODES or vault is None:
-        print(HOW_TO_GET_VAULT if vault is None else f"MODE is one of {', '.join(MODES)}")
+    vault = find_program("vault")
+    if mode not in MODES:
+        print(f"MODE is one of {', '.join(MODES)}")
         return 2
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that all processes are ended
     print(f"seed {seed}: make chaos MINUTES={minutes:g} MODE={mode} SEED={seed}", flush=True)

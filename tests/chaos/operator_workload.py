@@ -24,9 +24,9 @@ from pathlib import Path
 from typing import Any
 
 from sandbox.server import Sandbox
-from tests.conftest import HOW_TO_GET_VAULT
 from tests.e2e.harness import FIELD, Client, Running, eventually
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer
 
 TARGETS = 300
 SHORT_LIVED = 20
@@ -156,10 +156,7 @@ def main(arguments: list[str]) -> int:
     """Live such a day, and print what happened; 0 if all went well."""
     minutes = float(arguments[0]) if arguments else 60.0
     seed = int(arguments[1]) if len(arguments) > 1 else random.randrange(1_000_000)
-    binary = find_vault()
-    if binary is None:
-        print(HOW_TO_GET_VAULT)
-        return 2
+    binary = find_program("vault")
     folder = Path(tempfile.mkdtemp(prefix="rotator-day-"))
     behind = lambda: datetime.now(UTC) - timedelta(hours=2)  # noqa: E731
     server = VaultServer(binary)

@@ -5,13 +5,12 @@ from __future__ import annotations
 import hashlib
 import json
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import COMMITS
+from tests.compatibility.history import COMMITS, PREVIOUS, HistoryMissingError, unpack
 from tests.compatibility.stages import FIRST, QUICK, STAGES, TARGETS, Program, Scene
 from tests.support.paths import ROOT
 from tests.support.stand import Stand, eventually
@@ -30,27 +29,10 @@ def test_a_program_of_an_earlier_release_runs_beside_the_installed_one(
     assert today.run(python=WHICH).stdout == f"{ROOT}/rotator/__init__.py\n"
 
 
-@pytest.mark.parametrize(("ci", "code"), [("", 0), ("true", 1)])
-def test_without_the_history_a_test_says_how_to_get_it_and_fails_where_ci_is_set(
-    tmp_path: Path, ci: str, code: int
-) -> None:
-    test = tmp_path / "test_it.py"
-    test.write_text("def test_it(released):\n    released(2)\n", encoding="utf-8")
-    shallow = tmp_path / "git"
-    shallow.write_text("#!/bin/sh\necho fatal: not a valid object name >&2\nexit 128\n")
-    shallow.chmod(0o755)
-    options = ["-c", str(ROOT / "pyproject.toml"), "--rootdir", str(tmp_path)]
-    run = subprocess.run(
-        [sys.executable, "-m", "pytest", *options, "-p", "tests.conftest", str(test)],
-        cwd=tmp_path,
-        env={"PATH": str(tmp_path), "CI": ci, "PYTHONPATH": str(ROOT), "COLUMNS": "999"},
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=240,
-    )
-    assert run.returncode == code, run.stdout + run.stderr
-    assert "git fetch --unshallow" in run.stdout
+def test_without_the_history_the_error_says_how_to_get_it(tmp_path: Path) -> None:
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+    with pytest.raises(HistoryMissingError, match="git fetch --unshallow"):
+        unpack(PREVIOUS, tmp_path, root=tmp_path)
 
 
 @pytest.mark.long

@@ -1,35 +1,23 @@
-"""What the homes share: the programs they need, and one loud word where one is missing."""
+"""Fixtures of the deployment tests, which need root on Debian."""
 
 from __future__ import annotations
 
 import os
-import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.conftest import IN_CI
 from tests.deployment import containers
+from tests.support.programs import find_program
 
 NOT_DONE = "not done"
 """The property of a test that says what it could not test here; it is said loudly at the end."""
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Skip what needs root where we are not root, and say so; in CI it fails instead."""
-    if os.geteuid() == 0 or IN_CI:
-        return
-    for item in items:
-        if "tests/deployment" in item.path.as_posix():
-            item.add_marker(
-                pytest.mark.skip(reason="the homes need root: run `make homes` as root")
-            )
-
-
-@pytest.fixture(scope="session")
-def program() -> Program:
-    """Return the path of a program by its name; where it is missing, skip, and in CI fail."""
-    return Program()
+@pytest.fixture(scope="session", autouse=True)
+def _root() -> None:
+    if os.geteuid() != 0:
+        pytest.fail("the deployment tests need root: run `make test-deployment` as root")
 
 
 @pytest.fixture(scope="session")
@@ -39,10 +27,10 @@ def context(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="session")
-def engine(program: Program) -> None:
+def engine() -> None:
     """The programs that build images and run containers."""
     for name in ("buildah", "podman", "crun", "mmdebstrap", "unshare"):
-        program(name)
+        find_program(name)
 
 
 @pytest.fixture(scope="session")
@@ -58,16 +46,3 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         for name, line in report.user_properties:
             if name == NOT_DONE:
                 terminalreporter.write_line(f"!!! {line}", yellow=True, bold=True)
-
-
-class Program:
-    """Looks up the programs that `tests/deployment/install` installs."""
-
-    def __call__(self, name: str) -> str:
-        """Return the path of a program on PATH."""
-        if found := shutil.which(name):
-            return found
-        told = f"no {name} on PATH: run `make homes`, which installs it"
-        if IN_CI:
-            pytest.fail(told)
-        pytest.skip(told)

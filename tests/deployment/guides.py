@@ -12,7 +12,8 @@ from pathlib import Path
 
 from sandbox.server import Sandbox
 from tests.support.paths import ROOT
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer
 
 LOGIN = "](security.md#a-login-for-rotator)"
 """Where a guide says to give the commands of another page."""
@@ -48,8 +49,7 @@ def first_hour(folder: Path, vault: VaultServer, sandbox: Sandbox) -> None:
 
     The target is `billing-api`, as in the guides.
     """
-    program, tool = Path(sys.executable).with_name("rotator"), find_vault()
-    assert tool
+    program, tool = Path(sys.executable).with_name("rotator"), find_program("vault")
     init = f"{program} init --yes --base-url {sandbox.openrouter_url} secret/apps/billing"
     rename = """sed -i 's/^name = "billing"/name = "billing-api"/' config.toml"""
     environment = {

@@ -12,9 +12,9 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.deployment.conftest import Program
 from tests.deployment.guides import blocks
 from tests.support.paths import ROOT
+from tests.support.programs import find_program
 
 SCRIPT = """\
 set -euo pipefail
@@ -32,9 +32,9 @@ kill %1
 
 
 def test_the_first_page_leads_from_an_empty_directory_to_a_first_key(
-    program: Program, vault_binary: Path, tmp_path: Path
+    vault_binary: Path, tmp_path: Path
 ) -> None:
-    program("unshare")
+    find_program("unshare")
     install, configure, rotate = blocks("index.md")[:3]
     here = "rotator init --yes --base-url http://127.0.0.1:8081/api/v1 "
     assert "rotator init " in configure
@@ -63,8 +63,8 @@ def test_the_first_page_leads_from_an_empty_directory_to_a_first_key(
     assert "1 target: 1 ok" in told
 
 
-def test_it_can_be_tried_without_an_account(program: Program, tmp_path: Path) -> None:
-    program("unshare")
+def test_it_can_be_tried_without_an_account(tmp_path: Path) -> None:
+    find_program("unshare")
     first, second = blocks("index.md", "Without an account")
     (tmp_path / ".venv").symlink_to(sys.prefix)
     serve = first.replace("make venv && ", "").replace("python -m sandbox ", "python -m sandbox & ")

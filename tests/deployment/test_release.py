@@ -12,20 +12,18 @@ from zipfile import ZipFile
 import pytest
 import yaml
 
-from tests.deployment.conftest import Program
 from tests.deployment.containers import ran
 from tests.support.paths import ROOT
-from tests.support.servers.kubernetes_server import find_kubernetes
+from tests.support.programs import find_program
 
 IMAGE = f"ghcr.io/somebody/rotator:9.8.7@sha256:{'0' * 64}"
-ACTIONLINT = "github.com/rhysd/actionlint/cmd/actionlint@v1.7.12"
 COPY = 'git ls-files -coz --exclude-standard | tar -c --null -T - | tar -x -C "$0"'
 
 
-def test_actionlint_finds_nothing_in_the_workflows(program: Program) -> None:
+def test_actionlint_finds_nothing_in_the_workflows() -> None:
     workflows = sorted((ROOT / ".github/workflows").glob("*.yml"))
-    done = ran([program("go"), "run", ACTIONLINT, *map(str, workflows)], cwd=Path("/"))
-    assert (len(workflows), done.stdout) == (2, "")
+    done = ran([find_program("actionlint"), *map(str, workflows)], cwd=Path("/"))
+    assert (len(workflows), done.stdout) == (3, "")
 
 
 def test_each_action_is_pinned_to_a_commit() -> None:
@@ -80,9 +78,7 @@ def test_one_command_makes_a_version_and_records_what_it_offers(checkout: Path) 
 
 
 def test_the_tag_of_a_version_starts_what_is_published(checkout: Path) -> None:
-    programs = find_kubernetes()
-    if programs is None:
-        pytest.skip("no helm: run `make homes`, which builds it once")
+    programs = find_program("helm").parent
     found = {"PATH": f"{programs}:{os.environ['PATH']}", "GITHUB_REF_NAME": "v9.8.7"}
     wrong = make(checkout, "dist", f"IMAGE={IMAGE}", **found)
     assert "but rotator/__init__.py says" in wrong.stderr

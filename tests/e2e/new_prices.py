@@ -23,11 +23,11 @@ from typing import Any, Self
 from rotator.core.account.marker import parse_marker
 from sandbox.server import Sandbox
 from tests.compatibility.history import HistoryMissingError, unpack
-from tests.conftest import HOW_TO_GET_VAULT
 from tests.e2e.harness import Client, Done, Running, eventually
 from tests.e2e.proxy import Answer, Forward, Proxy, Request
 from tests.support.paths import ROOT
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer
 
 PLANS = {"free": 5.0, "starter": 20.0, "pro": 50.0, "team": 200.0}
 GROUP_LIMIT = 20.0
@@ -402,10 +402,7 @@ def run_with_vault(
     Returns:
         0 if there are no problems.
     """
-    vault = find_vault()
-    if vault is None:
-        print(HOW_TO_GET_VAULT)
-        return 2
+    vault = find_program("vault")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that all processes are ended
     folder = Path(tempfile.mkdtemp(prefix="rotator-customers-"))
     try:

@@ -19,8 +19,9 @@ from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 from sandbox.vault import BESIDE, LARGEST, MOST_ENTRIES, SimulatedVault, VaultError
 from tests.sandbox.conftest import StillClock
+from tests.support.programs import find_program
 from tests.support.servers.vault_cluster import VaultCluster
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.servers.vault_server import VaultServer
 
 
 def test_a_secret_that_is_made_again_repeats_its_version_but_not_its_time(
@@ -181,10 +182,9 @@ class Pair:
 
 
 @pytest.fixture
-def pair(sandbox: Sandbox, real_vault: VaultServer) -> Iterator[Pair]:
+def pair(sandbox: Sandbox) -> Iterator[Pair]:
     """The real server is one that no other test uses: these tests seal it."""
-    binary = find_vault()
-    assert binary is not None
+    binary = find_program("vault")
     with VaultServer(binary) as server:
         yield Pair(sandbox, server)
 

@@ -12,6 +12,7 @@ import pytest
 import yaml
 
 from tests.support.paths import ROOT
+from tests.support.programs import find_program
 
 RULES = ROOT / "deploy" / "prometheus" / "rules.yaml"
 
@@ -201,9 +202,9 @@ def check(alert: str, minute: int, expected: list[dict[str, Any]]) -> dict[str, 
     return {"eval_time": f"{minute}m", "alertname": alert, "exp_alerts": expected}
 
 
-def test_the_rules_are_valid(program: Any) -> None:
+def test_the_rules_are_valid() -> None:
     done = subprocess.run(
-        [program("promtool"), "check", "rules", str(RULES)],
+        [find_program("promtool"), "check", "rules", str(RULES)],
         capture_output=True,
         text=True,
         check=False,
@@ -217,9 +218,7 @@ def test_every_rule_has_a_case() -> None:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.alert)
-def test_an_alert_comes_when_it_should_and_not_before(
-    case: Case, program: Any, tmp_path: Path
-) -> None:
+def test_an_alert_comes_when_it_should_and_not_before(case: Case, tmp_path: Path) -> None:
     rule = rules()[case.alert]
     series = case.series if case.alert == "RotatorAbsent" else {**UP, **case.series}
     expected = {
@@ -229,15 +228,17 @@ def test_an_alert_comes_when_it_should_and_not_before(
     checks = [check(case.alert, case.fires, [expected])]
     if case.silent is not None:
         checks.append(check(case.alert, case.silent, []))
-    assert judged(program("promtool"), tmp_path, [test_of(series, checks)]) == ""
+    assert judged(find_program("promtool"), tmp_path, [test_of(series, checks)]) == ""
 
 
 @pytest.mark.parametrize("name", list(QUIET))
-def test_no_alert_comes_where_nothing_is_wrong(name: str, program: Any, tmp_path: Path) -> None:
+def test_no_alert_comes_where_nothing_is_wrong(name: str, tmp_path: Path) -> None:
     checks = [check(alert, 5000, []) for alert in rules()]
-    assert judged(program("promtool"), tmp_path, [test_of({**UP, **QUIET[name]}, checks)]) == ""
+    assert (
+        judged(find_program("promtool"), tmp_path, [test_of({**UP, **QUIET[name]}, checks)]) == ""
+    )
 
 
-def test_a_wrong_expectation_would_be_found(program: Any, tmp_path: Path) -> None:
+def test_a_wrong_expectation_would_be_found(tmp_path: Path) -> None:
     wrong = [check("RotatorAbsent", 100, [{"exp_labels": {"severity": "critical"}}])]
-    assert "FAILED" in judged(program("promtool"), tmp_path, [test_of(UP, wrong)])
+    assert "FAILED" in judged(find_program("promtool"), tmp_path, [test_of(UP, wrong)])

@@ -13,16 +13,16 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.conftest import IN_CI
 from tests.deployment import containers
 from tests.deployment.guides import Follower, blocks, programs_beside
 from tests.support.paths import ROOT
-from tests.support.servers.vault_server import built_version, find_vault, free_port
+from tests.support.programs import VAULT_VERSION, find_program
+from tests.support.servers.vault_server import free_port
 from tests.support.stand import eventually
 
 DEPLOY = ROOT / "deploy"
 COMPOSE = DEPLOY / "compose/compose.yaml"
-SERVED = f"docker.io/hashicorp/vault:{built_version()}"
+SERVED = f"docker.io/hashicorp/vault:{VAULT_VERSION}.0"
 VAULT_IMAGE = """\
 FROM {base}
 COPY vault /usr/bin/vault
@@ -38,12 +38,7 @@ COMMAND = "docker compose -f deploy/compose/compose.yaml"
 @pytest.fixture(scope="module")
 def vault_image(tmp_path_factory: pytest.TempPathFactory) -> None:
     """An image that stands for the published one, whose entry point takes the same variables."""
-    vault = find_vault()
-    if vault is None:
-        told = "no Vault: run `make servers`"
-        if IN_CI:
-            pytest.fail(told)
-        pytest.skip(told)
+    vault = find_program("vault")
     if containers.ran(["podman", "image", "exists", SERVED], check=False).returncode == 0:
         return
     folder = tmp_path_factory.mktemp("vault-image")

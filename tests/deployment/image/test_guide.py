@@ -13,23 +13,17 @@ import hvac
 import pytest
 
 from sandbox.server import Sandbox
-from tests.conftest import IN_CI
 from tests.deployment import containers
-from tests.deployment.conftest import Program
 from tests.deployment.guides import Follower, advice, blocks, first_hour, programs_beside
-from tests.support.servers.vault_server import VaultServer, find_vault, free_port
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer, free_port
 from tests.support.stand import eventually
 
 
 @pytest.fixture
 def own_vault(tmp_path: Path) -> Iterator[VaultServer]:
     """A Vault without anything in it, as the guide's commands name mounts and roles."""
-    binary = find_vault()
-    if binary is None:
-        told = "no Vault: run `make servers`"
-        if IN_CI:
-            pytest.fail(told)
-        pytest.skip(told)
+    binary = find_program("vault")
     with VaultServer(binary) as server:
         yield server
 
@@ -40,8 +34,7 @@ def follower(image: str, context: Path, tmp_path: Path, own_vault: VaultServer) 
     folder = containers.copy_of_context(tmp_path / "checkout", context)
     tools = tmp_path / "bin"
     tools.mkdir()
-    vault = find_vault()
-    assert vault
+    vault = find_program("vault")
     (tools / "vault").symlink_to(vault)
     (tools / "rotator").symlink_to(Path(sys.executable).with_name("rotator"))
     environment = {
@@ -69,9 +62,9 @@ def no_container_left() -> Iterator[None]:
 
 
 def test_following_the_guide_leads_to_a_daemon_that_rotates(
-    program: Program, follower: Follower, own_vault: VaultServer, no_container_left: None
+    follower: Follower, own_vault: VaultServer, no_container_left: None
 ) -> None:
-    program("unshare")
+    find_program("unshare")
     given = iter(
         block for block in blocks("install-container.md") if "docker compose" not in block
     )  # what is of the try-out is given in test_compose.py

@@ -13,12 +13,12 @@ import hvac
 import pytest
 
 from sandbox.server import Sandbox
-from tests.conftest import IN_CI
 from tests.deployment import containers
 from tests.deployment.guides import Follower, blocks, first_hour, programs_beside
 from tests.deployment.kubernetes.node import Node
-from tests.support.servers.kubernetes_server import KubernetesServer, find_kubernetes
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.programs import find_program
+from tests.support.servers.kubernetes_server import KubernetesServer
+from tests.support.servers.vault_server import VaultServer
 
 MOVE = ("../deploy/README.md", "From the kustomize files to the chart")
 """For those who have the first release."""
@@ -26,21 +26,10 @@ MOVE = ("../deploy/README.md", "From the kustomize files to the chart")
 REPLICAS = ("127.0.0.2", "127.0.0.3")
 
 
-def give_up(told: str) -> None:
-    """Skip, and in CI fail."""
-    if IN_CI:
-        pytest.fail(told)
-    pytest.skip(told)
-
-
 @pytest.fixture(scope="session")
 def kubectl() -> Path:
     """The real kubectl, of the API server's version."""
-    programs = find_kubernetes()
-    if programs is None:
-        give_up("no API server: run `make homes`, which builds it once")
-    assert programs
-    return programs / "kubectl"
+    return find_program("kubectl")
 
 
 @pytest.fixture(scope="session")
@@ -114,10 +103,7 @@ def reader(
     addresses: Sequence[str],
 ) -> Iterator[Installed]:
     """Somebody in a checkout who will follow a guide, with all programs that it needs."""
-    vault_program = find_vault()
-    if vault_program is None:
-        give_up("no Vault: run `make servers`")
-    assert vault_program
+    vault_program = find_program("vault")
     tools = home / "bin"
     tools.mkdir()
     (tools / "vault").symlink_to(vault_program)

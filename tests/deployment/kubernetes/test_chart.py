@@ -19,7 +19,8 @@ from sandbox.server import Sandbox
 from tests.deployment import containers
 from tests.deployment.guides import blocks, first_hour
 from tests.support.paths import ROOT
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer
 
 CHART = ROOT / "deploy/helm"
 OF_THE_OPERATOR = ("ServiceMonitor", "PrometheusRule")
@@ -38,8 +39,7 @@ Helm = Callable[..., subprocess.CompletedProcess[str]]
 @pytest.fixture(scope="module")
 def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The configuration that the guide makes of the first hour's."""
-    folder, vault = tmp_path_factory.mktemp("guide"), find_vault()
-    assert vault, "run `make servers`"
+    folder, vault = tmp_path_factory.mktemp("guide"), find_program("vault")
     with VaultServer(vault) as server, Sandbox(with_vault=False) as sandbox:
         first_hour(folder, server, sandbox)
     (block,) = (each for each in blocks("install-kubernetes.md") if "> cluster.toml" in each)

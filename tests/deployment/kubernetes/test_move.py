@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
-from tests.compatibility.history import HistoryMissingError, unpack
+from tests.compatibility.history import unpack
 from tests.deployment import containers
 from tests.deployment.guides import blocks
-from tests.deployment.kubernetes.conftest import MOVE, Installed, give_up, reader
+from tests.deployment.kubernetes.conftest import MOVE, Installed, reader
 from tests.deployment.kubernetes.node import NAMESPACE
 from tests.support.servers.kubernetes_server import KubernetesServer
 
@@ -80,10 +80,7 @@ def moved(
 ) -> Iterator[Moved]:
     """Follow the first release's own guide, then today's section."""
     home = tmp_path_factory.mktemp("move")
-    try:
-        checkout = unpack(1, home)
-    except HistoryMissingError as error:
-        give_up(str(error))
+    checkout = unpack(1, home)
     given = blocks("install-kubernetes.md", root=checkout)
     with (
         KubernetesServer(kubectl.parent) as cluster,

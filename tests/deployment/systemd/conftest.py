@@ -11,11 +11,10 @@ import pytest
 
 from rotator.core.words import targets
 from sandbox.server import Sandbox
-from tests.conftest import IN_CI
-from tests.deployment.conftest import Program
 from tests.deployment.guides import blocks, first_hour
 from tests.deployment.systemd.machine import SOURCE, Machine, unpacked
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, FIELD, eventually
 
 GUIDE = "install-systemd.md"
@@ -169,14 +168,11 @@ class Home:
 
 
 @pytest.fixture(scope="session")
-def installed(program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Home]:
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Home]:
     """The machine after the guide."""
     for name in ("systemd-nspawn", "nsenter"):
-        program(name)
-    binary = find_vault()
-    if binary is None:
-        told = "no Vault: run `make servers`"
-        raise AssertionError(told) if IN_CI else pytest.skip.Exception(told)
+        find_program(name)
+    binary = find_program("vault")
     folder = tmp_path_factory.mktemp("machine")
     sbin = folder / "sbin"
     sbin.mkdir()

@@ -8,20 +8,20 @@ import tomllib
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from tests.deployment.conftest import Program
 from tests.deployment.systemd.machine import Machine
 from tests.repo.test_examples import SERVICE, let_in, rotate_under, rotating, with_ours
 from tests.support.paths import ROOT
+from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 
 SAMPLE = re.compile(r"^```toml\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
 def test_a_service_that_a_timer_restarts_never_fails(
-    program: Program, tmp_path: Path, real_vault: VaultServer, vault_binary: Path
+    tmp_path: Path, real_vault: VaultServer, vault_binary: Path
 ) -> None:
     for name in ("systemd-nspawn", "nsenter"):
-        program(name)
+        find_program(name)
     sbin, home = tmp_path / "sbin", tmp_path / "home"
     sbin.mkdir()
     home.mkdir()

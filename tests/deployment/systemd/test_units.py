@@ -10,8 +10,8 @@ import pytest
 
 from rotator.config.schema import DaemonConfig
 from rotator.core.times.durations import parse_duration
-from tests.deployment.conftest import Program
 from tests.support.paths import ROOT
+from tests.support.programs import find_program
 
 UNITS = ROOT / "deploy" / "systemd"
 SERVICES = sorted(UNITS.glob("*.service"))
@@ -29,9 +29,9 @@ def shared(path: Path) -> str:
 
 
 @pytest.mark.parametrize("unit", SERVICES, ids=named)
-def test_systemd_finds_little_that_a_service_is_exposed_to(program: Program, unit: Path) -> None:
+def test_systemd_finds_little_that_a_service_is_exposed_to(unit: Path) -> None:
     done = subprocess.run(
-        [program("systemd-analyze"), "security", "--offline=true", "--no-pager", unit],
+        [find_program("systemd-analyze"), "security", "--offline=true", "--no-pager", unit],
         check=False,
         capture_output=True,
         text=True,
@@ -41,12 +41,12 @@ def test_systemd_finds_little_that_a_service_is_exposed_to(program: Program, uni
     assert float(found.group(1)) <= MOST, done.stdout
 
 
-def test_systemd_finds_no_mistake_in_the_units(program: Program, tmp_path: Path) -> None:
+def test_systemd_finds_no_mistake_in_the_units(tmp_path: Path) -> None:
     for unit in sorted(UNITS.glob("*.service")) + sorted(UNITS.glob("*.timer")):
         text = unit.read_text(encoding="utf-8").replace("/opt/rotator/bin/rotator", "/bin/true")
         (tmp_path / unit.name.replace("@.", "@billing-api.")).write_text(text)
     done = subprocess.run(
-        [program("systemd-analyze"), "verify", "--man=no", *sorted(tmp_path.iterdir())],
+        [find_program("systemd-analyze"), "verify", "--man=no", *sorted(tmp_path.iterdir())],
         check=False,
         capture_output=True,
         text=True,

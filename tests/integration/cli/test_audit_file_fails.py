@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 from pathlib import Path
 
@@ -93,16 +92,3 @@ def test_a_trail_of_root_s_stops_no_emergency_and_is_named(stand: Stand) -> None
     assert not works(stand, found)
     assert works(stand, stand.value())
     assert stand.call("rotate", "billing-api").exit_code == 0
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-def test_check_tells_root_that_the_service_cannot_write_the_trail(stand: Stand) -> None:
-    folder = stand.folder / "log"
-    folder.mkdir()
-    stand.write(audit=str(folder / "audit.jsonl"))
-    stand.call("run", "--once")
-    assert "belongs to root" not in stand.call("check").output
-    os.chown(folder, 12345, 12345)
-    result = stand.call("check")
-    assert result.exit_code == 0, result.output
-    assert f"chown --reference={folder} {folder / 'audit.jsonl'}" in result.output.replace("\n", "")

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from tests.integration.daemon.test_members import GROUP, PLANS
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, Stand
 
 FIRST = ("acme", "beta", "gamma", "other")
@@ -102,7 +103,7 @@ def test_the_command_that_is_told_brings_the_old_list_back(
         program, *words = command.split()
         assert program == "vault"
         login = {"VAULT_ADDR": real_vault.address, "VAULT_TOKEN": real_vault.root_token}
-        run = [str(find_vault()), *words]
+        run = [str(find_program("vault")), *words]
         return subprocess.run(
             run, env={**os.environ, **login}, capture_output=True, text=True, check=True
         ).stdout

@@ -143,17 +143,3 @@ def test_an_address_in_use_is_a_mistake_in_the_configuration_that_names_it() -> 
 def test_an_address_that_is_not_ours_is_one_too(host: str) -> None:
     with pytest.raises(AddressUnavailable, match="cannot listen on"):
         listening(host, 0)
-
-
-def test_ipv6_is_served() -> None:
-    if not socket.has_ipv6:
-        pytest.skip("this machine has no IPv6")
-    try:
-        listening("::1", 0).close()
-    except AddressUnavailable:
-        pytest.skip("this machine has no IPv6 loopback")
-    with serving(host="::1") as server:
-        assert b"200 OK" in asked(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-    with serving(host="::") as (_, port):
-        every = ("127.0.0.1", port)  # as the probes of most clusters come
-        assert b"200 OK" in asked(every, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")

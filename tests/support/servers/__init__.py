@@ -1,1 +1,1 @@
-"""Real servers that tests run against; ``make servers`` builds what is not installed."""
+"""Real servers that tests run against."""

@@ -1,14 +1,12 @@
 """Starts and ends a real Kubernetes API server with its etcd, without nodes.
 
-The binaries are those that ``tests/support/servers/kubernetes/build`` makes. Nothing runs pods here:
-objects are admitted and stored, tokens are issued and reviewed, and that is all.
+Nothing runs pods here: objects are admitted and stored, and tokens are issued and reviewed.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 import ssl
 import subprocess
@@ -23,24 +21,8 @@ from typing import Any
 from tests.support.servers.lifetime import Server, end
 from tests.support.servers.vault_server import free_port
 
-GO_MOD = Path(__file__).with_name("kubernetes") / "go.mod"
-PROGRAMS = ("kube-apiserver", "etcd", "kubectl", "helm")
 ADMIN_TOKEN = "admin-token-of-a-test"
 START_SECONDS = 90.0
-
-
-def built_version() -> str:
-    """The version that is built: go.mod is the one place that names it."""
-    found = re.search(r"k8s\.io/kubernetes v([0-9.]+)", GO_MOD.read_text(encoding="utf-8"))
-    assert found, f"{GO_MOD} names no Kubernetes"
-    return found[1]
-
-
-def find_kubernetes() -> Path | None:
-    """The folder with the programs, or None where one is missing."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    folder = cache / "openrouter-rotator" / "servers" / f"kubernetes-{built_version()}"
-    return folder if all(os.access(folder / name, os.X_OK) for name in PROGRAMS) else None
 
 
 class KubernetesServer(Server):

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 import hvac
 import pytest
 import requests
 
-from tests.support.paths import ROOT
-from tests.support.servers.vault_server import VaultServer, built_version, find_vault
+from tests.support.servers.vault_server import VaultServer
 
 
 @pytest.fixture
@@ -50,44 +47,3 @@ def test_a_binary_that_ends_at_once_is_reported_with_its_log(tmp_path: Path) -> 
     binary.chmod(0o755)
     with pytest.raises(RuntimeError, match="no such flag"), VaultServer(binary):
         pass
-
-
-def test_a_vault_on_path_is_preferred_to_a_built_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    built = tmp_path / "openrouter-rotator" / "servers" / f"vault-{built_version()}" / "vault"
-    installed = tmp_path / "bin" / "vault"
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    monkeypatch.setenv("PATH", str(installed.parent))
-    assert find_vault() is None
-    for binary in (built, installed):
-        binary.parent.mkdir(parents=True)
-        binary.touch(mode=0o755)
-        assert find_vault() == binary
-
-
-@pytest.mark.parametrize(
-    ("ci", "code", "line"),
-    [
-        ("", 0, "!!! 1 tests against the real Vault did NOT run"),
-        ("true", 1, "CI must run the tests against the real Vault"),
-    ],
-)
-def test_without_a_vault_the_tests_skip_loudly_and_fail_where_ci_is_set(
-    tmp_path: Path, ci: str, code: int, line: str
-) -> None:
-    test = tmp_path / "test_it.py"
-    test.write_text("def test_it(real_vault):\n    assert real_vault\n", encoding="utf-8")
-    options = ["-c", str(ROOT / "pyproject.toml"), "--rootdir", str(tmp_path)]
-    run = subprocess.run(
-        [sys.executable, "-m", "pytest", *options, "-p", "tests.conftest", str(test)],
-        cwd=tmp_path,
-        env={"PATH": "", "XDG_CACHE_HOME": str(tmp_path), "CI": ci, "PYTHONPATH": str(ROOT)},
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=240,
-    )
-    assert run.returncode == code, run.stdout + run.stderr
-    assert line in run.stdout
-    assert "make servers" in run.stdout

@@ -1,7 +1,7 @@
 """Starts and ends the real HashiCorp Vault, in its in-memory development mode.
 
-The binary is looked for on PATH, then where ``make servers`` builds it. Development mode mounts a
-KV version 2 engine at ``secret/`` and is unsealed at once; its data is gone when it stops.
+Development mode mounts a KV version 2 engine at ``secret/`` and starts unsealed. Its data is gone
+when it stops.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import http.client
 import os
-import re
 import shutil
 import socket
 import ssl
@@ -20,25 +19,8 @@ from pathlib import Path
 
 from tests.support.servers.lifetime import Server, end
 
-GO_MOD = Path(__file__).with_name("go.mod")
 ROOT_TOKEN = "root-token-of-a-test"
 START_SECONDS = 30.0
-
-
-def built_version() -> str:
-    """The version that ``make servers`` builds: go.mod is the one place that names it."""
-    found = re.search(r"github\.com/hashicorp/vault v([0-9.]+)", GO_MOD.read_text(encoding="utf-8"))
-    assert found, f"{GO_MOD} names no Vault"
-    return found[1]
-
-
-def find_vault() -> Path | None:
-    """The Vault binary to test with, or None where there is neither one on PATH nor a built one."""
-    if on_path := shutil.which("vault"):
-        return Path(on_path)
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    built = cache / "openrouter-rotator" / "servers" / f"vault-{built_version()}" / "vault"
-    return built if os.access(built, os.X_OK) else None
 
 
 def free_port() -> int:

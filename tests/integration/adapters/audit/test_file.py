@@ -524,17 +524,3 @@ def test_two_processes_that_are_killed_while_they_write_leave_a_trail_that_verif
     assert report.findings == ()
     assert len(promised) >= 6 * 7
     assert report.lines > len(promised)
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-def test_root_gives_a_new_file_to_the_owner_of_its_folder_but_nothing_elsewhere(
-    tmp_path: Path,
-) -> None:
-    folder, elsewhere = tmp_path / "log", tmp_path / "of-root"
-    folder.mkdir()
-    os.chown(folder, 12345, 12345)
-    (folder / "link").symlink_to(elsewhere)
-    for path in (folder / "audit.jsonl", folder / "link"):
-        FileAuditTrail(path, instance="test", clock=SystemClock()).close()
-    assert (folder / "audit.jsonl").stat().st_uid == 12345
-    assert elsewhere.stat().st_uid == 0

@@ -29,7 +29,8 @@ from tests.contract.secret_store_contract import race
 from tests.integration.adapters.vault.conftest import TOKEN, Connect
 from tests.integration.adapters.vault.raw_vault import RawVault
 from tests.support.loopback import head, raw
-from tests.support.servers.vault_server import VaultServer, find_vault, free_port
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer, free_port
 
 LIBRARIES = [
     kind
@@ -97,10 +98,9 @@ def test_certificates_that_cannot_be_used_are_all_named(tmp_path: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def tls_vault(vault_session: VaultServer) -> Iterator[tuple[str, Path]]:
+def tls_vault() -> Iterator[tuple[str, Path]]:
     """A real Vault with a certificate of its own making: its address and authority."""
-    binary = find_vault()
-    assert binary is not None
+    binary = find_program("vault")
     port = free_port()
     with tempfile.TemporaryDirectory() as folder:
         command = [

@@ -26,7 +26,8 @@ from rotator.errors import Unauthorised
 from rotator.secret import Secret
 from tests.contract.secret_store_contract import race
 from tests.integration.adapters.vault.conftest import Connect, HandClock
-from tests.support.servers.vault_server import VaultServer, find_vault
+from tests.support.programs import find_program
+from tests.support.servers.vault_server import VaultServer
 
 POLICY = 'path "secret/data/methods/*" { capabilities = ["create", "update", "read"] }'
 
@@ -286,11 +287,9 @@ def put(folder: Path, certificate: str, key: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def secure_vault(vault_session: VaultServer) -> Iterator[VaultServer]:
-    """A second Vault, with TLS; where there is no binary the first one says so."""
-    assert vault_session.address
-    binary = find_vault()
-    assert binary is not None
+def secure_vault() -> Iterator[VaultServer]:
+    """A second Vault, with TLS."""
+    binary = find_program("vault")
     with VaultServer(binary, tls=True) as server:
         yield server
 

@@ -1,0 +1,35 @@
+"""Ownership of the audit trail when root runs rotator. Only root can change a file's owner."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from rotator.adapters.audit import FileAuditTrail
+from rotator.adapters.clock import SystemClock
+from tests.support.stand import Stand
+
+
+def test_root_gives_a_new_file_to_the_owner_of_its_folder_but_nothing_elsewhere(
+    tmp_path: Path,
+) -> None:
+    folder, elsewhere = tmp_path / "log", tmp_path / "of-root"
+    folder.mkdir()
+    os.chown(folder, 12345, 12345)
+    (folder / "link").symlink_to(elsewhere)
+    for path in (folder / "audit.jsonl", folder / "link"):
+        FileAuditTrail(path, instance="test", clock=SystemClock()).close()
+    assert (folder / "audit.jsonl").stat().st_uid == 12345
+    assert elsewhere.stat().st_uid == 0
+
+
+def test_check_tells_root_that_the_service_cannot_write_the_trail(stand: Stand) -> None:
+    folder = stand.folder / "log"
+    folder.mkdir()
+    stand.write(audit=str(folder / "audit.jsonl"))
+    stand.call("run", "--once")
+    assert "belongs to root" not in stand.call("check").output
+    os.chown(folder, 12345, 12345)
+    result = stand.call("check")
+    assert result.exit_code == 0, result.output
+    assert f"chown --reference={folder} {folder / 'audit.jsonl'}" in result.output.replace("\n", "")

@@ -1,0 +1,155 @@
+"""External programs that the tests run, and their installation from conda-forge.
+
+``python -m tests.support.programs vault jq`` installs what is missing into the user's cache
+directory; the make targets do that before they start any test. Tests only look programs up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import os
+import re
+import shutil
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+VAULT_VERSION = "1.21"
+KUBERNETES_VERSION = "1.34"
+
+
+@dataclass(frozen=True)
+class Toolset:
+    """Programs that are installed together.
+
+    Attributes:
+        programs: the names of the executables.
+        packages: the conda-forge packages that provide them, with version constraints.
+        make_target: the target that installs them, for error messages.
+        from_path: whether a program on `PATH` is used instead.
+    """
+
+    programs: tuple[str, ...]
+    packages: tuple[str, ...]
+    make_target: str
+    from_path: bool = True
+
+    @property
+    def prefix(self) -> Path:
+        """The installation directory. Its name changes with the packages' versions."""
+        cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+        name = re.sub(r"[^\w.]+", "-", " ".join(self.packages))
+        return cache / "openrouter-rotator" / "programs" / name
+
+    @property
+    def marker(self) -> Path:
+        """Written last, so that an interrupted installation is not mistaken for a complete one."""
+        return self.prefix / ".complete"
+
+    def locate(self, program: str) -> Path | None:
+        if self.from_path and (on_path := shutil.which(program)):
+            return Path(on_path).absolute()
+        installed = self.prefix / "bin" / program
+        return installed if self.marker.exists() and installed.exists() else None
+
+    def is_available(self) -> bool:
+        return all(map(self.locate, self.programs))
+
+
+TOOLSETS = {
+    "vault": Toolset(("vault",), (f"vault={VAULT_VERSION}",), "tools"),
+    "jq": Toolset(("jq",), ("jq",), "tools"),
+    "curl": Toolset(("curl",), ("curl",), "tools"),
+    # Never from PATH, because kubectl and helm must match the version of the API server.
+    "kubernetes": Toolset(
+        ("kube-apiserver", "etcd", "kubectl", "helm"),
+        (
+            f"kubernetes-server={KUBERNETES_VERSION}",
+            f"kubernetes-client={KUBERNETES_VERSION}",
+            "kubernetes-helm=3",
+            "etcd",
+        ),
+        "test-deployment",
+        from_path=False,
+    ),
+    "actionlint": Toolset(("actionlint",), ("actionlint=1.7",), "test-deployment", from_path=False),
+}
+
+
+class ProgramMissingError(Exception):
+    """A program that a test needs is not installed."""
+
+
+def find_program(name: str) -> Path:
+    """Return the path of an executable.
+
+    Raises:
+        ProgramMissingError: it is not installed. The message says how to install it.
+    """
+    toolset = next((toolset for toolset in TOOLSETS.values() if name in toolset.programs), None)
+    if toolset is not None:
+        path, make_target = toolset.locate(name), toolset.make_target
+    else:  # one of the Debian packages in tests/deployment/packages
+        path, make_target = shutil.which(name), "test-deployment"
+    if path is None:
+        raise ProgramMissingError(f"{name} is not installed: `make {make_target}` installs it")
+    return Path(path)
+
+
+def path_with(*names: str) -> str:
+    """Return `PATH`, extended so that shell scripts find those of the programs that are installed."""
+    folders = os.environ.get("PATH", os.defpath).split(os.pathsep)
+    installed = (TOOLSETS[name].locate(name) for name in names)
+    return os.pathsep.join(
+        dict.fromkeys([*folders, *(str(program.parent) for program in installed if program)])
+    )
+
+
+def install(toolset: Toolset) -> None:
+    """Install a toolset unless it is available. Concurrent checkouts share the cache."""
+    if toolset.is_available():
+        return
+    toolset.prefix.parent.mkdir(parents=True, exist_ok=True)
+    with (toolset.prefix.parent / ".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if toolset.is_available():
+            return
+        print(f"==> installing {', '.join(toolset.packages)} into {toolset.prefix}", flush=True)
+        shutil.rmtree(toolset.prefix, ignore_errors=True)
+        with TemporaryDirectory(dir=toolset.prefix.parent) as downloads:
+            asyncio.run(_install_from_conda_forge(toolset, Path(downloads)))
+        toolset.marker.touch()
+
+
+async def _install_from_conda_forge(toolset: Toolset, downloads: Path) -> None:
+    import rattler
+
+    records = await rattler.solve(
+        ["conda-forge"],
+        toolset.packages,
+        gateway=rattler.Gateway(cache_dir=downloads),
+        virtual_packages=rattler.VirtualPackage.detect(),
+    )
+    await rattler.install(records, toolset.prefix, cache_dir=downloads, show_progress=False)
+
+
+def main(names: list[str]) -> int:
+    for name in names:
+        toolset = TOOLSETS[name]
+        try:
+            install(toolset)
+        except Exception as error:  # noqa: BLE001 - rattler's errors have no common base class
+            alternative = f", or put {name} on PATH" if toolset.from_path else ""
+            print(
+                f"cannot install {name} from conda-forge: {error}\n"
+                f"Check the network and the free disk space and run this again{alternative}.",
+                file=sys.stderr,
+            )
+            return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
