@@ -45,7 +45,13 @@ $(STAMP): requirements/dev.txt pyproject.toml rotator/__init__.py | $(VENV)/.cre
 tools: venv  ## install Vault, jq and curl from conda-forge, unless they are on PATH
 	@$(BIN)/python -m tests.support.programs vault jq curl
 
-demo: venv  ## watch a whole rotation on this machine, without accounts
+# --no-compile: Python compiles the few modules that the demo imports, instead of pip compiling all.
+$(VENV)/.demo: requirements/run.txt requirements/sandbox.txt | $(VENV)/.created
+	@echo "==> installing rotator's run-time dependencies into $(VENV)"
+	@$(PIP_INSTALL) --no-compile --require-hashes -r requirements/run.txt -r requirements/sandbox.txt
+	@touch $@
+
+demo: $(VENV)/.demo  ## watch a whole rotation on this machine, without accounts
 	$(BIN)/python -m sandbox demo $(ARGS)
 
 # Twice as many workers as cores, because tests often wait for a server or a child process.
