@@ -58,7 +58,8 @@ def save(stand: Stand, folder: Path) -> None:
 
 def main(release: str) -> None:
     times = Times()
-    with TemporaryDirectory() as folder, Sandbox(now=times, seed=7) as sandbox:
+    # No seed: a test that restores this state must not be issued the same keys again.
+    with TemporaryDirectory() as folder, Sandbox(now=times) as sandbox:
         stand = Stand(Path(folder), sandbox, times)
         try:
             bring_to_stages(stand)
