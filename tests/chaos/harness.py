@@ -211,6 +211,7 @@ class Stage:
             openrouter_more="writes_per_minute = 6000",
             target_more=EXPIRING,
             timeout=TIMEOUT,
+            fork=False,  # Kills must also hit processes that are still starting.
         )
         if self._release is None:
             return place

@@ -165,9 +165,10 @@ def main(arguments: list[str]) -> int:
         with Sandbox(with_vault=False, now=behind) as sandbox:
             day = _begin(sandbox, server, folder, random.Random(seed))
             daemon = Running(
-                [str(Path(sys.executable).with_name("rotator")), "run"],
+                ["run"],
                 day.environment,
                 folder / "d",
+                fork=False,
             )
             try:
                 _live(day, minutes * 60)

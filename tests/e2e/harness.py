@@ -11,7 +11,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol, Self, TypeVar
@@ -24,6 +24,7 @@ from rotator.cli.root import cli
 from rotator.core.account.marker import Marker, parse_marker
 from sandbox.consumers import ConsumerTarget
 from tests.e2e.proxy import IDLE, digest
+from tests.support.forkserver import ForkedCommand, can_fork
 
 T = TypeVar("T")
 
@@ -216,12 +217,29 @@ class Done:
 class Running:
     """A ``rotator`` process; its output goes to files, which can be read at any time."""
 
-    def __init__(self, command: list[str], environment: dict[str, str], stem: Path) -> None:
+    def __init__(
+        self,
+        arguments: list[str],
+        environment: dict[str, str],
+        stem: Path,
+        *,
+        fork: bool,
+        module: Sequence[str] = ("rotator",),
+    ) -> None:
+        """Start it from the fork server if that is allowed and possible, else as `python -m module`."""
         self._out, self._err = stem.with_suffix(".out"), stem.with_suffix(".err")
         with self._out.open("wb") as out, self._err.open("wb") as err:
-            self.process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=out, stderr=err, env=environment
-            )
+            if fork and can_fork(environment):
+                output = (out.fileno(), err.fileno())
+                self.process = ForkedCommand(arguments, environment, stem.parent, output=output)
+            else:
+                self.process = subprocess.Popen(
+                    [sys.executable, "-P", "-m", *module, *arguments],
+                    stdin=subprocess.DEVNULL,
+                    stdout=out,
+                    stderr=err,
+                    env=environment,
+                )
 
     @property
     def out(self) -> str:
@@ -277,6 +295,7 @@ class Place:
         daemon: lines of the daemon's table.
         timeout: of both services.
         management_key, vault_token: what the process is given.
+        fork: whether its processes come from the fork server.
     """
 
     folder: Path
@@ -295,6 +314,7 @@ class Place:
     auth: str = '{ method = "token", token = { env = "E2E_VAULT_TOKEN" } }'
     management_key: str | None = None
     environment: dict[str, str] = field(default_factory=dict)
+    fork: bool = True
     processes: list[Running] = field(default_factory=list)
     _client: Client | None = None
 
@@ -375,17 +395,17 @@ class Place:
         """Start ``rotator`` with this configuration: another one than today's if PYTHONPATH has it."""
         if not (self.folder / "config.toml").exists():
             self.configure()
-        kept = {name: os.environ[name] for name in ("PATH", "HOME", "LANG") if name in os.environ}
+        kept = {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ}
         environment = {
             **kept,
             "E2E_VAULT_TOKEN": self.real_vault.root_token,
             "E2E_MANAGEMENT_KEY": self.management_key or self.sandbox.management_key,
             **self.environment,
         }
-        command = [sys.executable, "-P", "-m", "rotator", "--config", f"{self.folder}/config.toml"]
+        config = ["--config", f"{self.folder}/config.toml"]
         words = "-".join(each.strip("-").replace("/", "-") for each in arguments[:3])
         number = f"{len(self.processes):03}-{words}"
-        running = Running([*command, *arguments], environment, self.folder / number)
+        running = Running([*config, *arguments], environment, self.folder / number, fork=self.fork)
         self.processes.append(running)
         return running
 

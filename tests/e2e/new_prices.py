@@ -140,8 +140,13 @@ class Program:
     def start(self, *arguments: str) -> Running:
         self._count += 1
         config = f"{self.folder}/config.toml"
-        command = [sys.executable, "-P", "-m", *self._shop.program, "--config", config, *arguments]
-        running = Running(command, self._environment, self.folder / f"{self._count:03}")
+        running = Running(
+            ["--config", config, *arguments],
+            self._environment,
+            self.folder / f"{self._count:03}",
+            fork=False,
+            module=self._shop.program,
+        )
         self._shop.stack.callback(running.kill)  # nothing to a process that has ended
         return running
 

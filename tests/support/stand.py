@@ -22,6 +22,9 @@ from click.testing import CliRunner, Result
 from rotator.cli.root import cli
 from rotator.config import Config, load
 from sandbox.server import Sandbox
+from tests.support.forkserver import ForkedCommand, Process, can_fork
+
+EXECUTABLE = Path(sys.executable).with_name("rotator")
 
 FIELD = "OPENROUTER_API_KEY"
 
@@ -107,7 +110,9 @@ class Stand:
             "STAND_MANAGEMENT_KEY": sandbox.management_key,
             "STAND_VAULT_TOKEN": sandbox.vault_token,
         }
-        self._processes: list[subprocess.Popen[str]] = []
+        self.fork = True
+        """Whether processes come from the fork server. If not, they run the installed executable."""
+        self._processes: list[Process] = []
         self.write()
 
     def write(
@@ -176,25 +181,23 @@ class Stand:
         self.sandbox.vault.add_policy("least", allowed)
         return self.sandbox.vault.add_token(("least",))
 
-    def start(
-        self, *words: str, python: str | None = None, **environment: str
-    ) -> subprocess.Popen[str]:
+    def start(self, *words: str, python: str | None = None, **environment: str) -> Process:
         """Start a command in a process of its own, through the real entry point or by some code."""
-        entry = [Path(sys.executable).with_name("rotator")]
-        process = subprocess.Popen(
-            [
-                *([sys.executable, "-c", python] if python is not None else entry),
-                "--config",
-                self.path,
-                *words,
-            ],
-            env={"PATH": os.environ["PATH"], **self.environment, **environment},
-            cwd=self.folder,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-        )
+        arguments = ["--config", str(self.path), *words]
+        environment = {"PATH": os.environ["PATH"], **self.environment, **environment}
+        if self.fork and python is None and can_fork(environment):
+            process = ForkedCommand(arguments, environment, self.folder)
+        else:
+            entry = [EXECUTABLE] if python is None else [sys.executable, "-c", python]
+            process = subprocess.Popen(
+                [*entry, *arguments],
+                env=environment,
+                cwd=self.folder,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                text=True,
+            )
         self._processes.append(process)
         return process
 
@@ -272,9 +275,13 @@ def untouched_logs() -> Iterator[None]:
 
 
 def eventually(check: Callable[[], Any], what: str, seconds: float = 120.0) -> Any:
-    """Ask again and again until the answer is true, and return it."""
-    give_up, pause = time.monotonic() + seconds, threading.Event()
-    while not (answer := check()):
-        assert time.monotonic() < give_up, f"still not so after {seconds:.0f} s: {what}"
-        pause.wait(0.01)
-    return answer
+    """Poll until `check` returns something true, and return that."""
+    deadline, pause = time.monotonic() + seconds, threading.Event()
+    while True:
+        started = time.monotonic()
+        if result := check():
+            return result
+        now = time.monotonic()
+        assert now < deadline, f"still not so after {seconds:.0f} s: {what}"
+        # A check that runs whole commands must leave most of the processor to other tests.
+        pause.wait(min(max(3 * (now - started), 0.01), 0.5))

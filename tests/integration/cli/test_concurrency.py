@@ -5,15 +5,15 @@ from __future__ import annotations
 import fcntl
 import re
 import signal
-import subprocess
 from collections.abc import Iterator
 
 import pytest
 
 from sandbox.faults import Fault, FaultKind
+from tests.support.forkserver import Process
 from tests.support.stand import CALM, Stand, eventually
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 NAMES = ("billing-api", "search")
 
@@ -43,7 +43,7 @@ def anonymous(text: str) -> str:
     return "\n".join(sorted(lines))
 
 
-def daemon(stand: Stand) -> subprocess.Popen[str]:
+def daemon(stand: Stand) -> Process:
     """A daemon that has looked at everything once."""
     process = stand.start("run")
     assert process.stderr is not None
@@ -53,7 +53,7 @@ def daemon(stand: Stand) -> subprocess.Popen[str]:
     raise AssertionError("the daemon ended")
 
 
-def hang(stand: Stand, process: subprocess.Popen[str]) -> None:
+def hang(stand: Stand, process: Process) -> None:
     """Stop a process, but not while it holds the lock of the audit file."""
 
     def stopped() -> bool:

@@ -39,6 +39,12 @@ def started(output: str) -> list[str]:
     return [each["mode"] for each in events(output) if each["event"] == "process.start"]
 
 
+@pytest.fixture(autouse=True)
+def _real_processes(stand: Stand) -> None:
+    """A command finds its daemon by the command line in /proc, which a forked process lacks."""
+    stand.fork = False
+
+
 def serves(stand: Stand) -> bool:
     try:
         return bool(stand.value())

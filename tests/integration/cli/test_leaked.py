@@ -22,24 +22,17 @@ from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 from tests.integration.cli.test_outages import closed_port
 from tests.integration.daemon.test_members import GROUP
+from tests.support.forkserver import ForkedCommand
 from tests.support.stand import FIELD, QUICK, Stand, eventually
 
 Ran = subprocess.CompletedProcess[str]
 
 
 def run(text: str, *words: str, folder: Path, **environment: str) -> Ran:
-    """Run the installed command with a text on its standard input; no part of a key may come out."""
-    program = str(Path(sys.executable).with_name("rotator"))
-    ran = subprocess.run(
-        [program, *words],
-        input=text,
-        env={"PATH": os.environ["PATH"], **environment},
-        cwd=folder,
-        capture_output=True,
-        text=True,
-        timeout=240,
-        check=False,
-    )
+    """Run the command with a text on its standard input; no part of a key may come out."""
+    process = ForkedCommand(words, {"PATH": os.environ["PATH"], **environment}, folder)
+    stdout, stderr = process.communicate(text, timeout=240)
+    ran = subprocess.CompletedProcess(words, process.returncode, stdout, stderr)
     assert "Traceback" not in ran.stderr
     shown = re.sub(r"sk-or-v1-[0-9a-f]{3}\.\.\.[0-9a-f]{3,4}\b", "", ran.stdout + ran.stderr)
     assert "sk-or-" not in shown.replace("begin with sk-or-", "")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 import socket
-import subprocess
 import urllib.error
 import urllib.request
 
 import httpx
 
 from sandbox.faults import Fault, FaultKind
+from tests.support.forkserver import Process
 from tests.support.stand import CALM, DUE, Stand, eventually
 
 VAULT_AWAY = Fault(kind=FaultKind.ERROR, api="vault", path="*", status=503, count=None)
@@ -32,7 +32,7 @@ def asked(port: int, path: str) -> tuple[int, str]:
         return 0, ""
 
 
-def running(stand: Stand) -> tuple[subprocess.Popen[str], int]:
+def running(stand: Stand) -> tuple[Process, int]:
     """A daemon that serves, and its port."""
     process = stand.start("run")
     assert process.stderr is not None
@@ -44,7 +44,7 @@ def running(stand: Stand) -> tuple[subprocess.Popen[str], int]:
     raise AssertionError("it ended without serving")
 
 
-def ended(process: subprocess.Popen[str]) -> tuple[int, str]:
+def ended(process: Process) -> tuple[int, str]:
     process.terminate()
     _, err = process.communicate(timeout=240)
     return process.returncode, err
