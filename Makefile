@@ -58,10 +58,10 @@ demo: $(VENV)/.demo  ## watch a whole rotation on this machine, without accounts
 PYTEST = $(BIN)/python -m pytest -n $$(( 2 * $$(getconf _NPROCESSORS_ONLN) )) --dist loadfile --no-loadscope-reorder
 
 test: tools  ## run the tests for every commit; ARGS="-k name" is passed to pytest
-	$(PYTEST) -m "not long" $(ARGS)
+	$(PYTEST) -m "not slow and not full" $(ARGS)
 
 test-slow: tools  ## run the end-to-end tests and a seeded sample of the exhaustive suites
-	$(PYTEST) -m long $(ARGS)
+	$(PYTEST) -m "slow and not full" $(ARGS)
 
 test-deployment: tools  ## test the image, Kubernetes, systemd and the status page (needs root on Debian)
 	@$(BIN)/python -m tests.support.programs kubernetes actionlint
@@ -69,7 +69,7 @@ test-deployment: tools  ## test the image, Kubernetes, systemd and the status pa
 	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder tests/deployment tests/e2e/browser $(ARGS)
 
 test-full: tools  ## run everything but the deployment tests, with whole tables, chaos and all releases
-	ROTATOR_LONG=1 $(PYTEST) $(ARGS)
+	ROTATOR_TEST_FULL=1 $(PYTEST) $(ARGS)
 
 examples: tools  ## look for new examples that fail a random test, a thousand for each
 	$(BIN)/python -m pytest -m hypothesis --hypothesis-profile=new -n auto $(ARGS)
@@ -92,8 +92,8 @@ prices: tools  ## change the prices of plans for CUSTOMERS (5000), beside releas
 midnight: tools  ## let CHANGES (1000) of CUSTOMERS (5000) come at one midnight, beside a real Vault
 	$(BIN)/python -m tests.e2e.one_midnight $(CUSTOMERS) $(CHANGES)
 
-coverage: tools  ## run the tests and list the lines that they never reach
-	$(BIN)/python -m pytest --cov $(ARGS)
+coverage: tools  ## list the lines that `test` and `test-slow` never reach
+	$(PYTEST) -m "not full" --cov $(ARGS)
 
 bench: tools  ## what rotation, start and memory cost, beside bare calls and bare imports (10 minutes)
 	$(BIN)/python -m bench.start

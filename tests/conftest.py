@@ -1,43 +1,70 @@
-"""What every test may use: a stand, earlier releases, and the real Vault or how to get it."""
+"""Fixtures and settings that all tests share."""
 
 from __future__ import annotations
 
+import gc
 import logging
-from collections.abc import Callable, Iterator
-from functools import cache
+from collections.abc import Callable, Generator, Iterator
+from datetime import timedelta
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
 from hypothesis import settings
 
+from rotator.adapters.clock import SystemClock
 from sandbox.server import Sandbox
 from tests.compatibility.history import unpack
-from tests.support.programs import find_program
+from tests.support import tiers
+from tests.support.programs import find_program, path_with
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import Stand, Times
 
 collect_ignore = ["deployment", "e2e/browser"]
-"""What needs root and a machine of its own runs by `make homes`, or where its folder is named."""
+"""These need root and Debian packages. They run only when named, as `make test-deployment` does."""
 
-# Everybody gets the same examples, so that nobody's first run fails by chance; `make examples` looks
-# for new ones. No example is judged by its time.
+# Every run gets the same examples, so that none fails by chance; `make examples` looks for new ones.
 settings.register_profile("same", deadline=None, derandomize=True)
 settings.register_profile("new", deadline=None, derandomize=False, max_examples=1000)
 settings.load_profile("same")
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """The file that takes longest comes first, or one worker is at it when all others are done."""
-    items.sort(key=lambda item: item.path.name != "test_crash_table.py")
+def pytest_collection_finish() -> None:
+    # The collected tests live until the end, so the garbage collector need not scan them.
+    gc.freeze()
+    gc.set_threshold(20_000)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Turn a skip into a failure: a test that cannot run everywhere belongs in another tier."""
+    report = yield
+    if report.skipped and not hasattr(report, "wasxfail"):
+        report.outcome = "failed"
+        report.longrepr = f"tests must not be skipped: {report.longrepr[-1]}"
+    return report
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _programs_for_shell_scripts() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", path_with("jq", "curl"))
+        yield
 
 
 @pytest.fixture(autouse=True)
-def logging_as_it_was() -> Iterator[None]:
-    """A command that runs inside a test sets up the logs of the whole process."""
+def _restore_logging() -> Iterator[None]:
+    """A command that runs inside a test configures logging for the whole process."""
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     yield
     root.handlers[:], root.level = handlers, level
+
+
+@pytest.fixture
+def sample(request: pytest.FixtureRequest) -> Callable[..., list]:
+    """`tiers.sample`, seeded with the name and the parameters of the test."""
+    return partial(tiers.sample, seed=request.node.name)
 
 
 @pytest.fixture(scope="session")
@@ -47,17 +74,17 @@ def vault_binary() -> Path:
 
 @pytest.fixture(scope="session")
 def vault_session(vault_binary: Path) -> Iterator[VaultServer]:
-    """The one server of the session; tests take ``real_vault``, which sees to it that it runs."""
+    """The worker's Vault server. Tests use `real_vault`, which ensures that it is running."""
     with VaultServer(vault_binary) as server:
         yield server
 
 
 @pytest.fixture
 def real_vault(vault_session: VaultServer) -> VaultServer:
-    """A running, empty-enough Vault: ``address``, ``root_token``, and ``stop``/``start`` for outages.
+    """A running Vault: `address`, `root_token`, and `stop` and `start` for outages.
 
-    All tests of a session share it, so each uses paths of its own. One that stops it loses what
-    the others stored, which is theirs to expect: nothing is kept from test to test.
+    The tests of a worker share the server, so each test uses its own paths. No test may rely on
+    what another one stored, because a stop erases everything.
     """
     vault_session.start()
     return vault_session
@@ -65,17 +92,37 @@ def real_vault(vault_session: VaultServer) -> VaultServer:
 
 @pytest.fixture(scope="session")
 def released(tmp_path_factory: pytest.TempPathFactory) -> Callable[[int], Path]:
-    """Return a function that gives the folder with the files of an earlier release."""
+    """A function that returns the folder with the files of an earlier release."""
     return cache(lambda release: unpack(release, tmp_path_factory.mktemp("released")))
 
 
 @pytest.fixture
 def stand(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stand]:
-    """A sandbox with a configuration over it, for the command line and the daemon."""
+    """A sandbox and a configuration that points to it, for the command line and the daemon."""
     times = Times()
     with Sandbox(now=times, seed=7) as sandbox:
-        made = Stand(tmp_path, sandbox, times)
-        for name, value in made.environment.items():
+        stand = Stand(tmp_path, sandbox, times)
+        for name, value in stand.environment.items():
             monkeypatch.setenv(name, value)
-        yield made
-        made.close()
+        yield stand
+        stand.close()
+
+
+@pytest.fixture
+def instant_sleep(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make rotator's sleeps advance its clock and the sandbox's, instead of taking real time.
+
+    This reaches commands in this process (`stand.call`). It does not suit a test in which other
+    threads work meanwhile, because their deadlines would pass, too.
+    """
+    monotonic = SystemClock.monotonic
+    slept = 0.0
+
+    def sleep(_: SystemClock, seconds: float) -> None:
+        nonlocal slept
+        slept += max(seconds, 0.0)
+        stand.times.shift += timedelta(seconds=max(seconds, 0.0))
+
+    monkeypatch.setattr(SystemClock, "sleep", sleep)
+    monkeypatch.setattr(SystemClock, "now", lambda _: stand.times())
+    monkeypatch.setattr(SystemClock, "monotonic", lambda clock: monotonic(clock) + slept)

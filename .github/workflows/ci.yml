@@ -10,7 +10,7 @@ jobs:
   run:
     name: .ci/run
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 60
     permissions:
       contents: read
     # The tests of systemd, containers and Kubernetes need root on Debian, and namespaces of their own.
@@ -26,8 +26,4 @@ jobs:
         with:
           fetch-depth: 0 # tests run the programs of earlier releases
           persist-credentials: false
-      - uses: actions/setup-go@44694675825211faa026b3c33043df3e48a5fa00 # v6.0.0
-        with:
-          go-version-file: tests/support/servers/kubernetes/go.mod
-          cache: false
       - run: bash .ci/run

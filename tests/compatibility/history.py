@@ -5,8 +5,11 @@ from __future__ import annotations
 import io
 import subprocess
 import zipfile
+from collections.abc import Iterable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+import pytest
 
 from tests.support.paths import ROOT
 
@@ -14,6 +17,14 @@ COMMITS = {1: "8ada692", 2: "9771bf2", 3: "7d0359d", 4: "86ce948"}
 """The last commit of each release."""
 
 PREVIOUS = max(COMMITS)
+
+
+def side_by_side(releases: Iterable[int] = COMMITS) -> list[Any]:
+    """Return releases as test parameters. All but the previous one run only in `make test-full`."""
+    return [
+        pytest.param(release, marks=() if release == PREVIOUS else pytest.mark.full)
+        for release in releases
+    ]
 
 
 class Release(NamedTuple):

@@ -14,6 +14,7 @@ from typing import Any
 
 from sandbox.consumers import ConsumerFleet, ConsumerTarget
 from sandbox.faults import Fault, FaultKind
+from tests.support.forkserver import Process
 from tests.support.stand import FIELD, Stand, eventually
 
 KEYS = "/api/v1/keys"
@@ -102,7 +103,7 @@ class Program:
     stand: Stand
     folder: Path | None = None
 
-    def start(self, *words: str, python: str | None = None) -> subprocess.Popen[str]:
+    def start(self, *words: str, python: str | None = None) -> Process:
         path = {} if self.folder is None else {"PYTHONPATH": str(self.folder)}
         return self.stand.start(*words, python=python, **path)
 
@@ -127,7 +128,7 @@ class Program:
 
 
 def finished(
-    running: Iterable[subprocess.Popen[str]],
+    running: Iterable[Process],
 ) -> list[subprocess.CompletedProcess[str]]:
     """Wait for processes, and return what they said."""
     said = [(each, *each.communicate(timeout=240)) for each in running]
@@ -188,7 +189,7 @@ class Scene:
             cache_for=0.3,
         )
 
-    def begin(self, program: Program) -> subprocess.Popen[str]:
+    def begin(self, program: Program) -> Process:
         """Let a daemon make the first key of each target, and return the daemon."""
         stand = self.stand
         stand.times.shift = -BEHIND
@@ -204,7 +205,7 @@ class Scene:
         assert daemon.poll() is None, daemon.communicate()
         return daemon
 
-    def bring_to_stages(self, program: Program, daemon: subprocess.Popen[str]) -> None:
+    def bring_to_stages(self, program: Program, daemon: Process) -> None:
         """Bring each target to its stage, and kill what is left of the program."""
         stand, account = self.stand, self.stand.sandbox.account
         first = {name: stand.served(name) for name in self.everyone if name != "foreign"}
@@ -239,7 +240,7 @@ class Scene:
         self.kill(partial(program.start, "rotate", "published"), method="POST", path=writes)
         stand.times.shift = timedelta()
 
-    def kill(self, act: Callable[[], subprocess.Popen[str]], *, method: str, path: str) -> None:
+    def kill(self, act: Callable[[], Process], *, method: str, path: str) -> None:
         """Let a process act, and kill it while it waits for the answer to a call that took effect."""
         faults = self.stand.sandbox.faults
         fault = faults.add(
@@ -272,6 +273,6 @@ class Scene:
         ]
 
 
-def told_to_reload(daemon: subprocess.Popen[str]) -> subprocess.Popen[str]:
+def told_to_reload(daemon: Process) -> Process:
     daemon.send_signal(signal.SIGHUP)
     return daemon

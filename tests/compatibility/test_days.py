@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compatibility.history import side_by_side
 from tests.compatibility.stages import Program
 from tests.integration.daemon.test_members import GROUP
 from tests.support.stand import Stand
@@ -14,7 +15,7 @@ from tests.support.stand import Stand
 TRIAL = {"state": "active until 2099-01-15 then ended"}
 
 
-@pytest.mark.parametrize("release", [2, 3])
+@pytest.mark.parametrize("release", side_by_side([2, 3]))
 def test_a_release_forgets_no_day_and_gives_new_customers_with_one_no_key(
     stand: Stand, released: Callable[[int], Path], release: int
 ) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import COMMITS
+from tests.compatibility.history import side_by_side
 from tests.compatibility.stages import Program
 from tests.integration.cli.test_ends import DAY, Later, asked, give, later, works
 from tests.support.stand import Stand
@@ -20,7 +20,8 @@ PROMISED = "access goes on after"
 
 
 @pytest.mark.parametrize("life", [20 * DAY, 40 * DAY], ids=["short", "long"])
-@pytest.mark.parametrize("release", COMMITS)
+@pytest.mark.parametrize("release", side_by_side())
+@pytest.mark.slow
 def test_an_upgrade_keeps_an_application_supplied(
     stand: Stand,
     released: Callable[[int], Path],

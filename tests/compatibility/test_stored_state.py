@@ -121,9 +121,10 @@ def test_the_example_of_a_release_is_a_configuration(release: str) -> None:
 @pytest.mark.parametrize("release", RELEASES_WITH_STATE)
 def test_a_new_version_goes_on_with_the_state_of_a_release(stand: Stand, release: str) -> None:
     targets = restore(stand, release, "new")
-    found = {
-        each["name"]: each["state"] for each in stand.document("run", "--once", code=1)["targets"]
-    }
+    result = stand.call("run", "--once", "--json")
+    # The secrets were not recorded, so some targets fail (1) or need attention (3).
+    assert result.exit_code in (1, 3), result.output
+    found = {target["name"]: target["state"] for target in json.loads(result.stdout)["targets"]}
     assert found.keys() >= {*targets, "new"}
     assert found["new"] == "ok"
     assert State.UNREADABLE not in found.values()

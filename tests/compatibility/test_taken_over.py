@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import COMMITS, PREVIOUS, HistoryMissingError, unpack
+from tests.compatibility.history import COMMITS, PREVIOUS, HistoryMissingError, side_by_side, unpack
 from tests.compatibility.stages import FIRST, QUICK, STAGES, TARGETS, Program, Scene
 from tests.support.paths import ROOT
 from tests.support.stand import Stand, eventually
@@ -23,7 +23,7 @@ WHICH = "import rotator; print(rotator.__file__)"
 def test_a_program_of_an_earlier_release_runs_beside_the_installed_one(
     stand: Stand, released: Released
 ) -> None:
-    files = released(2)
+    files = released(PREVIOUS)
     earlier, today = Program(stand, files), Program(stand)
     assert earlier.run(python=WHICH).stdout == f"{files}/rotator/__init__.py\n"
     assert today.run(python=WHICH).stdout == f"{ROOT}/rotator/__init__.py\n"
@@ -35,14 +35,24 @@ def test_without_the_history_the_error_says_how_to_get_it(tmp_path: Path) -> Non
         unpack(PREVIOUS, tmp_path, root=tmp_path)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("case", ["from 1", "from 2", "from 3", "back to 2", "back to 3"])
-def test_the_next_program_brings_every_target_to_its_end_and_no_application_is_refused(
-    stand: Stand, released: Released, case: str
+@pytest.mark.slow
+@pytest.mark.parametrize("release", side_by_side())
+def test_an_upgrade_brings_every_target_to_its_end_and_no_application_is_refused(
+    stand: Stand, released: Released, release: int
 ) -> None:
-    earlier, today = Program(stand, released(int(case[-1]))), Program(stand)
-    before, after = (today, earlier) if case.startswith("back") else (earlier, today)
-    of_release_1 = case == "from 1"
+    hand_over(stand, Program(stand, released(release)), Program(stand), of_release_1=release == 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", side_by_side(set(COMMITS) - {1}))
+def test_a_downgrade_brings_every_target_to_its_end_and_no_application_is_refused(
+    stand: Stand, released: Released, release: int
+) -> None:
+    hand_over(stand, Program(stand), Program(stand, released(release)), of_release_1=False)
+
+
+def hand_over(stand: Stand, before: Program, after: Program, *, of_release_1: bool) -> None:
+    """Let one program leave a target in each stage, and check that the other one finishes all."""
     scene = Scene(stand, 'lease = "1s"' if of_release_1 else 'watch = "1s"', not of_release_1)
     daemon = scene.begin(before)
     with scene.applications() as calling:
@@ -72,6 +82,7 @@ def test_the_next_program_brings_every_target_to_its_end_and_no_application_is_r
         program.do(f"audit verify {stand.audit}")
 
 
+@pytest.mark.full
 def test_release_2_leaves_alone_and_reports_what_uses_something_new_and_rotates_all_others(
     stand: Stand, released: Released
 ) -> None:
@@ -89,7 +100,7 @@ def test_release_2_leaves_alone_and_reports_what_uses_something_new_and_rotates_
     assert stand.served("other") != before[1]
 
 
-@pytest.mark.parametrize("release", COMMITS)
+@pytest.mark.parametrize("release", side_by_side())
 def test_after_the_upgrade_a_key_with_text_around_it_is_rotated_and_the_text_stays(
     stand: Stand, released: Released, release: int
 ) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compatibility.history import side_by_side
 from tests.compatibility.stages import Program
 from tests.support.stand import CALM, Stand
 
@@ -16,7 +17,7 @@ def told(stand: Stand) -> list[str]:
     return [each["detail"] for each in found if each["name"] == "upgrade"]
 
 
-@pytest.mark.parametrize("release", [1, 2, 3])
+@pytest.mark.parametrize("release", side_by_side([1, 2, 3]))
 def test_a_key_inside_a_text_is_named_until_rotator_has_taken_it_over(
     stand: Stand, released: Callable[[int], Path], release: int
 ) -> None:

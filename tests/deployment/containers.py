@@ -22,7 +22,7 @@ from pathlib import Path
 import rotator
 from tests.support.paths import ROOT
 
-IMAGE = "localhost/openrouter-rotator:homes"
+IMAGE = "localhost/openrouter-rotator:test"
 SUITE = "trixie"
 STAND_IN = f"localhost/rotator-test-base:{SUITE}"
 PACKAGES = "python3,python3-venv,python3-pip,ca-certificates,passwd"
@@ -141,7 +141,7 @@ def base_image() -> str:
     if named := os.environ.get("ROTATOR_TEST_BASE"):
         return named
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    archive = cache / "openrouter-rotator" / "homes" / f"base-{SUITE}.tar"
+    archive = cache / "openrouter-rotator" / "images" / f"base-{SUITE}.tar"
     archive.parent.mkdir(parents=True, exist_ok=True)
     with archive.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # one worker makes it, and the others wait

@@ -1,19 +1,19 @@
-"""The tools that the homes are tested with are there, and installing twice does nothing."""
+"""The Debian packages that the deployment tests need are installed, and installing twice does nothing."""
 
 from __future__ import annotations
 
 import subprocess
 from pathlib import Path
 
-HOMES = Path(__file__).parent
+HERE = Path(__file__).parent
 
 
 def test_every_listed_package_is_installed_and_a_second_run_installs_nothing() -> None:
-    ran = subprocess.run([HOMES / "install"], capture_output=True, text=True, check=True)
+    ran = subprocess.run([HERE / "install"], capture_output=True, text=True, check=True)
     assert ran.stdout == "==> every Debian package is installed\n"
     listed = [
         line
-        for line in (HOMES / "packages").read_text(encoding="utf-8").splitlines()
+        for line in (HERE / "packages").read_text(encoding="utf-8").splitlines()
         if not line.startswith("#")
     ]
     assert listed == sorted(set(listed))

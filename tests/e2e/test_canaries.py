@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import itertools
-import os
 import secrets
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -18,8 +17,9 @@ from tests.e2e.echo_servers import ANYWHERE, TARGETS, WAYS, Echo, everything_wri
 from tests.e2e.harness import Place, SandboxProcess, eventually
 from tests.e2e.proxy import Proxy, digest
 from tests.support.servers.vault_server import VaultServer
+from tests.support.tiers import FULL
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 POLICY = {
     "every": '"1h"',
@@ -58,8 +58,7 @@ ONCE: dict[str, Commands] = {
 }
 """The same for routes that are called once by a process: each call is spoilt in another way."""
 
-LONG = os.environ.get("ROTATOR_LONG", "").lower() in {"1", "true"}
-ENOUGH = 0 if LONG else 8
+ENOUGH = 0 if FULL else 8
 """So many ways may be unmet at a route that is called once by a process; none in the long form."""
 
 BY_APPROLE = {"login", "token", "health", "capabilities-self", "ledger read", "read", ANYWHERE}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
@@ -21,18 +22,20 @@ from tests.e2e.sigkill import (
     rotate_and_kill,
 )
 from tests.support.servers.vault_server import VaultServer
+from tests.support.tiers import sample
 
 AT_ONCE = 6
 """So many cases are under way at a time: each waits most of the time, yet none shall be starved."""
 
 # A test may have to wait for all cases before its own.
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 Case = tuple[str | None, bool]
 """A step, and whether the server has acted when the process dies. None: it lives on."""
 
 UNDISTURBED: Case = (None, False)
-CASES: list[Case] = [UNDISTURBED, *((step, after) for step in STEPS for after in (False, True))]
+KILLS = sample(itertools.product(STEPS, (False, True)), one_in=3, seed="kills")
+CASES: list[Case] = [UNDISTURBED, *KILLS]
 
 
 def _one(folder: Path, sandbox: SandboxProcess, server: VaultServer, case: Case) -> Aftermath:
@@ -93,8 +96,7 @@ def test_an_undisturbed_rotation_takes_the_steps_that_processes_are_killed_at(
     _ends_well(found)
 
 
-@pytest.mark.parametrize("after", [False, True], ids=["before it takes effect", "after its effect"])
-@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.parametrize(("step", "after"), KILLS)
 def test_a_process_killed_at_a_step_leaves_nothing_that_the_next_one_does_not_put_right(
     aftermath: dict[Case, Future[Aftermath]], step: str, after: bool
 ) -> None:

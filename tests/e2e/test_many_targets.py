@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Callable
 
@@ -12,13 +11,13 @@ from tests.e2e.harness import Place, SandboxProcess, verified
 from tests.e2e.many_targets import POLICY, WAIT, live
 from tests.e2e.proxy import Proxy
 from tests.support.servers.vault_server import VaultServer
+from tests.support.tiers import FULL
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
-LONG = os.environ.get("ROTATOR_LONG", "").lower() in {"1", "true"}
-SECONDS = 180.0 if LONG else 38.0
-"""So long at least; three minutes in the long form (`make soak`)."""
-WHOLE = 6 if LONG else 1
+SECONDS = 180.0 if FULL else 38.0
+"""So long at least; three minutes in `make test-full`."""
+WHOLE = 6 if FULL else 1
 """So many whole lives of every key, however long that takes."""
 
 

@@ -10,7 +10,7 @@ import pytest
 from tests.e2e.new_prices import Wanted, new_prices
 
 
-@pytest.mark.long
+@pytest.mark.full
 def test_a_new_price_reaches_every_key_and_release_2_sets_none_back(
     vault_binary: Path, tmp_path: Path, released: Callable[[int], Path]
 ) -> None:

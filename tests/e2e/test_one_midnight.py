@@ -10,7 +10,7 @@ from tests.e2e.new_prices import Wanted
 from tests.e2e.one_midnight import one_midnight
 
 
-@pytest.mark.long
+@pytest.mark.full
 def test_each_change_comes_at_its_midnight_and_a_person_is_asked_before(
     vault_binary: Path, tmp_path: Path
 ) -> None:

@@ -17,7 +17,7 @@ from tests.e2e.many_targets import Watcher
 from tests.e2e.proxy import Answer, Forward, Meddler, Proxy, Request
 from tests.support.servers.vault_server import VaultServer
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 POLICY = {
     "every": '"1h"',

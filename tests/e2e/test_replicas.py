@@ -1,12 +1,11 @@
 """Several daemons of one installation over a real Vault.
 
-`ROTATOR_LONG=1` kills twenty of them instead of three.
+`make test-full` kills twenty of them instead of three.
 """
 
 from __future__ import annotations
 
 import fcntl
-import os
 import re
 import signal
 from collections.abc import Callable
@@ -16,11 +15,11 @@ import pytest
 from sandbox.consumers import ConsumerFleet
 from tests.e2e.harness import Place, Running, eventually, verified
 from tests.e2e.many_targets import Watcher
+from tests.support.tiers import FULL
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
-LONG = os.environ.get("ROTATOR_LONG") == "1"
-TRIES = 20 if LONG else 3
+TRIES = 20 if FULL else 3
 TIMEOUT = "1500ms"
 
 TARGETS = ("billing", "search", "support")

@@ -10,7 +10,7 @@ from sandbox.consumers import ConsumerFleet
 from tests.e2e.harness import Place, eventually, verified
 from tests.e2e.many_targets import Watcher
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 TARGETS = ("billing", "search", "support")
 POLICY = {

@@ -10,6 +10,8 @@ import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import pytest
+
 from sandbox.__main__ import SETTINGS
 from tests.integration.daemon.test_members import GROUP
 from tests.support.paths import ROOT
@@ -72,6 +74,7 @@ def test_who_tries_it_has_the_plans_of_the_page(stand: Stand) -> None:
     assert plans(SETTINGS)
 
 
+@pytest.mark.slow
 def test_everybody_gets_more_for_a_while_and_nobody_less_and_one_plan_is_stopped(
     stand: Stand,
 ) -> None:

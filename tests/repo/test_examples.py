@@ -30,12 +30,12 @@ from tests.support.paths import ROOT
 from tests.support.servers.lifetime import end
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import QUICK, Stand, Times, eventually
+from tests.support.tiers import FULL
 
 EXAMPLES = ROOT / "examples"
-LONG = os.environ.get("ROTATOR_LONG", "").lower() in {"1", "true"}
-ROTATIONS = 20 if LONG else 4
+ROTATIONS = 20 if FULL else 4
 # After each fault, rotator waits for a while.
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800 if LONG else 300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800 if FULL else 300)]
 
 # Old keys go two seconds after a service could have had the new one.
 PATIENT = QUICK.replace('grace = "10ms"', 'grace = "6s"')

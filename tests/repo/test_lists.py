@@ -141,12 +141,10 @@ def test_the_front_page_has_the_pages_in_the_order_of_the_site() -> None:
     [("CONTRIBUTING.md", "rotator"), ("deploy/README.md", "deploy"), ("tests/README.md", "tests")],
 )
 def test_every_folder_is_listed(page: str, folder: str) -> None:
-    """Tests have folders that are named after a package, too."""
     text = (ROOT / page).read_text(encoding="utf-8")
     there = {each.parent.name for each in (ROOT / folder).glob("*/*") if each.is_file()}
-    packages = {each.name for each in (ROOT / "rotator").iterdir()} if folder == "tests" else set()
     listed = {each for each in there if f"{each}/" in text}
-    assert there - listed <= packages | {"__pycache__", "sandbox"}
+    assert there - listed <= {"__pycache__"}
 
 
 def test_the_first_keys_of_a_day_are_as_many_as_the_page_on_performance_says() -> None:

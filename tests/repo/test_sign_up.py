@@ -156,6 +156,7 @@ def test_a_customer_signs_up_and_has_a_key(
     hands.adapter.close()
 
 
+@pytest.mark.slow
 def test_whatever_is_away_other_pages_answer(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("run", "--once")
@@ -252,6 +253,7 @@ def exists(hands: hvac.Client, path: str = "customers") -> bool:
     return True
 
 
+@pytest.mark.slow
 def test_whatever_happens_to_the_list_nobody_loses_a_key(
     stand: Stand, real_vault: VaultServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

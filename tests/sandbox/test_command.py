@@ -30,6 +30,7 @@ def served(tmp_path: Path) -> Iterator[str]:
     assert process.returncode == 0
 
 
+@pytest.mark.slow
 def test_its_configuration_is_enough_to_rotate_a_key(served: str) -> None:
     config = re.findall(r"export ROTATOR_CONFIG=(\S+)", served)[0]
     for words in (["check"], ["run", "--once"], ["rotate", "billing-api"]):

@@ -70,6 +70,7 @@ def processes() -> Iterator[list[subprocess.Popen[Any]]]:
             process.stdout.close()
 
 
+@pytest.mark.slow
 def test_without_a_terminal_it_prints_whole_lives_and_a_last_line_that_is_true(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
@@ -87,6 +88,7 @@ def test_without_a_terminal_it_prints_whole_lives_and_a_last_line_that_is_true(
     assert not list((tmp_path / "temporary").iterdir())
 
 
+@pytest.mark.slow
 def test_on_a_terminal_of_80_columns_it_draws_a_screen_on_which_everything_fits(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
@@ -153,6 +155,7 @@ def wait_for(path: Path, text: str) -> None:
         time.sleep(0.02)
 
 
+@pytest.mark.slow
 def test_a_served_key_that_somebody_disables_makes_it_fail_and_it_says_why(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:
@@ -176,6 +179,7 @@ def test_a_served_key_that_somebody_disables_makes_it_fail_and_it_says_why(
     )
 
 
+@pytest.mark.slow
 def test_control_c_stops_the_daemon_in_good_order_and_still_says_what_was_seen(
     tmp_path: Path, processes: list[subprocess.Popen[Any]]
 ) -> None:

@@ -325,7 +325,7 @@ def test_a_damaged_path_answers_500_as_in_the_real_vault(
         pair.compare([("POST", "secret/data/good", {"data": {}})], pair.root)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_standby_answers_as_in_the_real_vault(
     sandbox: Sandbox, vault_binary: Path, tmp_path: Path
 ) -> None:

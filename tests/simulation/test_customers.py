@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.customers import events, failure, shrunk
+from tests.support.tiers import FULL
 
 
 def _live(seeds: range) -> None:
@@ -17,9 +18,9 @@ def _live(seeds: range) -> None:
 
 
 def test_customers_have_what_was_said_last() -> None:
-    _live(range(40))
+    _live(range(10))
 
 
-@pytest.mark.long
-def test_a_thousand_customers_lists_are_followed() -> None:
-    _live(range(40, 1040))
+@pytest.mark.slow
+def test_many_more_customer_lists_are_followed() -> None:
+    _live(range(10, 1040 if FULL else 160))

@@ -17,15 +17,13 @@ from rotator.core.target import KeySettings
 from tests.simulation.campaign import ENOUGH_FOR_ALL, Totals, lived, run
 from tests.simulation.scenario import CELLS, CONDITIONS, Trouble, scenario
 from tests.support.paths import ROOT
+from tests.support.tiers import FULL
 from tests.unit.engine.invariants import BrokenPromiseError
 from tests.unit.engine.mutants import BUGS
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
-SEEDS = 1000
-
-FEW = 25
-"""Cells that chance may leave empty in so few lives, of some 570."""
+SEEDS = ENOUGH_FOR_ALL if FULL else 200
 
 DIGESTS = """
 import logging
@@ -38,11 +36,11 @@ print([lived(scenario(seed))[0].digest() for seed in range(6)])
 
 @pytest.fixture(scope="module")
 def totals() -> Totals:
-    """What a thousand lives came to."""
-    return run(range(1, SEEDS + 1), workers=os.cpu_count() or 1)
+    """The result of all runs."""
+    return run(range(1, SEEDS + 1), workers=(os.cpu_count() or 1) if FULL else 1)
 
 
-@pytest.mark.timeout(1200)  # the first test waits for all lives
+@pytest.mark.timeout(7200 if FULL else 900)  # the first test waits for all runs
 def test_no_seed_breaks_a_promise_and_all_come_to_rest(totals: Totals) -> None:
     assert totals.failures == [], "\n\n".join(totals.failures)
     assert totals.seeds == SEEDS
@@ -54,8 +52,9 @@ def test_lives_are_full_of_calls_rotations_and_faults(totals: Totals) -> None:
     assert totals.struck / totals.seeds >= 2
 
 
-def test_a_thousand_lives_leave_hardly_a_fault_of_a_step_to_longer_runs(totals: Totals) -> None:
-    assert len(totals.empty()) <= FEW
+@pytest.mark.full
+def test_each_fault_occurred_at_each_step(totals: Totals) -> None:
+    assert totals.empty() == []
 
 
 def test_a_run_fails_where_a_seed_failed_or_enough_seeds_left_a_cell_empty() -> None:

@@ -60,6 +60,7 @@ def places(stand: Stand, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ite
         places.staging.close()
 
 
+@pytest.mark.slow
 def test_both_keep_their_keys_and_one_answer_on_the_copy_is_enough(places: Places) -> None:
     production, staging = places.production, places.staging
     old = {name: production.served(name) for name in NAMES}
@@ -112,6 +113,7 @@ def test_a_copy_with_a_name_of_its_own_changes_nothing_until_a_person_confirms_i
     assert all(places.works(production.served(name)) for name in NAMES)
 
 
+@pytest.mark.slow
 def test_a_copy_that_is_made_anew_every_night_needs_no_other_answer(places: Places) -> None:
     production, staging = places.production, places.staging
     places.configure_staging("staging", copy_of="test")

@@ -9,6 +9,7 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from tests.support.stand import Stand
+from tests.support.tiers import FULL
 
 DAY = timedelta(days=1)
 
@@ -46,12 +47,13 @@ def test_a_target_keeps_an_application_supplied(
 ) -> None:
     stand.sandbox.account.max_lifetime = longest
     give(stand, 2 * DAY)
-    for _ in range(20):
+    days = 20 if FULL else 6
+    for _ in range(days):
         assert stand.call("run", "--once").exit_code == 0
         assert works(stand)
         assert stand.document("status")["targets"][0]["state"] == "ok"
         later(DAY)
-    assert len(stand.issued()) <= 21
+    assert len(stand.issued()) <= days + 1
 
 
 def asked(stand: Stand, *, code: int, state: str) -> str:
@@ -104,7 +106,7 @@ def test_access_ends_on_the_day_that_a_person_wrote_down(
     stand.call("run", "--once")
     without_end = stand.served()
     ending(stand, today + 3 * DAY)
-    assert "2026" in stand.call("status", "billing-api").stdout
+    assert f"{today + 3 * DAY:%Y-%m-%d}" in stand.call("status", "billing-api").stdout
     assert stand.call("rotate", "billing-api").exit_code == 0
     made = stand.served()
     assert stand.issued()[made]["expires_at"] == f"{today + 3 * DAY:%Y-%m-%dT%H:%M:%SZ}"

@@ -305,6 +305,7 @@ def elsewhere(newcomer: Newcomer) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("how", ["vault is gone", "Ctrl-C"])
+@pytest.mark.slow
 def test_an_interrupted_search_keeps_what_it_found_and_can_go_on(
     newcomer: Newcomer, how: str
 ) -> None:
@@ -396,7 +397,7 @@ path "TWO/data/*" { capabilities = ["read", "update"] }
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_init_plan_and_run_lead_from_a_thousand_secrets_to_rotated_keys(
     tmp_path: Path, real_vault: VaultServer
 ) -> None:

@@ -130,9 +130,9 @@ def test_a_full_disk_and_a_lock_are_found_without_writing(
 ) -> None:
     stand.call("run", "--once")
     before = stand.audit.read_bytes()
+    monkeypatch.setattr(trail, "PATIENCE", 0.05)
     sink = trail.FileAuditTrail(stand.audit, instance="test", clock=SystemClock())
     sink.check()
-    monkeypatch.setattr(trail, "PATIENCE", 0.05)
     with stand.audit.open("rb") as other:
         fcntl.flock(other, fcntl.LOCK_EX)
         with pytest.raises(AuditUnavailable, match="lock"):

@@ -266,6 +266,7 @@ def test_many_are_imported_at_once_or_not_at_all(stand: Stand) -> None:
     assert "limit=7" not in stand.audit.read_text(), "nobody asked for what was refused"
 
 
+@pytest.mark.slow
 def test_more_than_vault_takes_are_refused_before_anything_is_written(stand: Stand) -> None:
     file = stand.folder / "customers.csv"
     file.write_text("member\n" + "".join(f"c{each}\n" for each in range(20_000)))

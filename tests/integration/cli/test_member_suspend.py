@@ -93,6 +93,7 @@ def test_settings_nested_too_deeply_stop_no_suspension(customers: Stand) -> None
 
 
 @pytest.mark.parametrize("away", ["sealed", "ledger"])
+@pytest.mark.usefixtures("instant_sleep")
 def test_without_vault_the_key_is_found_by_its_name(customers: Stand, away: str) -> None:
     if away == "sealed":
         customers.sandbox.vault.sealed = True

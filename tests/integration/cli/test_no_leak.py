@@ -7,7 +7,7 @@ import pytest
 from sandbox.faults import Fault, FaultKind
 from tests.support.stand import FIELD, QUICK, Stand
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 COMMANDS = [
     "check",

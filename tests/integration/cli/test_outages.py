@@ -108,6 +108,7 @@ def test_without_vault_an_emergency_names_the_command_that_needs_none(stand: Sta
 
 
 @pytest.mark.parametrize("arrange", OPENROUTER_AWAY, ids=lambda each: each.__name__)
+@pytest.mark.usefixtures("instant_sleep")
 def test_an_openrouter_that_is_away_leaves_the_served_key_as_it_is(
     stand: Stand, arrange: Arrange
 ) -> None:

@@ -222,6 +222,7 @@ def test_it_tries_again_until_the_time_is_up(stand: Stand, fault: FaultKind) -> 
     assert stand.served() == new
 
 
+@pytest.mark.usefixtures("instant_sleep")
 def test_it_waits_for_the_claim_of_a_process_that_died_and_then_rolls_back(stand: Stand) -> None:
     """The other one is killed right after its own rollback's publish: that is promoted."""
     stand.write(policy=BLOCKING, timeout="1s", claim_timeout="25s")
@@ -232,8 +233,8 @@ def test_it_waits_for_the_claim_of_a_process_that_died_and_then_rolls_back(stand
     dying.kill()
     dying.communicate()
     stand.sandbox.faults.clear()
-    result = stand.run("rollback", "billing-api", old, "--timeout", "180s")
-    assert result.returncode == 0, result.stderr
+    result = stand.call("rollback", "billing-api", old, "--timeout", "180s")
+    assert result.exit_code == 0, result.stderr
     assert "waiting: Another process is changing the target." in result.stderr
     assert re.search(rf"{old[:12]}", result.stdout)
     assert stand.served() == old

@@ -191,6 +191,7 @@ def test_it_tries_again_until_the_time_is_up(stand: Stand) -> None:
     assert stand.served() == old
 
 
+@pytest.mark.usefixtures("instant_sleep")
 def test_it_waits_for_the_claim_of_a_process_that_died_and_then_rotates(stand: Stand) -> None:
     """The other one is killed with a key in hand: its claim must run out. The next run finds the key."""
     stand.write(policy=BLOCKING, timeout="1s", claim_timeout="4s")

@@ -38,9 +38,11 @@ def test_every_target_of_a_shared_key_says_so_from_the_first_look_on(stand: Stan
     assert stand.call("status").exit_code == 0
 
 
+@pytest.mark.slow
 def test_the_installed_command_keeps_a_key_that_an_application_outside_the_file_uses(
     stand: Stand,
 ) -> None:
+    stand.fork = False
     old = shared(stand, "billing", "search")
     stand.write(["billing", "search"], policy=QUICK)
     assert stand.run("run", "--once").returncode == 3
@@ -117,6 +119,7 @@ def test_an_emergency_says_what_to_type_for_an_application_of_another_file(
     assert stand.sandbox.account.works(stand.served("reports"))
 
 
+@pytest.mark.slow
 def test_the_advice_about_a_blocked_key_works_if_another_file_uses_it(stand: Stand) -> None:
     old = in_two_files(stand, BLOCKING)
     assert stand.call("rotate", "chat", "search").exit_code == 0

@@ -307,6 +307,7 @@ def test_a_damaged_report_says_what_to_do(stand: Stand) -> None:
     assert "restore an older version" in result.stderr
 
 
+@pytest.mark.slow
 def test_the_commands_of_the_page_on_spending_run_as_they_stand(
     november: Stand, tmp_path: Path
 ) -> None:

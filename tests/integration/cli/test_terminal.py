@@ -19,6 +19,7 @@ from rotator.cli.output import folded, safe
 from rotator.cli.root import COMMANDS, cli
 from rotator.core.words import in_future, span
 from tests.integration.daemon.test_members import GROUP, PLANS
+from tests.support.forkserver import ForkedCommand
 from tests.support.stand import Stand
 
 ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
@@ -28,15 +29,9 @@ def on_a_terminal(stand: Stand, *words: str) -> list[str]:
     """Run a command on a pseudo-terminal of 80 columns and return its lines without colours."""
     master, slave = pty.openpty()
     environment = {"PATH": os.environ["PATH"], "COLUMNS": "80", "TERM": "xterm"}
-    program = str(Path(sys.executable).with_name("rotator"))
-    process = os.posix_spawn(
-        program,
-        [program, "--config", str(stand.path), *words],
-        {**environment, **stand.environment},
-        file_actions=[
-            (os.POSIX_SPAWN_DUP2, slave, 1),
-            (os.POSIX_SPAWN_DUP2, slave, 2),
-        ],
+    arguments = ["--config", str(stand.path), *words]
+    process = ForkedCommand(
+        arguments, environment | stand.environment, stand.folder, output=(slave, slave)
     )
     os.close(slave)
     output = b""
@@ -49,10 +44,11 @@ def on_a_terminal(stand: Stand, *words: str) -> list[str]:
             break
         output += data
     os.close(master)
-    os.waitpid(process, 0)
+    process.wait(timeout=240)
     return ESCAPES.sub("", output.decode()).splitlines()
 
 
+@pytest.mark.slow
 def test_a_table_fits_eighty_columns_and_the_gravest_come_first(stand: Stand) -> None:
     names = [
         f"team-{number:03}-with-a-name-that-is-as-long-as-a-name-may-b" for number in range(60)

@@ -5,11 +5,25 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from datetime import datetime, timedelta
 
 from rotator.adapters.clock import SystemClock
 from rotator.daemon.loop import Daemon
 from rotator.wiring import connect
 from tests.support.stand import Stand, eventually
+
+
+class Later(SystemClock):
+    """The system's clock, in which all of a sudden it is later."""
+
+    def __init__(self) -> None:
+        self.shift = timedelta()
+
+    def now(self) -> datetime:
+        return super().now() + self.shift
+
+    def monotonic(self) -> float:
+        return super().monotonic() + self.shift.total_seconds()
 
 
 @contextmanager

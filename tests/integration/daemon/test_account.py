@@ -6,6 +6,8 @@ from datetime import timedelta
 from types import SimpleNamespace
 from typing import cast
 
+import pytest
+
 from rotator.core.account.keys import NewKey
 from rotator.daemon.account import AccountWatch
 from rotator.daemon.work.reconciler import Reconciler
@@ -14,6 +16,7 @@ from tests.unit.engine.harness import Lab
 from tests.unit.web.samples import Sample
 
 
+@pytest.mark.slow
 def test_after_a_429_listings_take_half_as_many_calls() -> None:
     lab = Lab()
     for number in range(700):  # eight calls list them

@@ -20,7 +20,7 @@ from rotator.daemon.loop import Daemon
 from rotator.daemon.work.schedule import Schedule
 from rotator.engine.reconcile import Report
 from sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import resynced, running, settled
+from tests.integration.daemon.harness import Later, resynced, running, settled
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
 EVERY_SECOND = """\
@@ -42,19 +42,6 @@ class Settable(SystemClock):
 
     def now(self) -> datetime:
         return super().now() + self.step
-
-
-class Later(SystemClock):
-    """The system's clock, in which all of a sudden it is later."""
-
-    def __init__(self) -> None:
-        self.shift = timedelta()
-
-    def now(self) -> datetime:
-        return super().now() + self.shift
-
-    def monotonic(self) -> float:
-        return super().monotonic() + self.shift.total_seconds()
 
 
 def silent(stand: Stand, daemon: Daemon) -> bool:

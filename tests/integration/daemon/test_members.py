@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.integration.daemon.harness import resynced, running
 from tests.support.stand import CALM, FIELD, QUICK, Stand, eventually
 
@@ -77,6 +79,7 @@ policy = "later"
 """
 
 
+@pytest.mark.slow
 def test_a_suspension_does_not_wait_for_new_limits(stand: Stand) -> None:
     """On the first of a month, many may change their plans at once."""
     policy, daemon = 'cron = "0 12 29 2 *"', 'watch = "1s"\nworkers = 1'

@@ -12,7 +12,7 @@ from rotator.config import Config
 from rotator.daemon.loop import Daemon
 from rotator.engine.context import Context
 from sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import resynced, rotated, running, settled
+from tests.integration.daemon.harness import Later, resynced, rotated, running, settled
 from tests.integration.daemon.test_loop import Settable
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
@@ -342,7 +342,8 @@ def test_a_held_target_is_left_alone_by_a_request_for_all(stand: Stand) -> None:
 
 def test_a_request_that_fails_is_kept_until_it_is_fulfilled(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
-    with running(stand) as daemon:
+    clock = Later()
+    with running(stand, clock) as daemon:
         resynced(daemon)
         before = stand.served("a")
         fault = Fault(
@@ -351,6 +352,8 @@ def test_a_request_that_fails_is_kept_until_it_is_fulfilled(stand: Stand) -> Non
         hit = stand.sandbox.faults.add(fault)
         daemon.rotate_all()
         eventually(lambda: stand.sandbox.faults.hits(hit), "the first try failed")
+        eventually(lambda: daemon.state.table.reports()["a"].failure, "the failure is recorded")
+        clock.shift = stand.times.shift = timedelta(minutes=1)  # past the backoff
         eventually(lambda: stand.served("a") != before, "it was tried again", 90)
         rotated(daemon)
 

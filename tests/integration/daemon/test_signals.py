@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import fcntl
 import signal
-import subprocess
 import sys
 import termios
+from datetime import timedelta
 from typing import IO
 
 import pytest
 
 from rotator.pipes import PIECE
 from sandbox.faults import Fault, FaultKind
+from tests.support.forkserver import Process
 from tests.support.stand import CALM, Stand, eventually
 
 MINTING = Fault(
@@ -20,14 +21,14 @@ MINTING = Fault(
 )
 
 
-def started(stand: Stand) -> subprocess.Popen[str]:
+def started(stand: Stand) -> Process:
     """Start a daemon and wait until it has made the first key."""
     process = stand.start("run")
     eventually(lambda: any(e["event"] == "resync" for e in stand.events()), "the first resync")
     return process
 
 
-def ended(process: subprocess.Popen[str]) -> tuple[int, str]:
+def ended(process: Process) -> tuple[int, str]:
     _, err = process.communicate(timeout=240)
     return process.returncode, err
 
@@ -44,7 +45,7 @@ def test_a_stop_signal_ends_an_idle_daemon_in_good_order(
     assert stand.events()[-1]["event"] == "process.stop"
 
 
-def logged(process: subprocess.Popen[str], text: str) -> str:
+def logged(process: Process, text: str) -> str:
     """Read what a process logs up to a line that holds a text, and return that line."""
     assert process.stderr is not None
     for line in iter(process.stderr.readline, ""):
@@ -216,6 +217,7 @@ def test_what_a_second_signal_cut_short_is_settled_by_the_next_start(stand: Stan
     stand.sandbox.faults.clear()
     assert stand.served() == before
     stand.write(daemon='watch = "200ms"')
+    stand.times.shift = timedelta(seconds=10)  # The claim of the first process has expired.
     process = stand.start("run")
 
     def kept() -> list[str]:

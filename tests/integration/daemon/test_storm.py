@@ -1,33 +1,32 @@
-"""Thousands of signals during rotations; `ROTATOR_LONG=1` for the long form, `make soak`."""
+"""Thousands of signals during rotations; ten times as many in `make test-full`."""
 
 from __future__ import annotations
 
-import os
 import signal
-import subprocess
 import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.support.forkserver import Process
 from tests.support.stand import QUICK, Stand, eventually
+from tests.support.tiers import FULL
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
-LONG = os.environ.get("ROTATOR_LONG") == "1"
-SIGNALS, A_SECOND = (10_000, 50.0) if LONG else (1_000, 200.0)
+SIGNALS, A_SECOND = (10_000, 50.0) if FULL else (1_000, 200.0)
 TARGETS = [f"t{number}" for number in range(8)]
 MOST_GROWTH = 12 * 1024
 
 
-def resident(process: subprocess.Popen[str]) -> int:
+def resident(process: Process) -> int:
     """Return how much of a process is in memory, in KiB."""
     status = Path(f"/proc/{process.pid}/status").read_text()
     return next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmRSS"))
 
 
-def drained(process: subprocess.Popen[str], lines: list[str]) -> threading.Thread:
+def drained(process: Process, lines: list[str]) -> threading.Thread:
     """Read what a process logs, so that it is never held up by a full pipe."""
     assert process.stderr is not None
     pipe = process.stderr
@@ -49,6 +48,7 @@ def test_a_storm_of_signals_crashes_nothing_and_mints_no_more_than_was_asked_for
 ) -> None:
     stand.write(TARGETS, policy=QUICK)
     whole = stand.path.read_text()
+    stand.fork = False  # A forked process shares memory, which would hide its growth.
     process = stand.start("run")
     lines: list[str] = []
     reader = drained(process, lines)

@@ -23,6 +23,7 @@ from rotator.engine.observing.observe import without_secret
 from rotator.engine.records.parts import read_whole
 from rotator.engine.records.reports import read_period
 from tests.support.fakes.faults import Kind, nth
+from tests.support.tiers import FULL
 from tests.unit.core.builders import (
     claim,
     h,
@@ -156,7 +157,8 @@ class Life:
             yield
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(4 if FULL else 1))
+@pytest.mark.slow
 def test_every_week_and_month_is_right_to_the_cent(seed: int) -> None:
     life = Life(seed)
     life.add("old", history=5000.0)
@@ -180,6 +182,7 @@ def test_every_week_and_month_is_right_to_the_cent(seed: int) -> None:
         assert found == pytest.approx(truth, abs=0.001), name
 
 
+@pytest.mark.slow
 def test_the_engine_itself_tells_a_week_to_the_cent() -> None:
     """Keys are made, limited and deleted by it, and it looks at everything once a day."""
     year = Year(TARGETS, WANTS, seed=3)
@@ -278,6 +281,7 @@ def _many(count: int, spent: Spent) -> tuple[dict[str, Ledger], dict[str, Issued
     return {name: ledger(served=served(key)) for name, key in names.items()}, keys
 
 
+@pytest.mark.slow
 def test_five_thousand_customers_with_limits_take_two_writes() -> None:
     lab = Lab()
     books, keys = _many(5000, Spent(1234.123456, 1.123456, 12.123456, 123.123456))
@@ -316,6 +320,7 @@ def _books_of_many(lab: Lab, spent: float, month: float, limit: float | None = N
     keep(lab.context, books, keys, limit=limit)
 
 
+@pytest.mark.slow
 def test_more_targets_than_vault_takes_at_once_are_reported_whatever_write_fails() -> None:
     lab = Lab()
     _books_of_many(lab, 1.0, 1.0)
@@ -334,6 +339,7 @@ def test_more_targets_than_vault_takes_at_once_are_reported_whatever_write_fails
     assert len(first["targets"]) == 10_000, "release 2 can read these"
 
 
+@pytest.mark.slow
 def test_of_a_long_list_each_customers_limit_is_in_one_of_the_parts() -> None:
     lab = Lab()
     _books_of_many(lab, 3.0, 0.5, limit=20.0)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from datetime import datetime, timedelta
 
+import pytest
+
 from rotator.core.account.keys import window_start
 from rotator.core.money.near_limit import SHARES
 from rotator.events import Event, TargetSpending
@@ -12,6 +14,7 @@ from tests.unit.engine.actions.test_limits import TARGETS, WANTS
 from tests.unit.engine.year import Year
 
 
+@pytest.mark.slow
 def test_each_share_of_a_limit_is_told_once_in_each_window() -> None:
     year = Year(TARGETS, WANTS, seed=2)
     told: dict[tuple[str, datetime], list[int]] = defaultdict(list)

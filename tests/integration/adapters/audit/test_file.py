@@ -496,6 +496,7 @@ WRITER = textwrap.dedent("""
 """)
 
 
+@pytest.mark.slow
 def test_two_processes_that_are_killed_while_they_write_leave_a_trail_that_verifies(
     path: Path,
 ) -> None:

@@ -93,14 +93,14 @@ def test_every_edit_is_in_this_test_and_has_a_name_of_its_own() -> None:
     assert len(named) == len(kinds - {Edit, edits.Note, edits.FirstLedger}) + len(notes)
 
 
-@pytest.mark.parametrize("edit", ALL, ids=lambda edit: edit.change)
-@settings(max_examples=25, suppress_health_check=list(HealthCheck))
+@settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(book=ledgers())
-def test_every_edit_applies_to_every_ledger_and_twice_is_once(edit: Edit, book: Ledger) -> None:
-    once = edit.apply(book)
-    assert edit.apply(once) == once
-    hashes = [each.hash for each in once.retiring]
-    assert len(hashes) == len(set(hashes))
+def test_every_edit_applies_to_every_ledger_and_twice_is_once(book: Ledger) -> None:
+    for edit in ALL:  # in one test, because generating a ledger costs far more than an edit
+        once = edit.apply(book)
+        assert edit.apply(once) == once, edit
+        hashes = [key.hash for key in once.retiring]
+        assert len(hashes) == len(set(hashes)), edit
 
 
 @pytest.mark.parametrize("edit", ALL, ids=lambda edit: edit.change)

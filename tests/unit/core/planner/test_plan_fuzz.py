@@ -19,24 +19,19 @@ from rotator.core.seen.changes import (
     Settle,
 )
 from rotator.core.seen.snapshot import Snapshot
+from tests.support.tiers import FULL
 from tests.unit.core.builders import NOW, edit_of
 from tests.unit.core.strategies import snapshots
 
-many = settings(max_examples=120, suppress_health_check=list(HealthCheck))
 
-
-@many
-@given(snapshots())
-def test_every_snapshot_has_a_plan_that_breaks_no_promise(snapshot: Snapshot) -> None:
+def every_snapshot_has_a_plan_that_breaks_no_promise(snapshot: Snapshot) -> None:
     chosen = plan(snapshot)
     assert isinstance(chosen.reason, Reason)
     assert not (chosen.needs and chosen.change is not None)
     assert plan(snapshot) == chosen  # nothing is drawn
 
 
-@many
-@given(snapshots())
-def test_only_what_was_not_observed_is_asked_for(snapshot: Snapshot) -> None:
+def only_what_was_not_observed_is_asked_for(snapshot: Snapshot) -> None:
     for need in plan(snapshot).needs:
         match need:
             case NeedValue():
@@ -54,17 +49,13 @@ def test_only_what_was_not_observed_is_asked_for(snapshot: Snapshot) -> None:
                 assert snapshot.served_works is None
 
 
-@many
-@given(snapshots())
-def test_where_no_value_may_be_read_none_is_asked_for(snapshot: Snapshot) -> None:
+def where_no_value_may_be_read_none_is_asked_for(snapshot: Snapshot) -> None:
     chosen = plan(snapshot)
     if not snapshot.may_read_values:
         assert not any(isinstance(n, NeedValue | NeedVersions | NeedProbe) for n in chosen.needs)
 
 
-@many
-@given(snapshots())
-def test_under_anothers_claim_a_served_key_is_enabled_and_nothing_else_is_done(
+def under_anothers_claim_a_served_key_is_enabled_and_nothing_else_is_done(
     snapshot: Snapshot,
 ) -> None:
     if snapshot.claim is not None:
@@ -73,26 +64,20 @@ def test_under_anothers_claim_a_served_key_is_enabled_and_nothing_else_is_done(
         assert change is None or isinstance(change, allowed)
 
 
-@many
-@given(snapshots())
-def test_nothing_is_written_to_a_secret_in_a_plan_that_may_not_read_it(snapshot: Snapshot) -> None:
+def nothing_is_written_to_a_secret_in_a_plan_that_may_not_read_it(snapshot: Snapshot) -> None:
     change = plan(snapshot).change
     if isinstance(change, Fence | RollBack | Settle):
         assert snapshot.may_read_values
 
 
-@many
-@given(snapshots())
-def test_a_ledger_that_cannot_be_used_stays_as_it_is(snapshot: Snapshot) -> None:
+def a_ledger_that_cannot_be_used_stays_as_it_is(snapshot: Snapshot) -> None:
     if snapshot.stored.trouble is not None:
         chosen = plan(snapshot)
         assert (chosen.change, chosen.needs) == (None, ())
         assert chosen.findings[0].attention
 
 
-@many
-@given(snapshots())
-def test_a_plan_without_a_change_that_waits_says_until_when_in_the_future(
+def a_plan_without_a_change_that_waits_says_until_when_in_the_future(
     snapshot: Snapshot,
 ) -> None:
     chosen = plan(snapshot)
@@ -100,9 +85,7 @@ def test_a_plan_without_a_change_that_waits_says_until_when_in_the_future(
         assert chosen.wake_at > NOW
 
 
-@many
-@given(snapshots())
-def test_what_a_plan_records_can_be_applied_and_applied_again(snapshot: Snapshot) -> None:
+def what_a_plan_records_can_be_applied_and_applied_again(snapshot: Snapshot) -> None:
     edit = edit_of(plan(snapshot).change)
     if isinstance(edit, FirstLedger):
         assert snapshot.stored.ledger is None
@@ -111,3 +94,17 @@ def test_what_a_plan_records_can_be_applied_and_applied_again(snapshot: Snapshot
         hashes = [each.hash for each in book.retiring]
         assert len(hashes) == len(set(hashes))
         assert edit.apply(book) == book  # applied twice is applied once
+
+
+@settings(max_examples=1000 if FULL else 200, suppress_health_check=list(HealthCheck))
+@given(snapshots())
+def test_the_plan_of_any_snapshot_has_every_property(snapshot: Snapshot) -> None:
+    """One test, because generating a snapshot costs far more than checking all properties."""
+    every_snapshot_has_a_plan_that_breaks_no_promise(snapshot)
+    only_what_was_not_observed_is_asked_for(snapshot)
+    where_no_value_may_be_read_none_is_asked_for(snapshot)
+    under_anothers_claim_a_served_key_is_enabled_and_nothing_else_is_done(snapshot)
+    nothing_is_written_to_a_secret_in_a_plan_that_may_not_read_it(snapshot)
+    a_ledger_that_cannot_be_used_stays_as_it_is(snapshot)
+    a_plan_without_a_change_that_waits_says_until_when_in_the_future(snapshot)
+    what_a_plan_records_can_be_applied_and_applied_again(snapshot)

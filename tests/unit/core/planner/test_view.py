@@ -16,6 +16,7 @@ from rotator.core.rules.stages import CurrentStage, Should, Stage
 from rotator.core.seen.snapshot import LedgerSeen, Snapshot
 from rotator.core.target import AfterDeadline, Window
 from rotator.core.words import moment
+from tests.support.tiers import FULL
 from tests.unit.core.builders import (
     DAY,
     FAILURE,
@@ -81,7 +82,7 @@ def test_the_gravest_of_what_applies_is_its_state(seen: Snapshot, state: State) 
     assert shown(seen).state is state
 
 
-@settings(max_examples=120, suppress_health_check=list(HealthCheck))
+@settings(max_examples=600 if FULL else 60, suppress_health_check=list(HealthCheck))
 @given(snapshots())
 def test_what_needs_a_person_is_said_with_its_reason(seen: Snapshot) -> None:
     """Else a command ends with 3, and no message, metric or check says why."""

@@ -75,6 +75,7 @@ class Process:
 
 
 @pytest.mark.parametrize("path", list(LISTS))
+@pytest.mark.slow
 def test_no_key_is_missing_after_the_next_listing_and_no_list_was_ever_empty(
     path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import replace
 from datetime import datetime, timedelta
 
@@ -17,6 +16,7 @@ from rotator.engine.observing import watch
 from rotator.engine.observing.observe import observe, satisfy
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind
+from tests.support.tiers import FULL
 from tests.unit.engine.harness import POLICY, Lab, target
 from tests.unit.engine.year import Daemon, Year
 
@@ -41,7 +41,7 @@ TARGETS = tuple(
     for mood in ("busy", "calm")
 )
 WANTS = {each.name: PER_HOUR if "busy" in each.name else 0.1 for each in TARGETS}
-DAYS = 365 if os.environ.get("ROTATOR_LONG") else 34
+DAYS = 365 if FULL else 34
 
 
 def overspent(year: Year) -> float:
@@ -51,6 +51,7 @@ def overspent(year: Year) -> float:
     )
 
 
+@pytest.mark.slow
 def test_a_target_spends_its_limit_and_hardly_more_though_keys_and_processes_come_and_go() -> None:
     year = Year(TARGETS, WANTS, dies=0.006, seed=4)
     year.live(year.now + timedelta(days=DAYS), rotate=0.03)
@@ -94,6 +95,7 @@ def test_what_is_spent_right_before_a_new_key_is_made_counts_from_the_next_listi
     assert year.account._keys[second].limit == 0.0
 
 
+@pytest.mark.slow
 def test_limits_are_changed_as_rarely_as_the_page_on_performance_says() -> None:
     monthly = KeySettings(limit=300.0, limit_reset="monthly")
     targets = tuple(
@@ -130,6 +132,7 @@ def test_a_limit_that_openrouter_refuses_holds_nothing_else_up() -> None:
     assert ledger.failure is None or ledger.failure.reason is Reason.LIMIT_NOT_SET
 
 
+@pytest.mark.slow
 def test_over_the_limit_a_key_is_off_within_a_listing_and_on_after_the_reset() -> None:
     """And never otherwise, whatever the figures say around a reset, and whoever dies."""
     targets = tuple(

@@ -221,7 +221,7 @@ def test_a_person_who_asks_for_a_rotation_hears_why_there_is_none() -> None:
 @pytest.mark.parametrize("access", [Access.SUSPENDED, Access.ENDED])
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER, Kind.ERROR, Kind.VERY_LATE])
 def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
-    access: Access, kind: Kind
+    access: Access, kind: Kind, sample
 ) -> None:
     """Suspended or ended for a while, and active again, with one trouble at each call in turn."""
 
@@ -241,7 +241,7 @@ def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
         return lab.faults.calls[before:]
 
     broken = []
-    for number, name in enumerate(life(), start=1):
+    for number, name in sample(enumerate(life(), start=1), one_in=16):
         try:
             life(number)
         except BrokenPromiseError as error:

@@ -54,6 +54,7 @@ class Account:
         }
 
 
+@pytest.mark.slow
 def test_one_target_tries_for_all_that_were_refused_alike_and_all_have_a_key_soon_after() -> None:
     account = Account([f"t{number}" for number in range(20)])
     account.live(timedelta(hours=12))

@@ -14,6 +14,7 @@ from rotator.engine.context import Context
 from rotator.engine.customers.members import Groups
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
+from tests.support.tiers import sample
 from tests.unit.engine.actions.test_paused import ROTATED, turn, working
 from tests.unit.engine.customers.test_members import group
 from tests.unit.engine.harness import POLICY, Lab, command
@@ -82,7 +83,9 @@ def calls_of_a_suspension() -> int:
 
 
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER])
-@pytest.mark.parametrize("number", range(1, 1 + calls_of_a_suspension()))
+@pytest.mark.parametrize(
+    "number", sample(range(1, 1 + calls_of_a_suspension()), one_in=3, seed="suspension")
+)
 def test_a_suspension_that_has_begun_is_finished_whenever_its_process_dies(
     number: int, kind: Kind
 ) -> None:

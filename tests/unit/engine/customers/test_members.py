@@ -149,6 +149,7 @@ def _customers(number: int) -> dict[str, dict[str, object]]:
 @pytest.mark.parametrize(
     ("largest", "known", "asked"), [(1024 * 1024, 7000, 9500), (384 * 1024, 2000, 3600)]
 )
+@pytest.mark.slow
 def test_customers_for_whom_there_is_no_room_hold_up_no_others(
     largest: int, known: int, asked: int
 ) -> None:
@@ -173,6 +174,7 @@ def test_customers_for_whom_there_is_no_room_hold_up_no_others(
     ("before", "new"),
     [({}, 20_000), ({name: {} for name in _customers(9999)}, 2), (_customers(7500), 900)],
 )
+@pytest.mark.slow
 def test_more_customers_than_vault_takes_are_refused_before_anything_is_changed(
     before: dict[str, dict[str, object]], new: int
 ) -> None:

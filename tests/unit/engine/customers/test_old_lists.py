@@ -218,6 +218,7 @@ def test_a_command_mends_an_old_list_that_it_finds(company: Company) -> None:
     assert off(company.follow_once()) == {"shop/acme", "shop/beta", "shop/gamma"}
 
 
+@pytest.mark.slow
 def test_what_writes_changed_takes_no_room_from_customers(company: Company) -> None:
     many = {f"customer-{number:05}": ON for number in range(9000)}
     groups = company.follow(many)

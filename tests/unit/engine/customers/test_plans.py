@@ -98,6 +98,7 @@ def test_two_groups_that_follow_one_list_stop_and_go_together() -> None:
     }
 
 
+@pytest.mark.slow
 def test_raises_for_which_the_roster_has_no_room_are_refused() -> None:
     (vault, context) = opened()
     groups = Groups([replace(SHOP, plans={})], accepts=True)

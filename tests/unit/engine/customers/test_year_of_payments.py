@@ -15,10 +15,11 @@ from rotator.core.account.keys import window_start
 from rotator.core.customers.dated import changing
 from rotator.core.customers.group import MemberPlan
 from rotator.core.target import AtMost, Target
+from tests.support.tiers import FULL
 from tests.unit.engine.actions.test_limits import UNSURE
 from tests.unit.engine.customers.test_year_of_plans import Shop
 
-DAYS = 365 if os.environ.get("ROTATOR_LONG") else 63
+DAYS = 365 if FULL else 63
 CUSTOMERS = int(os.environ.get("ROTATOR_CUSTOMERS", "12"))
 DAY = timedelta(days=1)
 PRICES = {"free": 5.0, "pro": 50.0}
@@ -156,7 +157,7 @@ class Till(Shop):
         self.again = [(at, name) for at, name in self.again if at > now]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(7200 if CUSTOMERS < 100 else 0)
 def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
     shop = Till(seed=int(os.environ.get("ROTATOR_SEED", "1")))
@@ -196,7 +197,7 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
     assert all(shop.done[each] for some in DECISIONS.values() for each in some)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_a_thousand_changes_at_one_midnight_are_a_thousand_calls_and_nobody_waits() -> None:
     """Half of the customers go down to a limit below what they spent last month, and half end."""

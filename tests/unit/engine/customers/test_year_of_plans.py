@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import random
 from collections import Counter, defaultdict
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
+
+import pytest
 
 from rotator.core.account.keys import window_start
 from rotator.core.customers.group import Group, MemberPlan
@@ -18,12 +19,13 @@ from rotator.engine.customers.members import Groups, WrongSettings
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.sandbox import SandboxIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
+from tests.support.tiers import FULL
 from tests.unit.engine.actions.test_limits import UNSURE
 from tests.unit.engine.customers.test_members import group
 from tests.unit.engine.harness import POLICY
 from tests.unit.engine.year import Year
 
-DAYS = 365 if os.environ.get("ROTATOR_LONG") else 20
+DAYS = 365 if FULL else 20
 PER_HOUR = 0.5
 CUSTOMERS = [f"c{number}" for number in range(12)]
 PERIODS: dict[str, LimitReset] = {
@@ -119,6 +121,7 @@ class Shop:
             self.follow()
 
 
+@pytest.mark.slow
 def test_nobody_spends_more_than_the_limit_that_counts_whatever_is_sold() -> None:
     shop = Shop(seed=3)
     year = shop.year

@@ -577,11 +577,11 @@ def test_the_undisturbed_rollback_reaches_every_kind_of_call() -> None:
 @pytest.mark.parametrize("again", [True, False], ids=["asked again", "given up"])
 @pytest.mark.parametrize("kind", list(Kind))
 def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
-    kind: Kind, again: bool, arrange: Callable[[Lab], tuple[str, str]]
+    kind: Kind, again: bool, arrange: Callable[[Lab], tuple[str, str]], sample
 ) -> None:
     """Every call of a rollback, once; the operator asks again, or his process never comes back."""
     broken: list[str] = []
-    for number, name in enumerate(calls(arrange), start=1):
+    for number, name in sample(enumerate(calls(arrange), start=1), one_in=24):
         lab = Lab()
         old, new = arrange(lab)
         lab.faults.plan = {len(lab.faults.calls) + number: kind}
@@ -599,7 +599,7 @@ def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
     assert not broken, "\n".join(broken)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "pause",
     [timedelta(minutes=2), timedelta(minutes=4), timedelta(minutes=10), timedelta(hours=5)],
@@ -607,11 +607,11 @@ def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
 )
 @pytest.mark.parametrize("kind", [Kind.SLOW, Kind.SLOW_AFTER])
 def test_a_rollback_that_is_paused_at_any_call_while_another_process_lives_breaks_no_promise(
-    kind: Kind, pause: timedelta
+    kind: Kind, pause: timedelta, sample
 ) -> None:
     """It wakes up after the other process took over, fenced, drained and disabled the old key."""
     broken: list[str] = []
-    for number, name in enumerate(calls(quarantined), start=1):
+    for number, name in sample(enumerate(calls(quarantined), start=1), one_in=4):
         lab = Lab()
         old, _ = quarantined(lab)
         lab.let_another_live_in_pauses()

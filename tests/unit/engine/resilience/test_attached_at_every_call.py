@@ -20,9 +20,6 @@ from tests.unit.engine.invariants import BrokenPromiseError
 LIFE = timedelta(hours=8)
 """Long enough for the rotation, its predecessor deleted, and a delay."""
 
-FEW = 12
-"""`make test` tries one call in so many, `make long` each."""
-
 
 def due() -> Lab:
     """Return a target that knows what its key has, at the moment at which that is due."""
@@ -89,11 +86,9 @@ def test_the_table_has_every_call_about_attachments() -> None:
     assert sum(len(cells(each)) for each in TROUBLES) >= 1181
 
 
-@pytest.mark.parametrize(
-    "every", [FEW, pytest.param(1, marks=pytest.mark.long)], ids=["some", "all"]
-)
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", TROUBLES, ids=lambda each: each.name)
-def test_no_application_reads_a_key_with_less(trouble: Trouble, every: int) -> None:
-    tried = cells(trouble)[TROUBLES.index(trouble) % every :: every]
+def test_no_application_reads_a_key_with_less(trouble: Trouble, sample) -> None:
+    tried = sample(cells(trouble), one_in=8)
     found = {f"call {each} ({calls()[each - 1]})": broken(trouble, each) for each in tried}
     assert not {call: error for call, error in found.items() if error}

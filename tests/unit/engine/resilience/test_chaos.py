@@ -17,10 +17,11 @@ import pytest
 from rotator.core.seen.demand import Demand, Rollback
 from rotator.errors import RotatorError
 from tests.support.fakes.faults import Kind
+from tests.support.tiers import FULL
 from tests.unit.engine.harness import PATH, Lab, Process, command
 from tests.unit.engine.invariants import FIELD, BrokenPromiseError
 
-SEEDS = range(40)
+SEEDS = range(40 if FULL else 10)
 SPANS = tuple(timedelta(seconds=each) for each in (5, 30, 120, 240, 290, 310, 600, 3600, 18000))
 REMOVALS = ("openrouter.disable", "openrouter.delete")
 

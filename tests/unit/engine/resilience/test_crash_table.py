@@ -7,19 +7,16 @@ to rest. `tests.unit.engine.faults` has the rows.
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
 from tests.unit.engine.crash import LIFE, LONGER, broken_by, calls, history, undisturbed
 from tests.unit.engine.faults import TROUBLES, Trouble
 from tests.unit.engine.harness import Lab
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
-WHOLE = bool(os.environ.get("ROTATOR_LONG"))
 MANY = 10
-"""If a trouble can come at more calls, every fourth one is tried, the others with ROTATOR_LONG=1."""
+"""A fault that can occur at more calls than this is sampled."""
 
 
 def test_the_undisturbed_life_reaches_every_kind_of_call() -> None:
@@ -41,14 +38,14 @@ def test_the_undisturbed_life_reaches_every_kind_of_call() -> None:
 
 
 @pytest.mark.parametrize("trouble", TROUBLES, ids=lambda each: each.name)
-def test_a_single_trouble_at_any_call_breaks_no_promise(trouble: Trouble) -> None:
+def test_a_single_trouble_at_any_call_breaks_no_promise(trouble: Trouble, sample) -> None:
     """Some lives go otherwise than without."""
     calm = undisturbed(LIFE + LONGER + trouble.lasts)
     broken: list[str] = []
     otherwise = 0
     cells = [each for each in enumerate(calls(), start=1) if trouble.calls(each[1])]
-    if not WHOLE and len(cells) > MANY:
-        cells = cells[TROUBLES.index(trouble) % 4 :: 4]
+    if len(cells) > MANY:
+        cells = sample(cells, one_in=16)
     for number, name in cells:
         lab = Lab()
         trouble.begin(lab, number)

@@ -6,12 +6,13 @@ import pytest
 
 from tests.unit.engine.pairs import KINDS, Moment, broken, firsts, run, seconds
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 ONE_IN = 100
-"""How many pairs there are for each that the suite runs, chosen by a hash of their names."""
+"""Of the pairs that begin with a sampled fault, one in so many is run, chosen by a hash of its name."""
 
 
+@pytest.mark.full
 def test_the_pairs_are_all_that_can_go_wrong_at_two_calls_of_a_rotation() -> None:
     """The numbers are told in tests/README.md; where the engine's calls change, so do they."""
     everything = firsts()
@@ -21,13 +22,12 @@ def test_the_pairs_are_all_that_can_go_wrong_at_two_calls_of_a_rotation() -> Non
 
 
 @pytest.mark.parametrize("kind", range(len(KINDS)), ids=[each.name for each in KINDS])
-def test_two_troubles_in_one_rotation_break_no_promise(kind: int) -> None:
+def test_two_troubles_in_one_rotation_break_no_promise(kind: int, sample) -> None:
     count = 0
     found: list[str] = []
-    for first in firsts():
-        if first.kind == kind:
-            more, wrong = run(first, ONE_IN)
-            count, found = count + more, found + wrong
+    for first in sample((first for first in firsts() if first.kind == kind), one_in=10):
+        more, wrong = run(first, ONE_IN)
+        count, found = count + more, found + wrong
     assert not found, "\n".join(found)
     assert count
 

@@ -16,7 +16,7 @@ from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.crash import LIFE, LONGER, calls
 from tests.unit.engine.harness import Lab
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 PAUSES = (
     timedelta(minutes=2),
@@ -30,11 +30,11 @@ PAUSES = (
 @pytest.mark.parametrize("pause", PAUSES, ids=str)
 @pytest.mark.parametrize("kind", [Kind.SLOW, Kind.SLOW_AFTER])
 def test_a_process_that_was_paused_at_any_call_breaks_no_promise(
-    kind: Kind, pause: timedelta
+    kind: Kind, pause: timedelta, sample
 ) -> None:
     """SLOW pauses before the call's effect, SLOW_AFTER between the effect and the answer."""
     broken: list[str] = []
-    for number, name in enumerate(calls(), start=1):
+    for number, name in sample(enumerate(calls(), start=1), one_in=12):
         lab = Lab()
         lab.let_another_live_in_pauses()
         lab.faults.slow_by = pause

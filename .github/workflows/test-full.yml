@@ -1,0 +1,29 @@
+# The exhaustive suites, of which .ci/run takes only a sample. tests/README.md describes the tiers.
+name: Full tests
+
+on:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+
+permissions: {}
+
+jobs:
+  run:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    permissions:
+      contents: read
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-full, pairs]
+    steps:
+      - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
+        with:
+          fetch-depth: 0 # tests run the programs of earlier releases
+          persist-credentials: false
+      - run: make "$TARGET"
+        env:
+          TARGET: ${{ matrix.target }}
