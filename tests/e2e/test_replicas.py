@@ -9,6 +9,7 @@ import fcntl
 import re
 import signal
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -32,11 +33,22 @@ POLICY = {
 DAEMON = {"claim_timeout": '"6s"', "resync": '"5s"'}
 
 
+def is_stopped(pid: int) -> bool:
+    """Return whether every thread of a process is stopped."""
+    try:
+        threads = [file.read_text() for file in Path(f"/proc/{pid}/task").glob("*/status")]
+    except (FileNotFoundError, ProcessLookupError):  # A thread ended meanwhile.
+        return False
+    return bool(threads) and all("State:\tT" in status for status in threads)
+
+
 def pause(place: Place, process: Running) -> None:
     """SIGSTOP, but not while the process holds the lock of the audit file that all share."""
 
     def paused() -> bool:
         process.process.send_signal(signal.SIGSTOP)
+        # The signal is asynchronous: until it has arrived, any thread can still take the lock.
+        eventually(lambda: is_stopped(process.process.pid), "all threads are stopped", pause=0.01)
         with place.audit.open("rb") as file:
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
