@@ -18,12 +18,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-full, pairs]
+        target: [test-full, pairs, simulate SEEDS=20000, chaos MINUTES=30]
     steps:
       - uses: actions/checkout@8e8c483db84b4bee98b60c0593521ed34d9990e8 # v6.0.1
         with:
           fetch-depth: 0 # tests run the programs of earlier releases
           persist-credentials: false
-      - run: make "$TARGET"
+      - run: xargs make <<< "$TARGET"
         env:
           TARGET: ${{ matrix.target }}

@@ -12,9 +12,8 @@ import pytest
 
 from tests.chaos.run import LONGER, REST_WITHIN, Wanted, chaos
 from tests.compatibility.history import COMMITS, Release
-from tests.support.tiers import FULL
 
-SECONDS = 120.0 if FULL else 40.0
+SECONDS = 40.0
 SEED, RELEASES_SEED = 1, 23
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(SECONDS * LONGER + 6 * REST_WITHIN)]
@@ -25,7 +24,7 @@ def test_nothing_is_lost_though_the_daemon_is_killed_again_and_again(
 ) -> None:
     outcome = chaos(Wanted(SECONDS, SEED), vault_binary, tmp_path / "evidence", print)
     print(outcome.table())
-    assert outcome.problems == [], f"make chaos MINUTES={SECONDS / 60:g} SEED={SEED}"
+    assert outcome.problems == [], f"make chaos MINUTES=1 SEED={SEED}"
     assert outcome.figures["failed calls"] == 0
     assert outcome.figures["keys left"] == 0
 
@@ -36,7 +35,7 @@ def test_nothing_is_lost_though_the_leader_of_a_raft_cluster_is_killed_again_and
 ) -> None:
     outcome = chaos(Wanted(SECONDS, SEED, raft=True), vault_binary, tmp_path / "evidence", print)
     print(outcome.table())
-    assert outcome.problems == [], f"make chaos MINUTES={SECONDS / 60:g} MODE=raft SEED={SEED}"
+    assert outcome.problems == [], f"make chaos MINUTES=1 MODE=raft SEED={SEED}"
     assert outcome.figures["failed calls"] == 0
     assert outcome.figures["keys left"] == 0
 
@@ -49,7 +48,5 @@ def test_a_release_and_today_s_program_let_no_call_fail_and_no_target_stand_stil
     wanted = Wanted(SECONDS, RELEASES_SEED, release=Release(number, released(number)))
     outcome = chaos(wanted, vault_binary, tmp_path / "evidence", print)
     print(outcome.table())
-    assert outcome.problems == [], (
-        f"make chaos MINUTES={SECONDS / 60:g} MODE=releases SEED={RELEASES_SEED}"
-    )
+    assert outcome.problems == [], f"make chaos MINUTES=1 MODE=releases SEED={RELEASES_SEED}"
     assert outcome.figures["failed calls"] == 0

@@ -28,12 +28,11 @@ from tests.support.fakes.audit import FakeAudit
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.issuer import FakeIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
-from tests.support.tiers import FULL
 from tests.unit.config.test_load import MINIMAL
 
 pytestmark = pytest.mark.slow
 
-LIVES = 50 if FULL else 15
+LIVES = 50
 MOMENTS = 10
 """In each life."""
 

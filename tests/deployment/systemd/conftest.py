@@ -39,6 +39,7 @@ heartbeat = "100ms"
 claim_timeout = "20s"
 adopt_over = "0s"
 shutdown_grace = "{shutdown_grace}"
+watch = "{watch}"
 
 [audit]
 path = "/var/log/rotator/audit.jsonl"
@@ -106,6 +107,7 @@ class Home:
         *,
         vault: str | None = None,
         shutdown_grace: str = "20s",
+        watch: str = "1m",
     ) -> str:
         """Write the configuration file, and return what it holds."""
         text = CONFIG.format(
@@ -113,6 +115,7 @@ class Home:
             vault=vault or self.vault.address,
             policy=policy,
             shutdown_grace=shutdown_grace,
+            watch=watch,
         ) + "".join(TARGET.format(name=name) for name in names)
         self.machine.write("/etc/rotator/config.toml", text)
         return text

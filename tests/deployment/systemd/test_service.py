@@ -163,7 +163,7 @@ def test_the_one_shot_unit_makes_a_pass_and_the_timer_can_be_enabled(home: Home)
 
 def test_after_a_kill_it_is_restarted_and_what_was_cut_short_is_settled(home: Home) -> None:
     (name,) = home.names()
-    home.start([name])
+    home.start([name], watch="2s")  # The lost key is found by the next key listing.
     home.machine.drop_in("[Service]\nRestartSec=100ms\n")
     before, pid = home.is_served(name), home.main_pid()
     fault = Fault(kind=FaultKind.LATENCY, api="openrouter", method="POST", seconds=60, effect=True)

@@ -247,7 +247,7 @@ def gives(before: List, written: List) -> set[str]:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_old_lists_are_noticed_and_ordinary_ones_are_not_taken_for_old() -> None:
     shops, more, mistaken = [], 0, 0
     for seed in range(1000):

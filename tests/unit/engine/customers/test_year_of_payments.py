@@ -197,7 +197,7 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
     assert all(shop.done[each] for some in DECISIONS.values() for each in some)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.timeout(1800)
 def test_a_thousand_changes_at_one_midnight_are_a_thousand_calls_and_nobody_waits() -> None:
     """Half of the customers go down to a limit below what they spent last month, and half end."""

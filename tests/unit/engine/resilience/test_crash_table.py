@@ -39,18 +39,20 @@ def test_the_undisturbed_life_reaches_every_kind_of_call() -> None:
 
 @pytest.mark.parametrize("trouble", TROUBLES, ids=lambda each: each.name)
 def test_a_single_trouble_at_any_call_breaks_no_promise(trouble: Trouble, sample) -> None:
-    """Some lives go otherwise than without."""
     calm = undisturbed(LIFE + LONGER + trouble.lasts)
+    cells = [cell for cell in enumerate(calls(), start=1) if trouble.calls(cell[1])]
+    sampled = sample(cells, one_in=16) if len(cells) > MANY else cells
     broken: list[str] = []
-    otherwise = 0
-    cells = [each for each in enumerate(calls(), start=1) if trouble.calls(each[1])]
-    if len(cells) > MANY:
-        cells = sample(cells, one_in=16)
-    for number, name in cells:
+
+    def has_an_effect(number: int, name: str) -> bool:
         lab = Lab()
         trouble.begin(lab, number)
         if error := broken_by(lab, (LIFE, LONGER + trouble.lasts)):
             broken.append(f"call {number} ({name}): {error}")
-        otherwise += history(lab) != calm
+        return history(lab) != calm
+
+    effects = [has_an_effect(*cell) for cell in sampled]
+    # Some faults matter at few calls. A sample that missed them all would have tested nothing.
+    effective = any(effects) or any(has_an_effect(*cell) for cell in cells if cell not in sampled)
     assert not broken, "\n".join(broken)
-    assert otherwise
+    assert effective, "the fault changed nothing at any call"
