@@ -5,17 +5,16 @@
 
 from __future__ import annotations
 
-import fcntl
 import re
 import signal
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
 from sandbox.consumers import ConsumerFleet
 from tests.e2e.harness import Place, Running, eventually, verified
 from tests.e2e.many_targets import Watcher
+from tests.support.pause import pause
 from tests.support.tiers import FULL
 
 pytestmark = pytest.mark.slow
@@ -31,33 +30,6 @@ POLICY = {
     "quarantine": '"1s"',
 }
 DAEMON = {"claim_timeout": '"6s"', "resync": '"5s"'}
-
-
-def is_stopped(pid: int) -> bool:
-    """Return whether every thread of a process is stopped."""
-    try:
-        threads = [file.read_text() for file in Path(f"/proc/{pid}/task").glob("*/status")]
-    except (FileNotFoundError, ProcessLookupError):  # A thread ended meanwhile.
-        return False
-    return bool(threads) and all("State:\tT" in status for status in threads)
-
-
-def pause(place: Place, process: Running) -> None:
-    """SIGSTOP, but not while the process holds the lock of the audit file that all share."""
-
-    def paused() -> bool:
-        process.process.send_signal(signal.SIGSTOP)
-        # The signal is asynchronous: until it has arrived, any thread can still take the lock.
-        eventually(lambda: is_stopped(process.process.pid), "all threads are stopped", pause=0.01)
-        with place.audit.open("rb") as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except OSError:
-                process.process.send_signal(signal.SIGCONT)
-                return False
-        return True
-
-    eventually(paused, "a pause without the lock")
 
 
 def consumers_of(place: Place) -> ConsumerFleet:
@@ -127,7 +99,7 @@ def test_a_daemon_that_was_paused_past_its_claims_does_no_harm_when_it_wakes(
     eventually(lambda: all(place.served(each).hash for each in TARGETS), "first keys")
     watcher = Watcher(place)
     with consumers_of(place) as fleet:
-        pause(place, running[0])
+        pause(running[0].process, place.audit)
         for _ in range(2):  # the second lies past any claim of the paused one
             rotated(place)
         running[0].process.send_signal(signal.SIGCONT)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import re
 import signal
 from collections.abc import Iterator
@@ -11,6 +10,7 @@ import pytest
 
 from sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
+from tests.support.pause import pause
 from tests.support.stand import CALM, Stand, eventually
 
 pytestmark = pytest.mark.slow
@@ -53,22 +53,6 @@ def daemon(stand: Stand) -> Process:
     raise AssertionError("the daemon ended")
 
 
-def hang(stand: Stand, process: Process) -> None:
-    """Stop a process, but not while it holds the lock of the audit file."""
-
-    def stopped() -> bool:
-        process.send_signal(signal.SIGSTOP)
-        with stand.audit.open("rb") as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except OSError:
-                process.send_signal(signal.SIGCONT)
-                return False
-        return True
-
-    eventually(stopped, "a stop without the lock")
-
-
 @pytest.fixture(params=["alone", "beside one", "beside two", "beside one that hangs"])
 def beside(request: pytest.FixtureRequest, stand: Stand) -> Iterator[Stand]:
     """Two targets that serve a key, and the daemons of the parameter."""
@@ -77,7 +61,7 @@ def beside(request: pytest.FixtureRequest, stand: Stand) -> Iterator[Stand]:
     count = {"alone": 0, "beside two": 2}.get(request.param, 1)
     daemons = [daemon(stand) for _ in range(count)]
     if request.param == "beside one that hangs":
-        hang(stand, daemons[0])
+        pause(daemons[0], stand.audit)
     yield stand
     for each in daemons:
         each.send_signal(signal.SIGCONT)
@@ -105,7 +89,7 @@ def test_a_leaked_key_is_refused_though_the_daemon_hangs_with_the_target_in_hand
     hung = daemon(stand)
     hung.send_signal(signal.SIGUSR1)
     eventually(lambda: stand.sandbox.faults.hits(create), "the daemon is creating a key")
-    hang(stand, hung)
+    pause(hung, stand.audit)
     result = stand.run("rotate", "billing-api", "--compromised")
     assert result.returncode == 0, result.stderr
     assert stand.issued()[leaked]["disabled"]

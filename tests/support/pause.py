@@ -1,0 +1,36 @@
+"""Pause a daemon with SIGSTOP, as a frozen virtual machine would be."""
+
+from __future__ import annotations
+
+import fcntl
+import signal
+from pathlib import Path
+
+from tests.support.forkserver import Process
+from tests.support.stand import eventually
+
+
+def pause(process: Process, audit_trail: Path) -> None:
+    """Stop a process, but not while it holds the audit trail's lock, which would block all others."""
+
+    def stopped_without_lock() -> bool:
+        process.send_signal(signal.SIGSTOP)
+        # The signal is asynchronous: until it has arrived, any thread can still take the lock.
+        eventually(lambda: _is_stopped(process.pid), "all threads are stopped")
+        with audit_trail.open("rb") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError:
+                process.send_signal(signal.SIGCONT)
+                return False
+        return True
+
+    eventually(stopped_without_lock, "a pause without the lock")
+
+
+def _is_stopped(pid: int) -> bool:
+    try:
+        threads = [file.read_text() for file in Path(f"/proc/{pid}/task").glob("*/status")]
+    except (FileNotFoundError, ProcessLookupError):  # A thread ended meanwhile.
+        return False
+    return bool(threads) and all("State:\tT" in status for status in threads)
