@@ -11,6 +11,7 @@ import re
 import sys
 import typing
 from collections.abc import Iterator
+from dataclasses import replace
 from enum import Enum
 from importlib import import_module
 from pathlib import Path
@@ -26,13 +27,17 @@ import rotator
 from rotator.cli import exits
 from rotator.cli.root import cli
 from rotator.cli.run import run
+from rotator.cli.show.target import plan_document
 from rotator.config.load import TABLES, Head
+from rotator.core.life.view import view
+from rotator.core.seen.changes import Change, Need
 from rotator.web.metrics import DESCRIBED
 from sandbox.server import Sandbox
 from tests.compatibility.stored_fields import full_documents
 from tests.integration.daemon.test_http import asked, ended, running, table
 from tests.support.paths import ROOT
 from tests.support.stand import Stand, Times
+from tests.unit.core import builders
 
 OPEN_LABELS = {"group", "target", "version"}
 """Labels of metrics whose values are names, not words of ours."""
@@ -41,7 +46,6 @@ WORDS = {
     "state of a target": ("core", "State"),
     "stage of an old key": ("core", "Stage"),
     "change": ("core", "Change", "Step"),
-    "need": ("core", "Need"),
     "claim": ("core", "ClaimKind"),
     "state of a customer": ("core", "Access"),
     "result of a command": ("engine", "Verdict"),
@@ -67,7 +71,7 @@ def snapshot(stand: Stand) -> dict[str, Any]:
         "audit events": audit_events(),
         "metrics": metrics,
         "routes": routes,
-        "words": {name: words(*where) for name, where in WORDS.items()},
+        "words": {name: words(*where) for name, where in WORDS.items()} | plan_words(),
         "chart": sorted(chart()),
         "stored documents": {
             name: sorted(set(fields(document))) for name, document in full_documents().items()
@@ -184,6 +188,20 @@ def words(package: str, *names: str) -> list[str]:
             if typing.get_args(found):
                 return sorted(each.__name__ for each in typing.get_args(found))
     return []
+
+
+def plan_words() -> dict[str, list[str]]:
+    """Return the values of `change` and `needs`, as `plan --json` prints them."""
+    observed = builders.snapshot()
+    plan = builders.plan(observed)
+    status = view(observed, plan)
+
+    def printed(**values: Any) -> dict[str, Any]:
+        return plan_document(status, replace(plan, **values), None)
+
+    changes = [printed(change=object.__new__(kind))["change"] for kind in typing.get_args(Change)]
+    needs = printed(needs=tuple(map(object.__new__, typing.get_args(Need))))["needs"]
+    return {"change": sorted(changes), "need": sorted(needs)}
 
 
 def exports() -> dict[str, list[str]]:
