@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.run import LONGER, REST_WITHIN, Wanted, chaos
-from tests.compatibility.history import COMMITS, Release
+from tests.compatibility.history import Release, side_by_side
 
 SECONDS = 40.0
 SEED, RELEASES_SEED = 1, 23
@@ -40,8 +40,7 @@ def test_nothing_is_lost_though_the_leader_of_a_raft_cluster_is_killed_again_and
     assert outcome.figures["keys left"] == 0
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("number", COMMITS)
+@pytest.mark.parametrize("number", side_by_side())
 def test_a_release_and_today_s_program_let_no_call_fail_and_no_target_stand_still(
     vault_binary: Path, tmp_path: Path, released: Callable[[int], Path], number: int
 ) -> None:

@@ -7,15 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import side_by_side
 from tests.compatibility.stages import Program
 from tests.integration.daemon.test_members import GROUP
 from tests.support.stand import Stand
 
+pytestmark = pytest.mark.full  # Later releases know this feature.
+
 TRIAL = {"state": "active until 2099-01-15 then ended"}
 
 
-@pytest.mark.parametrize("release", side_by_side([2, 3]))
+@pytest.mark.parametrize("release", [2, 3])
 def test_a_release_forgets_no_day_and_gives_new_customers_with_one_no_key(
     stand: Stand, released: Callable[[int], Path], release: int
 ) -> None:

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.history import side_by_side
 from tests.compatibility.stages import Program
 from tests.integration.daemon.test_members import GROUP
 from tests.support.stand import Stand
+
+pytestmark = pytest.mark.full  # Later releases know this feature.
 
 Released = Callable[[int], Path]
 
@@ -23,7 +24,7 @@ def off(stand: Stand) -> set[str]:
     return {each["name"].split("/")[-2] for each in stand.issued().values() if each["disabled"]}
 
 
-@pytest.mark.parametrize("release", side_by_side([2, 3]))
+@pytest.mark.parametrize("release", [2, 3])
 def test_nothing_is_old_before_two_changes_were_seen(
     stand: Stand, released: Released, release: int
 ) -> None:
@@ -44,7 +45,7 @@ def test_nothing_is_old_before_two_changes_were_seen(
     assert off(stand) == {"acme", "beta"}
 
 
-@pytest.mark.parametrize("release", side_by_side([2, 3]))
+@pytest.mark.parametrize("release", [2, 3])
 def test_what_an_earlier_release_changed_meanwhile_makes_no_list_old(
     stand: Stand, released: Released, release: int
 ) -> None:

@@ -17,7 +17,9 @@ def told(stand: Stand) -> list[str]:
     return [each["detail"] for each in found if each["name"] == "upgrade"]
 
 
-@pytest.mark.parametrize("release", side_by_side([1, 2, 3]))
+@pytest.mark.parametrize(
+    "release", [*side_by_side([1, 2]), pytest.param(3, marks=pytest.mark.slow)]
+)
 def test_a_key_inside_a_text_is_named_until_rotator_has_taken_it_over(
     stand: Stand, released: Callable[[int], Path], release: int
 ) -> None:

@@ -67,7 +67,7 @@ class ForkedCommand:
         # multiprocessing passes a file descriptor to a child if it is wrapped in a Connection.
         streams = [Connection(end) for end in child_ends]
         self._process = _CONTEXT.Process(
-            target=_run, args=(self.args, dict(environment), cwd, streams)
+            target=_run, args=(self.args, dict(environment), cwd, streams), daemon=True
         )
         with _EXIT_CODES:
             self._process.start()

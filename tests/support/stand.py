@@ -23,6 +23,7 @@ from rotator.cli.root import cli
 from rotator.config import Config, load
 from sandbox.server import Sandbox
 from tests.support.forkserver import ForkedCommand, Process, can_fork
+from tests.support.tiers import FULL
 
 EXECUTABLE = Path(sys.executable).with_name("rotator")
 
@@ -110,8 +111,8 @@ class Stand:
             "STAND_MANAGEMENT_KEY": sandbox.management_key,
             "STAND_VAULT_TOKEN": sandbox.vault_token,
         }
-        self.fork = True
-        """Whether processes come from the fork server. If not, they run the installed executable."""
+        self.fork = not FULL
+        """Whether processes come from the fork server, or run the installed executable."""
         self._processes: list[Process] = []
         self.write()
 

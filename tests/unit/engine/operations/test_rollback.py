@@ -573,6 +573,7 @@ def test_the_undisturbed_rollback_reaches_every_kind_of_call() -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arrange", [rotated, quarantined])
 @pytest.mark.parametrize("again", [True, False], ids=["asked again", "given up"])
 @pytest.mark.parametrize("kind", list(Kind))
@@ -581,7 +582,7 @@ def test_a_single_fault_at_any_call_of_a_rollback_breaks_no_promise(
 ) -> None:
     """Every call of a rollback, once; the operator asks again, or his process never comes back."""
     broken: list[str] = []
-    for number, name in sample(enumerate(calls(arrange), start=1), one_in=24):
+    for number, name in sample(enumerate(calls(arrange), start=1), one_in=6):
         lab = Lab()
         old, new = arrange(lab)
         lab.faults.plan = {len(lab.faults.calls) + number: kind}
