@@ -74,16 +74,16 @@ test-full: tools  ## run everything but the deployment tests, with whole tables,
 examples: tools  ## look for new examples that fail a random test, a thousand for each
 	$(BIN)/python -m pytest -m hypothesis --hypothesis-profile=new -n auto $(ARGS)
 
-simulate: venv  ## run SEEDS simulated lives from seed FIRST on
+simulate: venv  ## run the simulator for SEEDS seeds, starting at FIRST
 	$(BIN)/python -m tests.simulation $(SEEDS) $(FIRST)
 
-pairs: venv  ## run a rotation with every two things that can go wrong in it (an hour and a half)
+pairs: venv  ## run a rotation with every pair of faults (an hour and a half)
 	$(BIN)/python -m tests.unit.engine.pairs $(ARGS)
 
 chaos: tools  ## kill the daemon for MINUTES beside a real Vault; MODE=raft or MODE=releases: see tests/README.md
 	$(BIN)/python -m tests.chaos $(MINUTES) $(MODE) $(SEED)
 
-day: tools  ## people work beside a daemon with its defaults and a real Vault, for MINUTES
+day: tools  ## simulate operators beside a daemon with its defaults and a real Vault, for MINUTES
 	$(BIN)/python -m tests.chaos.operator_workload $(MINUTES) $(SEED)
 
 prices: tools  ## change the prices of plans for CUSTOMERS (5000), beside release 2 and a real Vault
@@ -112,7 +112,7 @@ lint: venv  ## check style, formatting, types, the direction of imports, workflo
 docs: venv  ## write the tables of what the program has, and the schema of the audit trail
 	$(BIN)/python -m docs.tables
 
-format: venv  ## format the code and mend what can be mended by itself
+format: venv  ## format the code and apply the linter's automatic fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
