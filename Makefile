@@ -71,7 +71,7 @@ test-deployment: tools  ## test the image, Kubernetes, systemd and the status pa
 test-full: tools  ## run everything but the deployment tests, with whole tables, chaos and all releases
 	ROTATOR_TEST_FULL=1 $(PYTEST) $(ARGS)
 
-examples: tools  ## look for new examples that fail a random test, a thousand for each
+examples: tools  ## run each property test with a thousand new Hypothesis examples
 	$(BIN)/python -m pytest -m hypothesis --hypothesis-profile=new -n auto $(ARGS)
 
 simulate: venv  ## run the simulator for SEEDS seeds, starting at FIRST
@@ -89,7 +89,7 @@ day: tools  ## simulate operators beside a daemon with its defaults and a real V
 prices: tools  ## change the prices of plans for CUSTOMERS (5000), beside release 2 and a real Vault
 	$(BIN)/python -m tests.e2e.new_prices $(CUSTOMERS)
 
-midnight: tools  ## let CHANGES (1000) of CUSTOMERS (5000) come at one midnight, beside a real Vault
+midnight: tools  ## apply scheduled changes to CHANGES (1000) of CUSTOMERS (5000) at one midnight, beside a real Vault
 	$(BIN)/python -m tests.e2e.one_midnight $(CUSTOMERS) $(CHANGES)
 
 coverage: tools  ## list the lines that `test` and `test-slow` never reach
@@ -109,7 +109,7 @@ lint: venv  ## check style, formatting, types, the direction of imports, workflo
 	$(BIN)/python -m docs.tables --check
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --quiet --site-dir build/site
 
-docs: venv  ## write the tables of what the program has, and the schema of the audit trail
+docs: venv  ## regenerate the reference tables in docs/ and the audit event schema
 	$(BIN)/python -m docs.tables
 
 format: venv  ## format the code and apply the linter's automatic fixes
@@ -124,7 +124,7 @@ lock: venv  ## resolve the dependencies again and write requirements/*.txt
 	echo "==> requirements/sandbox.txt" && $$compile --group pyproject.toml:sandbox -c requirements/run.txt -o requirements/sandbox.txt && \
 	echo "==> requirements/dev.txt" && $$compile pyproject.toml --group dev -c requirements/run.txt -o requirements/dev.txt
 
-dist:  ## build what a release has beside its image; IMAGE names that (needs helm)
+dist:  ## build the package, chart and notes of a release for the image IMAGE (needs helm)
 	@.ci/dist $(IMAGE)
 
 release: venv  ## write VERSION into the source, record what it offers, commit and tag it

@@ -53,6 +53,16 @@ def _fail_if_skipped(report):
     return report
 
 
+def pytest_terminal_summary(
+    terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config
+) -> None:
+    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and config.option.markexpr:
+        terminalreporter.write_line(
+            f"No test matches in this tier ({config.option.markexpr}). "
+            "`.venv/bin/pytest FILE` runs a file's tests of every tier."
+        )
+
+
 @pytest.fixture(scope="session", autouse=True)
 def _programs_for_shell_scripts() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
