@@ -83,6 +83,8 @@ class Change:
     by: str
     key: str
     limit: float | None
+    listings: int
+    """How many key listings that process had begun by then."""
 
 
 @dataclass(slots=True)
@@ -97,7 +99,9 @@ class Ear:
         answer = forward()
         if request.method == "PATCH" and "limit" in request.json and answer.status == 200:
             key = request.route.rpartition("/")[2]
-            self.changes.append(Change(time.monotonic(), self.name, key, request.json["limit"]))
+            self.changes.append(
+                Change(time.monotonic(), self.name, key, request.json["limit"], self.listings)
+            )
         if request.method == "GET" and request.route.endswith("/keys"):
             self.listings += "offset=0" in request.path or "offset" not in request.path
         return answer
@@ -230,6 +234,8 @@ class Run:
         self.shop, self.say = shop, say
         self.problems: list[str] = []
         self.prices = dict(PLANS)
+        self.stale_until: dict[str, int] = {}
+        """By plan, the last of release 2's key listings at which it may still have the old price."""
         self.today = Program(shop, "today", ROOT)
         self.before = Program(shop, "release 2", release)
 
@@ -318,6 +324,8 @@ class Run:
     def follow(self, plan: str, began: float, what: str) -> None:
         """Wait until each key of a plan has its price."""
         within = self.shop.wanted.patience
+        # Release 2 reads the roster once a heartbeat, so its next listing can come first.
+        self.stale_until[plan] = self.before.ear.listings + 1
         try:
             eventually(lambda: not self.wrong(plan), what, within, pause=1)
         except AssertionError:
@@ -381,7 +389,11 @@ class Run:
         for change in self.shop.changes:
             plan = self.plans.get(names.get(change.key, ""), "")
             old = self.prices.get(plan) != PLANS.get(plan)
-            back[change.by] += old and change.limit == PLANS[plan]
+            may_be_stale = (
+                change.by == self.before.ear.name
+                and change.listings <= self.stale_until.get(plan, 0)
+            )
+            back[change.by] += old and change.limit == PLANS[plan] and not may_be_stale
         for by, number in back.items():
             if number:
                 self.problems.append(f"{by} set {number} limits back to an old price")
