@@ -65,7 +65,7 @@ def servers() -> Iterator[Servers]:
     compileall.compile_dir(Path(rotator.__file__).parent, quiet=1)  # as an installation does
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        openrouter = stack.enter_context(_sandbox(folder, "--no-vault"))
+        openrouter = stack.enter_context(_sandbox(folder))
         vault = stack.enter_context(VaultServer(find_program("vault")))
         yield Servers(
             folder=folder,
@@ -77,9 +77,9 @@ def servers() -> Iterator[Servers]:
 
 
 @contextmanager
-def _sandbox(folder: Path, *options: str) -> Iterator[dict[str, str]]:
-    """Serve the sandbox; give what it prints, such as `{"OpenRouter": URL}`."""
-    command = [sys.executable, "-m", "sandbox", *options]
+def _sandbox(folder: Path) -> Iterator[dict[str, str]]:
+    """Serve the sandbox's OpenRouter; give what it prints, such as `{"OpenRouter": URL}`."""
+    command = [sys.executable, "-m", "sandbox", "--no-vault"]
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent.parent)}
     process = subprocess.Popen(
         command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True

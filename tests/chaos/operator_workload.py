@@ -25,6 +25,7 @@ from typing import Any
 
 from sandbox.server import Sandbox
 from tests.e2e.harness import FIELD, Client, Running, eventually
+from tests.support.paths import EXECUTABLE
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 
@@ -89,7 +90,7 @@ class Day:
         self.vault.call("POST", f"/v1/{self.path(name)}", {"data": {FIELD: value}})
 
     def rotator(self, *words: str) -> subprocess.CompletedProcess[str]:
-        command = [str(Path(sys.executable).with_name("rotator")), *words]
+        command = [str(EXECUTABLE), *words]
         return subprocess.run(
             command, env=self.environment, capture_output=True, text=True, check=False, timeout=300
         )

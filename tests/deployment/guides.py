@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from sandbox.server import Sandbox
-from tests.support.paths import ROOT
+from tests.support.paths import EXECUTABLE, ROOT
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 
@@ -49,7 +48,7 @@ def first_hour(folder: Path, vault: VaultServer, sandbox: Sandbox) -> None:
 
     The target is `billing-api`, as in the guides.
     """
-    program, tool = Path(sys.executable).with_name("rotator"), find_program("vault")
+    program, tool = EXECUTABLE, find_program("vault")
     init = f"{program} init --yes --base-url {sandbox.openrouter_url} secret/apps/billing"
     rename = """sed -i 's/^name = "billing"/name = "billing-api"/' config.toml"""
     environment = {

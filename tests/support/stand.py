@@ -23,9 +23,8 @@ from rotator.cli.root import cli
 from rotator.config import Config, load
 from sandbox.server import Sandbox
 from tests.support.forkserver import ForkedCommand, Process, can_fork
+from tests.support.paths import EXECUTABLE
 from tests.support.tiers import FULL
-
-EXECUTABLE = Path(sys.executable).with_name("rotator")
 
 FIELD = "OPENROUTER_API_KEY"
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 import urllib.request
 from collections.abc import Iterator
 from hashlib import sha256
@@ -15,6 +14,7 @@ import pytest
 from sandbox.server import Sandbox
 from tests.deployment import containers
 from tests.deployment.guides import Follower, advice, blocks, first_hour, programs_beside
+from tests.support.paths import EXECUTABLE
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer, free_port
 from tests.support.stand import eventually
@@ -36,7 +36,7 @@ def follower(image: str, context: Path, tmp_path: Path, own_vault: VaultServer) 
     tools.mkdir()
     vault = find_program("vault")
     (tools / "vault").symlink_to(vault)
-    (tools / "rotator").symlink_to(Path(sys.executable).with_name("rotator"))
+    (tools / "rotator").symlink_to(EXECUTABLE)
     environment = {
         "ROTATOR_CONFIG": "config.toml",
         "HOME": str(tmp_path),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -16,6 +15,7 @@ from sandbox.server import Sandbox
 from tests.deployment import containers
 from tests.deployment.guides import Follower, blocks, first_hour, programs_beside
 from tests.deployment.kubernetes.node import Node
+from tests.support.paths import EXECUTABLE
 from tests.support.programs import find_program
 from tests.support.servers.kubernetes_server import KubernetesServer
 from tests.support.servers.vault_server import VaultServer
@@ -108,7 +108,7 @@ def reader(
     tools.mkdir()
     (tools / "vault").symlink_to(vault_program)
     (tools / "helm").symlink_to(cluster.programs / "helm")
-    (tools / "rotator").symlink_to(Path(sys.executable).with_name("rotator"))
+    (tools / "rotator").symlink_to(EXECUTABLE)
     with (
         VaultServer(vault_program) as vault,
         Sandbox(with_vault=False) as sandbox,

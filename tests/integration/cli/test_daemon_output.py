@@ -6,11 +6,9 @@ import json
 import os
 import pty
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,6 +17,7 @@ from rotator.cli.base.daemon_output import config_of_daemon, daemon_output
 from rotator.cli.root import DEFAULT_CONFIG
 from sandbox.vault import VaultError
 from tests.integration.adapters.audit.samples import judge
+from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand, eventually
 
 ALONE = "audit events are on this command's own standard output"
@@ -100,7 +99,7 @@ def test_only_the_command_line_of_a_daemon_is_taken_for_one(command: str, path: 
 def test_a_daemon_on_a_terminal_is_found_and_one_with_a_file_is_not(stand: Stand) -> None:
     @contextmanager
     def daemon(output: int) -> Iterator[None]:
-        entry = [str(Path(sys.executable).with_name("rotator")), "run"]
+        entry = [str(EXECUTABLE), "run"]
         variables = {"PATH": os.environ["PATH"], "ROTATOR_CONFIG": "rotator.toml"}
         with subprocess.Popen(
             entry,

@@ -29,6 +29,7 @@ from rotator.cli.show.management_key import VARIABLE
 from rotator.config import load
 from rotator.core.account.marker import Marker
 from sandbox.server import Sandbox
+from tests.support.paths import EXECUTABLE
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import eventually, untouched_logs
 
@@ -314,7 +315,7 @@ def test_an_interrupted_search_keeps_what_it_found_and_can_go_on(
         vault.write(f"apps/{number:03}", {"KEY": "x"})
     for number in (0, 599):
         vault.write(f"apps/{number:03}", {"KEY": newcomer.make_key()})
-    program = str(Path(sys.executable).with_name("rotator"))
+    program = str(EXECUTABLE)
     words = [program, "--config", str(newcomer.file), "init", "--base-url"]
     environment = {name: each for name, each in newcomer.environment.items() if each is not None}
     process = subprocess.Popen(
@@ -345,7 +346,7 @@ def test_an_interrupted_search_keeps_what_it_found_and_can_go_on(
 
 def test_on_a_terminal_it_asks_for_what_is_missing(newcomer: Newcomer) -> None:
     newcomer.sandbox.vault.write("apps/billing", {"KEY": "not a key"})
-    program = str(Path(sys.executable).with_name("rotator"))
+    program = str(EXECUTABLE)
     words = [program, "--config", str(newcomer.file), "init", "--base-url"]
     master, slave = pty.openpty()
     process = subprocess.Popen(

@@ -9,7 +9,6 @@ import pty
 import re
 import select
 import subprocess
-import sys
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,7 @@ from sandbox.server import Sandbox
 from tests.integration.cli.test_outages import closed_port
 from tests.integration.daemon.test_members import GROUP
 from tests.support.forkserver import ForkedCommand
+from tests.support.paths import EXECUTABLE
 from tests.support.stand import FIELD, QUICK, Stand, eventually
 
 Ran = subprocess.CompletedProcess[str]
@@ -177,7 +177,7 @@ def on_a_terminal(
     stand: Stand, *typed: str, words: tuple[str, ...] = ("leaked",)
 ) -> tuple[int, str]:
     """Type one text after each question, and return the exit code and all that was shown."""
-    program = str(Path(sys.executable).with_name("rotator"))
+    program = str(EXECUTABLE)
     words = (program, "--config", str(stand.path), *words)
     pid, terminal = pty.fork()
     if pid == 0:

@@ -5,12 +5,11 @@ from __future__ import annotations
 import os
 import pty
 import subprocess
-import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand
 
 LEDGER = "rotator/targets/billing-api"
@@ -38,7 +37,7 @@ def on_a_terminal(stand: Stand, answer: str, *words: str) -> tuple[int, str, str
     master, slave = pty.openpty()
     os.write(master, answer.encode())
     done = subprocess.run(
-        [Path(sys.executable).with_name("rotator"), "--config", stand.path, *words],
+        [EXECUTABLE, "--config", stand.path, *words],
         env={"PATH": os.environ["PATH"], **stand.environment},
         stdin=slave, capture_output=True, text=True, timeout=240, check=False,
     )  # fmt: skip

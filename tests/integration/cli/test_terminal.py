@@ -20,6 +20,7 @@ from rotator.cli.root import COMMANDS, cli
 from rotator.core.words import in_future, span
 from tests.integration.daemon.test_members import GROUP, PLANS
 from tests.support.forkserver import ForkedCommand
+from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand
 
 ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
@@ -173,7 +174,7 @@ def test_the_shell_is_offered_commands_and_the_targets_of_the_configuration(stan
             "COMP_CWORD": str(len(words.split(" ")) - 1),
             "ROTATOR_CONFIG": str(stand.path),
         }
-        program = Path(sys.executable).with_name("rotator")
+        program = EXECUTABLE
         done = subprocess.run(
             [program], env=environment, capture_output=True, text=True, check=False
         )
@@ -223,7 +224,7 @@ def test_a_reader_that_goes_away_ends_the_command_quietly(stand: Stand) -> None:
 
 def redirected(stand: Stand, how: str, *words: str) -> subprocess.CompletedProcess[str]:
     """Run a command with its output redirected by a shell."""
-    program = str(Path(sys.executable).with_name("rotator"))
+    program = str(EXECUTABLE)
     return subprocess.run(
         ["/bin/sh", "-c", f'"$0" "$@" {how}', program, "--config", str(stand.path), *words],
         env={"PATH": os.environ["PATH"], **stand.environment},
