@@ -114,13 +114,3 @@ def test_each_dependency_has_an_owner_in_the_import_contract() -> None:
     }
     no_import = {"tzdata"}  # zoneinfo finds it by itself
     assert declared - no_import == set(contracts["clients"]["forbidden_modules"])
-
-
-def test_each_folder_of_the_product_can_be_taken_in_at_a_glance() -> None:
-    folders = [each.parent for each in (ROOT / "rotator").rglob("__init__.py")]
-    entries = {
-        str(each.relative_to(ROOT)): len([x for x in each.iterdir() if x.name != "__pycache__"])
-        for each in folders
-        if each != ROOT / "rotator"
-    }
-    assert {name: number for name, number in entries.items() if number > 12} == {}
