@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import csv
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,6 +18,7 @@ from rotator.core.customers.member import (
     read_access,
     read_setting,
 )
+from rotator.core.encodings import decode_text
 from rotator.core.words import quoted
 
 COLUMNS = ("member", *NAMES)
@@ -129,15 +129,8 @@ def read_customers(data: bytes) -> CustomerList:
 
 
 def _text(data: bytes) -> str:
-    """Decode a file. All that rotator needs is ASCII, so which old encoding it is does not matter."""
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        text = data.decode("utf-16", "replace")
-    else:
-        data = data.removeprefix(codecs.BOM_UTF8)
-        try:
-            text = data.decode()
-        except UnicodeDecodeError:
-            text = data.decode("cp1252", "replace")
+    """Decode a file, and refuse a workbook."""
+    text = decode_text(data)
     if "\0" in text[:_SIGNATURE]:
         told = "this is not a CSV file: open it in a spreadsheet program, and save it as CSV"
         raise WrongList([Mistake(0, told)])
