@@ -711,6 +711,18 @@ class Warn:
 
 
 @dataclass(frozen=True, slots=True)
+class WarnByok:
+    """Credits plus BYOK spending exceeded the target's limit, which does not count BYOK."""
+
+    change: ClassVar[str] = "byok_warned"
+
+    warned: Warned
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        return replace(ledger, byok_warned=self.warned)
+
+
+@dataclass(frozen=True, slots=True)
 class RetireByHand:
     """An operator retires old keys now, used or not.
 

@@ -471,6 +471,8 @@ class Ledger:
         hold: set while the target is held.
         paused: set while no key of the target may work.
         warned: the last warning that the target nears its limit, or None.
+        byok_warned: the last warning that credits plus BYOK spending exceeded a limit that excludes
+            BYOK, or None. Its `spent` is the sum of both.
         failure: the last failure, or None after a success.
         announced: hash of the last served key for which the hooks ran, "" if there was none, None
             if there were no hooks.
@@ -502,6 +504,7 @@ class Ledger:
     unread_since: datetime | None = later(None)
     unexplained: tuple[str, ...] = later(())
     installation: str = later("")
+    byok_warned: Warned | None = later(None)
 
     def spent_by_deleted(self, back: Container[str]) -> Spending | None:
         """Return what deleted keys had spent, without those that came back and count by themselves."""

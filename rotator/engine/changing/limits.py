@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from rotator.core.memory.edits import Warn
+from rotator.core.memory.edits import Warn, WarnByok
 from rotator.core.reasons import Reason
 from rotator.core.seen.changes import SetLimit
 from rotator.engine.changing.attempt import Attempt, ChangeFailed, obtain_place
 from rotator.engine.context import log
 from rotator.engine.records.audit import append, audited
 from rotator.errors import Refused, ServiceError
-from rotator.events import KeyLimitSet, Phase, Result, TargetSpending
+from rotator.events import KeyLimitSet, Phase, Result, TargetByokSpending, TargetSpending
 
 _AFTER_A_NO = 3600.0
 """Seconds after which a refused limit is tried again."""
@@ -93,6 +93,35 @@ def warn(attempt: Attempt, edit: Warn) -> None:
         reason=str(Reason.LIMIT_NEAR),
         result=Result.FOUND,
         share=warned.share,
+        spent=warned.spent,
+        limit=warned.limit,
+        limit_reset=warned.reset,
+    )
+    append(attempt.context, event)
+
+
+def warn_byok(attempt: Attempt, edit: WarnByok) -> None:
+    """Record and report that BYOK spending took a target past a limit that does not count BYOK.
+
+    The ledger is written first, so that only the process that wins the check-and-set reports it.
+
+    Raises:
+        ChangeFailed, ServiceError: the ledger could not be written.
+        AuditUnavailable: the audit event could not be written.
+    """
+    attempt.write(edit)
+    warned, name = edit.warned, attempt.snapshot.target.name
+    log.warning(
+        "target %s has spent $%.2f including BYOK, but its limit of $%.2f does not count BYOK: "
+        "set `include_byok_in_limit = true` to enforce the limit on both",
+        name, warned.spent, warned.limit,
+    )  # fmt: skip
+    event = TargetByokSpending(
+        phase=Phase.OUTCOME,
+        op=f"{attempt.context.draw()}/byok_spending",
+        target=name,
+        reason=str(attempt.reason),
+        result=Result.FOUND,
         spent=warned.spent,
         limit=warned.limit,
         limit_reset=warned.reset,

@@ -38,6 +38,7 @@ from rotator.events import (
     SecretWithdraw,
     StepSettled,
     TargetAttention,
+    TargetByokSpending,
     TargetSpending,
     TornLineSealed,
 )
@@ -172,6 +173,16 @@ SAMPLES: tuple[Event, ...] = (
         share=75,
         spent=15.5,
         limit=20.0,
+        limit_reset="monthly",
+    ),
+    TargetByokSpending(
+        phase=Phase.OUTCOME,
+        op="51aa/byok_spending",
+        target="billing-api",
+        reason="limit_near",
+        result=Result.FOUND,
+        spent=640.0,
+        limit=5.0,
         limit_reset="monthly",
     ),
     AccountCredit(

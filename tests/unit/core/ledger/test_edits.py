@@ -75,6 +75,7 @@ ALL: tuple[Edit, ...] = (
     edits.OldKeyLeaked(B),
     edits.OldKeyWanted(B),
     edits.Warn(Warned(75, 15.5, 20.0, "monthly", NOW)),
+    edits.WarnByok(Warned(100, 640.0, 5.0, "monthly", NOW)),
     edits.RELEASE,
     edits.RetireByHand(frozenset({A, B, C})),
     edits.Adopt(A, NOW),
