@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from rotator.adapters.audit.verify import Finding, Report
+    from rotator.adapters.audit.findings import Finding
+    from rotator.adapters.audit.verify import Report
 
 MOVED = {"demo": "make demo", "sandbox": "python -m sandbox"}
 """Commands that need the source tree today, and what to type there."""

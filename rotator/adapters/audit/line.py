@@ -8,6 +8,7 @@ from __future__ import annotations
 import gzip
 import hashlib
 import json
+import re
 import secrets
 from collections.abc import Iterator
 from dataclasses import dataclass, fields
@@ -38,8 +39,10 @@ LEADING = (
 TRAILING = ("result", "error")
 """The keys with which every line ends."""
 
+BEGINNING = b'{"ts":"'
+"""The bytes with which every line begins."""
 
-_BEGINNING = b'{"ts":"'
+_ENDING = re.compile(rb'(?:null|[^\\]")}\s*$')
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +160,13 @@ def place_of(line: bytes) -> ChainEnd | None:
 def may_be_cut(line: bytes) -> bool:
     """Tell whether a crash can have left this of an event: its beginning, or zero bytes."""
     left = line.rstrip(b"\0\n")
-    return left[: len(_BEGINNING)] == _BEGINNING[: len(left)]
+    return left[: len(BEGINNING)] == BEGINNING[: len(left)]
+
+
+def is_torn(line: bytes) -> bool:
+    """Return whether a line is the beginning of one event, without its end or its newline."""
+    is_complete = line.endswith(b"\n") or _ENDING.search(line) is not None
+    return may_be_cut(line) and not is_complete and line.count(BEGINNING) <= 1
 
 
 def timestamp(value: object) -> str:

@@ -3,25 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
-from enum import StrEnum
-from itertools import accumulate, takewhile
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from rotator.adapters.audit.line import (
-    GENESIS,
-    ChainEnd,
-    digest,
-    lines_in,
-    may_be_cut,
-    opened,
-    parse,
-)
+from rotator.adapters.audit.decoding import decoded_lines
+from rotator.adapters.audit.findings import IN_ORDER, Finding, Kind
+from rotator.adapters.audit.line import GENESIS, ChainEnd, digest, opened
+from rotator.adapters.audit.readers import FileReader, RecordingReader
 from rotator.adapters.audit.schema import complaint
-from rotator.events import CATALOGUE, Phase, Result, StepSettled, TornLineSealed
+from rotator.events import CATALOGUE, Phase, Result, StepSettled
 
 OPEN_FOR = timedelta(hours=1)
 """How long before the end of the trail an intent may be without an outcome."""
@@ -31,45 +24,6 @@ _CLOCKS = timedelta(minutes=5)
 
 _PAIRED = {event.name for event in CATALOGUE if event.step} | {StepSettled.name}
 _SETTLED = {Result.FOUND, Result.NOT_FOUND, Result.INTERRUPTED}
-
-
-class Kind(StrEnum):
-    """What was found. ``docs/audit.md`` explains each."""
-
-    TAMPERED = "tampered"
-    GAP = "gap"
-    CUT = "cut"
-    INVALID = "invalid"
-    UNPAIRED = "unpaired"
-    TORN = "torn"
-    OPEN = "open"
-    EARLIER = "earlier"
-
-
-IN_ORDER = frozenset({Kind.TORN, Kind.OPEN, Kind.EARLIER})
-"""What is worth knowing, but does not mean that something is wrong."""
-
-
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """Something found in a line of a file. Line 0 is the file as a whole.
-
-    Attributes:
-        more: what the JSON document of the first release said of it as well.
-    """
-
-    file: str
-    line: int
-    kind: Kind
-    detail: str
-    more: Mapping[str, Any] = field(default_factory=dict, compare=False)
-
-    def __str__(self) -> str:
-        """Return the finding in one line."""
-        return f"{self.file}:{self.line}: {self.kind}: {self.detail}"
-
-    def to_json(self) -> dict[str, Any]:
-        return {"file": self.file, "line": self.line, "kind": self.kind, "detail": self.detail}
 
 
 @dataclass(slots=True)
@@ -133,7 +87,7 @@ def read_lines(path: Path) -> Iterator[bytes]:
         zlib.error: it is packed, and was changed.
     """
     with opened(path) as file:
-        yield from lines_in(file)
+        yield from decoded_lines(file)
 
 
 def verify(
@@ -167,7 +121,11 @@ def verify(
         goes_on = chains[0].prev != GENESIS
         first = chains[0].since + (_CLOCKS if goes_on else timedelta())
         missing -= {each for each, at in remembered.items() if at < first} - set(expected_heads)
-    findings = [each for scan in scans for each in scan.findings]
+    findings = [
+        finding
+        for scan in scans
+        for finding in (*scan.reader.findings(trail_has_events=bool(chains)), *scan.findings)
+    ]
     if not recording:
         findings += _links(chains)
     findings += _pairs(scans, {each.kind for each in findings}, recording=recording)
@@ -176,7 +134,7 @@ def verify(
     findings += [Finding(newest, 0, Kind.CUT, f"{detail} {each[:64]!a}") for each in missing]
     order = {scan.name: index for index, scan in enumerate(scans)}
     findings.sort(key=lambda each: (order.get(each.file, 0), each.line))
-    return Report(sum(scan.events for scan in scans), tuple(chains), tuple(findings))
+    return Report(sum(scan.reader.event_count for scan in scans), tuple(chains), tuple(findings))
 
 
 class _Scan:
@@ -185,7 +143,8 @@ class _Scan:
     def __init__(self, name: str, *, recording: bool) -> None:
         self.name = name
         self.recording = recording
-        self.events = self.line = 0
+        self.reader = RecordingReader(name) if recording else FileReader(name)
+        self.line = 0
         self.findings: list[Finding] = []
         self.chains: dict[str, Chain] = {}
         self.begun: set[str] = set()
@@ -197,18 +156,8 @@ class _Scan:
 
     def read(self, lines: Iterable[bytes], missing: set[str]) -> None:
         """Read all lines, and take their digests off those that are missing."""
-        strays: list[bytes] = []
-        for raw in lines:
-            self.line += 1
-            line = raw.removesuffix(b"\n")
-            record = parse(line)
-            if record is None:
-                if not self.recording:
-                    strays.append(line)
-                continue
-            self._judge(strays, self.line, torn=self._sealed(record, strays))
-            strays.clear()
-            self.events += 1
+        for number, line, record in self.reader.events(lines):
+            self.line = number
             place = ChainEnd(record["chain"], record["seq"], digest(line))
             missing.discard(place.head)
             at = datetime.fromisoformat(record["ts"])
@@ -217,34 +166,6 @@ class _Scan:
                 self._found(Kind.INVALID, why)
             elif record["event"] in _PAIRED:
                 self._pair(record, at)
-        cut = sum(1 for _ in takewhile(may_be_cut, reversed(strays)))
-        self._judge(strays, self.line + 1, torn=cut)
-
-    def _sealed(self, record: dict[str, Any], strays: list[bytes]) -> int:
-        """Return how many of the lines above an event it closed, as the first release did."""
-        if record["event"] != TornLineSealed.name or self.recording:
-            return 0
-        seal = record.get("torn_sha256")
-        lengths = accumulate(len(line) + 1 for line in reversed(strays))
-        for count, length in enumerate(lengths, 1):
-            if (
-                length - 1 == record.get("torn_bytes")
-                and digest(b"\n".join(strays[-count:])) == seal
-            ):
-                return count
-        if seal != record["prev"]:  # else it closed a whole event, which only lacked its newline
-            self._found(Kind.TAMPERED, "the line that was sealed here was changed or removed")
-        return 0
-
-    def _judge(self, strays: list[bytes], below: int, *, torn: int) -> None:
-        """Judge the lines above some line that are not events. A crash left the last `torn` of them."""
-        for number in range(below - len(strays), below - torn):
-            self.findings.append(Finding(self.name, number, Kind.TAMPERED, "this is not an event"))
-        if torn:
-            detail = "a crash cut this line short"
-            length = len(b"\n".join(strays[-torn:]))
-            more = {"length": length, "sealed": below == self.line}
-            self.findings.append(Finding(self.name, below - torn, Kind.TORN, detail, more))
 
     def _found(self, kind: Kind, detail: str) -> None:
         self.findings.append(Finding(self.name, self.line, kind, detail))

@@ -47,7 +47,7 @@ def audit() -> None:
 @click.option(
     "--recording",
     is_flag=True,
-    help="The files are logs of standard output: several trails, mixed with other lines.",
+    help="The files are logs of standard output: several trails, with log prefixes and other lines.",
 )
 @json_option
 @pass_session
@@ -62,7 +62,8 @@ def verify(
 ) -> int:
     """Verify the files of one trail, in any order. Packed files (.gz) work too; "-" is standard input.
 
-    Exit code 0 if all is well, 1 if something is wrong, 2 if a file cannot be read.
+    Exit code 0 if all is well, 1 if something is wrong or a non-empty file has no events, 2 if a
+    file cannot be read.
 
     \b
     Examples:
@@ -71,13 +72,13 @@ def verify(
       rotator audit verify audit.jsonl --head 4c5e...
       kubectl logs rotator-5d8f9c-x2x7b | rotator audit verify --recording -
     """
-    from rotator.adapters.audit.line import lines_in
+    from rotator.adapters.audit.decoding import decoded_lines
     from rotator.adapters.audit.verify import read_lines
     from rotator.adapters.audit.verify import verify as verify_files
 
     def lines(name: str) -> Iterable[bytes]:
         if name == "-":
-            return lines_in(sys.stdin.buffer)
+            return decoded_lines(sys.stdin.buffer)
         return _with_progress(name, read_lines(Path(name)))
 
     if "" in heads:  # from scripts that read it from a field that the ledgers no longer have
@@ -96,6 +97,8 @@ def verify(
         where = getattr(error, "filename", None) or ", ".join(files)
         warn(f"cannot read {where}: {reason}")
         return exits.USAGE
+    if not report.lines and not report.problems:
+        warn("the input is empty, so nothing was verified")
     if as_json:
         verdict = report.to_json()
         add_released_verdict(verdict, report, files)

@@ -10,8 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from rotator.adapters.audit import FileAuditTrail
+from rotator.adapters.audit.findings import Kind
 from rotator.adapters.audit.line import GENESIS, ChainEnd, digest, encode
-from rotator.adapters.audit.verify import Kind, Report, verify
+from rotator.adapters.audit.verify import Report, verify
 from rotator.events import (
     AccountCredit,
     Event,

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from rotator.adapters.audit import EmergencyAuditTrail, FileAuditTrail
-from rotator.adapters.audit.verify import Kind
+from rotator.adapters.audit.findings import Kind
 from rotator.core.memory.ledger import AuditHead
 from rotator.errors import AuditUnavailable
 from rotator.patience import EMERGENCY, Patience

@@ -20,8 +20,8 @@ from types import NoneType
 import pytest
 
 from rotator.adapters.audit import FileAuditTrail
+from rotator.adapters.audit.findings import Kind
 from rotator.adapters.audit.line import GENESIS, LONGEST, ChainEnd, digest, dump, new_chain
-from rotator.adapters.audit.verify import Kind
 from rotator.adapters.clock import SystemClock
 from rotator.core.memory.ledger import AuditHead
 from rotator.errors import AuditUnavailable

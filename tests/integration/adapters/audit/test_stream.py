@@ -11,8 +11,8 @@ import sys
 import pytest
 
 from rotator.adapters.audit import StreamAuditTrail
+from rotator.adapters.audit.findings import Kind
 from rotator.adapters.audit.line import GENESIS
-from rotator.adapters.audit.verify import Kind
 from rotator.adapters.clock import SystemClock
 from rotator.errors import AuditUnavailable
 from rotator.pipes import PIECE
@@ -85,7 +85,8 @@ def test_a_line_that_went_out_in_part_does_not_spoil_the_next(missing: int) -> N
             with pytest.raises(AuditUnavailable, match="standard output"):
                 trail.append(notice())
     report = judge(stream.getvalue(), heads=(trail.head().digest,), recording=True)
-    assert (report.findings, report.lines) == ((), 6 if missing == 1 else 3)
+    assert report.lines == (6 if missing == 1 else 3)
+    assert [kind for _, kind in kinds(report)] == [Kind.TORN] * (3 if 1 < missing < size else 0)
 
 
 def test_a_closed_pipe_stops_changes() -> None:

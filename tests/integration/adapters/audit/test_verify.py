@@ -13,8 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.adapters.audit import FileAuditTrail
+from rotator.adapters.audit.findings import Kind
 from rotator.adapters.audit.line import GENESIS, ChainEnd, digest, encode
-from rotator.adapters.audit.verify import Kind, read_lines, verify
+from rotator.adapters.audit.verify import read_lines, verify
 from rotator.events import CATALOGUE, Event, Result
 from tests.integration.adapters.audit.samples import (
     HISTORY,
@@ -67,7 +68,8 @@ def test_a_trail_cut_at_any_byte_is_torn_and_never_tampered_and_the_next_append_
         data = VALID[:cut]
         whole = data.count(b"\n")
         report = judge(data)
-        assert report.problems == (), cut
+        without_events = cut > 0 and report.lines == 0
+        assert [each.kind for each in report.problems] == [Kind.UNREADABLE] * without_events, cut
         torn = [each.line for each in report.findings if each.kind is Kind.TORN]
         assert torn in ([], [whole + 1]), cut
 
@@ -385,6 +387,12 @@ def test_no_file_content_breaks_the_verification(lines: list[bytes], recording: 
 
 def test_a_file_that_is_not_a_trail_does_not_pass_for_a_torn_one() -> None:
     assert judge(b'instance = "prod"\n').problems
+
+
+def test_a_new_file_with_only_a_torn_line_passes_beside_the_files_before_it() -> None:
+    assert kinds(judge(VALID, CUT_SHORT)) == [("b:1", Kind.TORN)]
+    assert kinds(judge(VALID, b"junk\n")) == [("b:0", Kind.UNREADABLE)]
+    assert kinds(judge(VALID, b"junk\n", recording=True)) == [("b:0", Kind.UNREADABLE)]
 
 
 def test_findings_are_in_the_order_of_files_and_lines() -> None:

@@ -1,0 +1,48 @@
+"""What the verification of an audit trail can find."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any
+
+
+class Kind(StrEnum):
+    """What was found. ``docs/audit.md`` explains each."""
+
+    TAMPERED = "tampered"
+    GAP = "gap"
+    CUT = "cut"
+    INVALID = "invalid"
+    UNREADABLE = "unreadable"
+    UNPAIRED = "unpaired"
+    TORN = "torn"
+    OPEN = "open"
+    EARLIER = "earlier"
+
+
+IN_ORDER = frozenset({Kind.TORN, Kind.OPEN, Kind.EARLIER})
+"""What is worth knowing, but does not mean that something is wrong."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """Something found in a line of a file. Line 0 is the file as a whole.
+
+    Attributes:
+        more: what the JSON document of the first release said of it as well.
+    """
+
+    file: str
+    line: int
+    kind: Kind
+    detail: str
+    more: Mapping[str, Any] = field(default_factory=dict, compare=False)
+
+    def __str__(self) -> str:
+        """Return the finding in one line."""
+        return f"{self.file}:{self.line}: {self.kind}: {self.detail}"
+
+    def to_json(self) -> dict[str, Any]:
+        return {"file": self.file, "line": self.line, "kind": self.kind, "detail": self.detail}
