@@ -15,16 +15,21 @@ from math import inf
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from rotator.adapters.audit.decoding import unsupported_format
 from rotator.adapters.audit.line import (
+    BEGINNING,
     GENESIS,
     LONGEST_READ,
     dump,
+    is_torn,
     lines_in,
     opened,
     parse,
     place_of,
     timestamp,
 )
+from rotator.adapters.audit.recording import resembles_event
+from rotator.core.encodings import wide_encoding
 
 _NEAR = 64 * 1024
 """Bytes that are rather read than searched."""
@@ -35,9 +40,12 @@ _HEAD = 100
 _STAMP = slice(7, 34)
 """Where a line has its time. As texts, times are in their order."""
 
+_LINE_ENDS = (b"}\n", b"}\r\n")
 _INTENT = b'"phase":"intent"'
 _OF_A_LEDGER = b'"event":"ledger.change"'
 _DONE = b'"result":"done","error":null}'
+
+_VERIFY = "run `rotator audit verify` on it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +57,8 @@ class Past:
         files: those that can hold it, the oldest first.
         begins: the time of the oldest line that there is, or None.
         whole: whether nothing was written before that.
-        unread: files that cannot be read, with the reason. It grows while lines are read.
+        unread: files that cannot be read, wholly or in part, with the cause and the remedy. It grows
+            while lines are read.
     """
 
     since: bytes
@@ -76,20 +85,29 @@ class Past:
         names = [b'"target":' + dump(each) for each in targets]
         names += [b'"key_hash":' + dump(each) for each in keys]
         wanted = [b'"change":' + dump(each) for each in changes]
+
+        def is_wanted(line: bytes) -> bool:
+            if _INTENT in line or line[_STAMP] < self.since:
+                return False
+            if names and not any(name in line for name in names):
+                return False
+            bookkeeping = _OF_A_LEDGER in line and _DONE in line
+            return not bookkeeping or any(change in line for change in wanted)
+
         for path, begin in self._parts(most):
             try:
                 with opened(path) as file:
                     if path.suffix != ".gz":
                         _seek(file, max(begin, _place(file, path.stat().st_size, self.since)))
                     for line in lines_in(file):
-                        if _INTENT in line or line[_STAMP] < self.since:
+                        # Parsing is slow, so lines that look intact are filtered as text first.
+                        intact = line.startswith(BEGINNING) and line.endswith(_LINE_ENDS)
+                        if intact and not is_wanted(line):
                             continue
-                        if names and not any(each in line for each in names):
-                            continue
-                        bookkeeping = _OF_A_LEDGER in line and _DONE in line
-                        if bookkeeping and not any(each in line for each in wanted):
-                            continue
-                        if (record := parse(line.rstrip(b"\n"))) is not None:
+                        record = parse(line.rstrip(b"\n"))
+                        if record is None and line.strip() and not is_torn(line):
+                            self.unread[str(path)] = f"some lines are not audit events: {_VERIFY}"
+                        elif record is not None and (intact or is_wanted(line.lstrip())):
                             yield record
             except (OSError, EOFError, zlib.error) as error:
                 self.unread[str(path)] = _why(error)
@@ -118,15 +136,16 @@ def past(path: Path, since: datetime) -> Past:
     for each in (path, *beside):
         try:
             with opened(each) as file:
-                head = islice(lines_in(file), _HEAD)
-                line = next((line for line in head if parse(line.rstrip(b"\n"))), None)
+                head = list(islice(lines_in(file), _HEAD))
         except FileNotFoundError:  # it was just renamed, or there is none
             continue
         except (OSError, EOFError, zlib.error) as error:
             unread[str(each)] = _why(error)
         else:
-            if line is not None:
+            if line := next((line for line in head if parse(line.rstrip(b"\n"))), None):
                 found.setdefault(line, each)  # a copy begins with the same line
+            elif cause := _why_no_events(b"".join(head), is_current=each == path):
+                unread[str(each)] = cause
     lines, stamp = sorted(found, key=lambda line: line[_STAMP]), timestamp(since).encode()
     first = parse(lines[0].rstrip(b"\n")) if lines else None
     earlier = sum(line[_STAMP] <= stamp for line in lines)
@@ -137,6 +156,22 @@ def past(path: Path, since: datetime) -> Past:
         whole=first is not None and first["prev"] == GENESIS,
         unread=unread,
     )
+
+
+def _why_no_events(head: bytes, *, is_current: bool) -> str | None:
+    """Return why a file that begins with `head` is unreadable, or None if it has nothing to read.
+
+    A file with a similar name, such as `audit.jsonl.lock`, need not belong to the trail.
+    """
+    if not head or is_torn(head):
+        return None
+    if file_format := unsupported_format(head):
+        return f"it is {file_format}"
+    if not is_current and not resembles_event(head):
+        return None
+    if encoding := wide_encoding(head):
+        return f"it is encoded as {encoding.upper()}: convert it to UTF-8"
+    return f"no audit events found: {_VERIFY}"
 
 
 def head_of_renamed(path: Path) -> str:
@@ -174,4 +209,7 @@ def _seek(file: BinaryIO, place: int) -> None:
 
 
 def _why(error: Exception) -> str:
-    return getattr(error, "strerror", None) or str(error)
+    cause = getattr(error, "strerror", None) or str(error)
+    if isinstance(error, PermissionError):
+        return f"{cause}: run this as root or as rotator's user"
+    return cause

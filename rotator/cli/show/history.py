@@ -75,7 +75,7 @@ def history(session: Session, *, names: tuple[str, ...], since: datetime, as_jso
     """Tell what happened to targets, the newest last.
 
     This comes from the audit trail of this machine. What that does not have, the ledgers in Vault
-    tell in part.
+    tell in part. The exit code is 1 if nothing was found and a part of the trail is unreadable.
 
     \b
     Examples:
@@ -102,7 +102,7 @@ def history(session: Session, *, names: tuple[str, ...], since: datetime, as_jso
 def _told(
     services: Services, names: Collection[str], since: datetime
 ) -> tuple[list[Entry], list[str], bool]:
-    """Return what happened, what may be missing, and whether neither trail nor Vault could tell."""
+    """Return what happened, what may be missing, and whether no source could be read."""
     from rotator.adapters.audit.history import LEDGER_CHANGES, joined, tell
     from rotator.adapters.audit.past import past
 
@@ -135,7 +135,9 @@ def _told(
         notes.append(f"{_missing(config.audit.path, trail)}.{less}")
     latest = {name: versions[-1] for name, versions in read.items() if versions}
     entries = [*sorted(older, key=lambda each: each.at), *joined(found, latest)]
-    return entries, notes, begins is None and error is not None
+    # An empty result proves nothing if a part of the trail could not be read.
+    inconclusive = not entries and trail is not None and bool(trail.unread)
+    return entries, notes, inconclusive or (begins is None and error is not None)
 
 
 def _missing(path: Path | None, trail: Past | None) -> str:
@@ -144,7 +146,9 @@ def _missing(path: Path | None, trail: Past | None) -> str:
         return "the audit trail is on standard output: see the log of `rotator run`"
     if trail.unread:
         why = next(iter(trail.unread.values()))
-        return f"cannot read {few(trail.unread)} ({why}): type this as root or as rotator's user"
+        files = [file for file, cause in trail.unread.items() if cause == why]
+        others = [f"{file} ({cause})" for file, cause in trail.unread.items() if cause != why]
+        return "cannot read " + "; ".join([f"{few(files)} ({why})", *others])
     if trail.begins is None:
         return f"there is no audit trail at {path}: type this where rotator runs"
     begins = when(trail.begins, SystemClock().now()).strip()

@@ -207,3 +207,11 @@ def test_the_document_has_every_field(rotated: Stand) -> None:
     ]
     assert document["entries"][1]["key"] == rotated.served()
     assert document["notes"] == []
+
+
+def test_an_unreadable_trail_is_not_reported_as_nothing_happened(rotated: Stand) -> None:
+    rotated.audit.write_bytes(rotated.audit.read_text().encode("utf-16"))
+    result = rotated.call("history", "--since", "1ms")
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "UTF-16" in result.stderr
+    assert "as root" not in result.stderr

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import gzip
+import lzma
+from collections.abc import Callable
 from datetime import datetime, timedelta
 from pathlib import Path
+
+import pytest
 
 from rotator.adapters.audit.past import Past, past
 from rotator.events import Event, KeyDisable
@@ -82,3 +86,33 @@ def test_files_that_cannot_be_read_are_named(path: Path) -> None:
     found = past(path, START)
     assert len(ops(found)) == 3
     assert list(found.unread) == [str(packed)]
+
+
+@pytest.mark.parametrize(
+    ("name", "convert", "cause"),
+    [
+        ("audit.jsonl", lambda data: data.decode().encode("utf-16"), "UTF-16"),
+        ("audit.jsonl", lambda data: b"junk\n", "no audit events"),
+        ("audit.jsonl.1", lambda data: data.replace(b"\n", b"\r"), "no audit events"),
+        ("audit.jsonl.1", lambda data: data.replace(b'{"ts"', b'host: {"ts"'), "no audit events"),
+        ("audit.jsonl.1.xz", lzma.compress, "xz"),
+    ],
+)
+def test_a_file_of_the_trail_without_readable_events_is_named(
+    path: Path, name: str, convert: Callable[[bytes], bytes], cause: str
+) -> None:
+    file = path.with_name(name)
+    file.write_bytes(convert(written(events(3))))
+    assert cause in past(path, START).unread[str(file)]
+
+
+@pytest.mark.parametrize("damage", [b"Aug 24 host: %b", b"%b junk", b"%.99b"])
+def test_a_damaged_line_is_named_but_a_torn_last_line_is_not(path: Path, damage: bytes) -> None:
+    first, second, third = written(events(3)).splitlines()
+    path.write_bytes(b"\r\n".join([first, second, third[:80]]))
+    found = past(path, START)
+    assert (len(ops(found)), found.unread) == (2, {})
+    path.write_bytes(b"\n".join([first, damage % second, third, b""]))
+    found = past(path, START)
+    assert list(found.outcomes({"another-target"})) == []
+    assert "not audit events" in found.unread[str(path)]
