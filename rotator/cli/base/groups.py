@@ -33,6 +33,7 @@ class GroupSum:
         without_key: ids of active members that should have a working key by now, but have none.
         elsewhere: by id, the target that serves a member whom another group has in the same field.
         notes: what a person should see.
+        warnings: printed like `notes`, but without effect on the exit code.
     """
 
     name: str
@@ -41,6 +42,7 @@ class GroupSum:
     without_key: tuple[str, ...]
     elsewhere: Mapping[str, str]
     notes: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
     @property
     def is_fine(self) -> bool:
@@ -94,7 +96,9 @@ def summed_up(
         Access.SUSPENDED if f"{name}/{each}" in suspended else member.access
         for each, member in members.items()
     )
-    return GroupSum(name, counts, coming, late, others, tuple(map(str, found.notes())))
+    stopped = {member for member in found.ignored_stops if f"{name}/{member}" in suspended}
+    notes, warnings = tuple(map(str, found.notes())), tuple(found.ignored_stop_warnings(stopped))
+    return GroupSum(name, counts, coming, late, others, notes, warnings)
 
 
 def print_groups(sums: Iterable[GroupSum]) -> None:
@@ -109,7 +113,7 @@ def print_groups(sums: Iterable[GroupSum]) -> None:
             say(f"{each.name}: no working key: {few(each.without_key, 5)} ({first})")
         if each.elsewhere:
             say(f"{each.name}: served by another group: {few([*each.elsewhere.values()], 5)}")
-        for note in each.notes:
+        for note in (*each.notes, *each.warnings):
             say(f"{each.name}: {note}")
 
 
@@ -120,5 +124,5 @@ def group_document(each: GroupSum) -> dict[str, Any]:
         **{str(access): each.counts[access] for access in Access},
         "coming": each.coming[0],
         "without_key": list(each.without_key),
-        "notes": list(each.notes),
+        "notes": [*each.notes, *each.warnings],
     }

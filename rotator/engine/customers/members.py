@@ -16,10 +16,10 @@ from rotator.core.customers.group import Group, in_one_field, on_one_list
 from rotator.core.customers.member import Member, Raise
 from rotator.core.customers.members import MORE, follow
 from rotator.core.customers.roster import NO_ROOM, Followed, Roster, with_room
-from rotator.core.memory.sizes import has_room
+from rotator.core.memory.sizes import MOST_ENTRIES, has_room
 from rotator.core.target import Access, Target
 from rotator.core.words import limit_of
-from rotator.engine.context import Context
+from rotator.engine.context import Context, log
 from rotator.engine.customers.rosters import (
     Members,
     accept,
@@ -115,6 +115,8 @@ class Groups:
                     failure = failure or error
                     continue
                 if found != before:
+                    if self._accepts:
+                        _log_ignored_stops(before, found)
                     self._members = {**self._members, (group.name, path): found}
                     self._changed = True
         if failure is not None:
@@ -200,6 +202,9 @@ class Groups:
             ServiceError: Vault could not be asked.
         """
         roster, now = self.roster(group), context.clock.now()
+        # New members all go into the last secret. Refuse too many before evaluating each of them.
+        if len(settings.keys() - roster.members.keys()) > MOST_ENTRIES:
+            raise WrongSettings({group.members[-1]: NO_ROOM})
         first = follow_now(context, group, roster, settings, now, release=True, raises=raises)
         told = _BESIDE_PLANS if group.plans else _BESIDE_OLD_PLAN
         unused = {name: told for name in first.idle if name in settings}
@@ -373,6 +378,12 @@ class Groups:
         """Return the members of all secrets of a group."""
         places = _places(self._members_of(group.name))
         return Roster({name: each.followed.roster.members[name] for name, each in places.items()})
+
+
+def _log_ignored_stops(before: Members | None, after: Members) -> None:
+    """Log each customer's ignored stop once, when it first appears."""
+    for warning in after.ignored_stop_warnings(before.ignored_stops if before else ()):
+        log.warning("%s: %s", after.group.name, warning)
 
 
 def _places(members: tuple[Members, ...]) -> Mapping[str, Members]:

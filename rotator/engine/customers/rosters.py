@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, NamedTuple
 
 from rotator.core.customers.group import Group
+from rotator.core.customers.ignored_stops import find_ignored_stops
 from rotator.core.customers.member import Raise, is_id, patched
 from rotator.core.customers.members import TOO_MUCH_LEFT, follow, lowers
 from rotator.core.customers.old_list import differs, one_by_one, remembered
@@ -74,6 +75,7 @@ class Members:
         followed: the roster, and what a person should see.
         until: when time alone changes something, or None.
         fixed: what the secret has to hold, because somebody wrote an earlier list; else None.
+        ignored_stops: by active customer, a field other than `state` that seems to ask for a stop.
     """
 
     group: Group
@@ -84,6 +86,7 @@ class Members:
     followed: Followed
     until: datetime | None = None
     fixed: Mapping[str, Any] | None = None
+    ignored_stops: Mapping[str, str] = field(default_factory=dict)
 
     def is_current(self, secret: SecretMetadata) -> bool:
         """Tell whether another look at the secret would show nothing new."""
@@ -159,6 +162,23 @@ class Members:
         if len(followed.mistakes) > _NAMED:
             more = f"{len(followed.mistakes) - _NAMED} more customers in {path} have mistakes"
             yield Note("mistakes", more)
+
+    def ignored_stop_warnings(self, excluded: Collection[str] = ()) -> Iterator[str]:
+        """Yield a warning for each field that seems to ask for a stop, except for `excluded` customers.
+
+        These are not `notes`, which change exit codes and raise an alert: the field is the shop's own
+        and may mean something else.
+        """
+        by_field: dict[str, list[str]] = {}
+        for name, field_name in self.ignored_stops.items():
+            if name not in excluded:
+                by_field.setdefault(field_name, []).append(name)
+        for field_name, names in by_field.items():
+            yield (
+                f"{quoted(field_name)} in {self.path} seems to stop access for {few(names, _NAMED)}, "
+                'but rotator follows only "state", so they stay active. To stop a customer, write '
+                f'"state": "suspended", or run `rotator member suspend {self.group.name}/{names[0]}`'
+            )
 
 
 def _undelete(path: str, version: int) -> str:
@@ -324,7 +344,10 @@ def _followed(
     roster = replace(followed.roster, writes=writes, seen=read.version, old=old)
     followed = replace(followed, roster=roster)
     live, until = read.fields is not None, next_change(roster, now)
-    return Members(group, path, read.version, read.created_time, live, followed, until, fixed)
+    stops = find_ignored_stops(followed, fields) if group.leads else {}
+    return Members(
+        group, path, read.version, read.created_time, live, followed, until, fixed, stops
+    )
 
 
 def _unseen(

@@ -1,0 +1,77 @@
+"""Detection of customer records that ask to stop access with another field than `state`.
+
+Such a field belongs to the shop and may mean something else, so the customer's key keeps working.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from typing import Any
+
+from rotator.core.customers.member import Mistake, as_settings
+from rotator.core.customers.roster import Followed
+from rotator.core.customers.vocabulary import (
+    ALLOWED,
+    EXPIRY,
+    STOPPED,
+    is_stopped_status,
+    normalize,
+    parse_boolean,
+)
+from rotator.core.target import Access
+
+_SUBJECT = (
+    "(?:(?:is|has|account|customer|member|membership|user|target|api|key|access|subscription"
+    "|billing|stripe) )*"
+)
+"""Words that may precede the keyword. Others, as in ``newsletter_disabled``, change the subject."""
+
+_TIME = "(?: (?:at|on|date|since|until|at period end))?"
+_MAX_LENGTH = 64
+"""Longer names and values are free text."""
+
+
+def find_ignored_stops(followed: Followed, records: Mapping[str, Any]) -> dict[str, str]:
+    """Return, by active customer, the field of their record that seems to ask for a stop.
+
+    The field's name consists only of known words, so it can be printed. Its value may be a secret.
+    """
+    stops: dict[str, str] = {}
+    waiting = set(followed.waiting)
+    for name, member in followed.roster.members.items():
+        is_scheduled = "state" in member.dated and not member.dated["state"].endswith(Access.ACTIVE)
+        if member.access is not Access.ACTIVE or is_scheduled or name in waiting:
+            continue
+        try:
+            record = as_settings(records.get(name, {}))
+        except Mistake:  # reported as a validation error
+            continue
+        for field, value in record.items():
+            if len(field) <= _MAX_LENGTH and (is_stop := _stop_test(field)) and is_stop(value):
+                stops[name] = field
+                break
+    return stops
+
+
+@lru_cache  # thousands of records have the same field names
+def _stop_test(field: str) -> Callable[[Any], bool] | None:
+    """Return the test for values of a field that ask for a stop, or None for an unrelated field."""
+    words = normalize(field)
+    if re.fullmatch(f"{_SUBJECT}(?:{STOPPED}|{EXPIRY}){_TIME}", words):
+        return _is_set
+    if re.fullmatch(f"{_SUBJECT}(?:{ALLOWED})", words):
+        return _is_negative
+    if field != "state" and re.fullmatch(f"{_SUBJECT}(?:status|state|subscription)", words):
+        return _is_negative
+    return None
+
+
+def _is_set(value: Any) -> bool:
+    return bool(value) and parse_boolean(value) is not False and value not in ("never", "null")
+
+
+def _is_negative(value: Any) -> bool:
+    is_word = isinstance(value, str) and len(value) <= _MAX_LENGTH
+    return parse_boolean(value) is False or (is_word and is_stopped_status(value))

@@ -1,0 +1,48 @@
+"""Words that other systems use for access, in column titles and in customer records.
+
+rotator never acts on these words. It recognizes them only to report what it would otherwise ignore.
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+
+STOPPED = (
+    "disabled?|deactivated?|inactive|blocked|suspend(?:ed)?|banned|locked|revoked?|cancel(?:l?ed)?"
+    "|terminated|ended|expired|deleted|removed|archived|paused|frozen|closed|denied|stopped|on hold"
+    "|gesperrt|deaktiviert|inaktiv|gekundigt|bloqueado|inactivo|bloque|inactif|desactive"
+)
+"""Pattern of words that say that a customer has no access."""
+
+ALLOWED = "enabled?|active|activated|allowed|access|aktiv|activo|actif|attivo|actief"
+"""Pattern of words that say that a customer has access."""
+
+EXPIRY = (
+    "expires?|expiry|expiration|(?:valid |active |access )?until|valid (?:to|through|thru)|ends"
+    "|(?:trial|access) ends?|end (?:date|at|on)|ttl|ablauf(?:datum)?|gultig bis"
+)
+"""Pattern of names for the time at which access ends."""
+
+_BOOLEANS = {
+    **dict.fromkeys(("true", "yes", "y", "1", "on", "x", "wahr", "ja", "vrai", "oui"), True),
+    **dict.fromkeys(("false", "no", "n", "0", "off", "falsch", "nein", "faux", "non"), False),
+}
+_CAMEL_CASE = re.compile(r"(?<=[a-z])(?=[A-Z])")
+_WORD = re.compile(r"[^\W\d_]+|\d+|[$€£]")
+
+
+def normalize(name: str) -> str:
+    """Return a name as lowercase words without accents: ``isActive`` becomes ``is active``."""
+    letters = (c for c in unicodedata.normalize("NFKD", name) if not unicodedata.combining(c))
+    return " ".join(_WORD.findall(_CAMEL_CASE.sub(" ", "".join(letters)).lower()))
+
+
+def parse_boolean(value: object) -> bool | None:
+    """Return the meaning of a JSON or spreadsheet boolean, or None for any other value."""
+    return _BOOLEANS.get(str(value).strip().lower())
+
+
+def is_stopped_status(value: str) -> bool:
+    """Return whether the value of a status field, such as ``cancelled``, means no access."""
+    return re.fullmatch(f"{STOPPED}|off|false|unpaid|not active", normalize(value)) is not None

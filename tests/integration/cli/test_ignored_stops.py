@@ -1,0 +1,39 @@
+"""`status` and the daemon's log report a record that asks for a stop without `state`."""
+
+from __future__ import annotations
+
+from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.test_members import GROUP, key_of, patch
+from tests.support.stand import CALM, eventually
+
+PRIVATE = "card 4242 was declined"
+
+
+def test_status_reports_the_field_without_its_value_and_keeps_its_exit_code(stand):
+    stand.write([], policy=CALM, more=GROUP)
+    patch(stand, acme={"blocked": PRIVATE}, beta={})
+    assert stand.call("run", "--once").exit_code == 0
+    assert key_of(stand, "acme")["disabled"] is False
+    status = stand.call("status")
+    assert status.exit_code == 0
+    assert '"blocked" in secret/customers seems to stop access for acme,' in status.stdout
+    assert "`rotator member suspend customers/acme`" in status.stdout
+    assert PRIVATE not in status.output
+    (note,) = stand.document("status")["groups"][0]["notes"]
+    assert note in " ".join(status.stdout.split())
+    assert stand.call("member", "suspend", "customers/acme").exit_code == 0
+    assert stand.document("status")["groups"][0]["notes"] == []
+
+
+def test_the_daemon_logs_each_customer_once_and_raises_no_alert(stand, caplog):
+    stand.write([], policy=CALM, more=GROUP)
+    patch(stand, acme={"blocked": PRIVATE})
+    with running(stand) as daemon:
+        resynced(daemon)
+        patch(stand, beta={"blocked": True})
+        eventually(lambda: key_of(stand, "beta"), "the second version of the list is read")
+        assert not daemon.state.notes
+    first, second = (message for message in caplog.messages if "seems to stop access" in message)
+    assert "for acme, but" in first
+    assert "for beta, but" in second
+    assert PRIVATE not in caplog.text
