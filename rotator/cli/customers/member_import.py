@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import islice
@@ -15,7 +15,10 @@ from rotator.cli import exits
 from rotator.cli.base.common import ask, chosen_list, pass_session, say_where, services_for
 from rotator.cli.base.groups import FEW_CUSTOMERS
 from rotator.cli.base.options import group_option
-from rotator.cli.customers.customer_list import CustomerList, Mistake, WrongList, read_customers
+from rotator.cli.customers.customer_list import CustomerList, Layout, read_customers
+from rotator.cli.customers.list_columns import MAPPABLE
+from rotator.cli.customers.list_ids import resolve_ids
+from rotator.cli.customers.list_input import Mistake, WrongList, column_name, read_limited
 from rotator.cli.customers.member_change import save
 from rotator.cli.output import counted, say, warn
 from rotator.cli.root import Session
@@ -25,52 +28,104 @@ from rotator.core.customers.member import SETTINGS, Member
 from rotator.core.customers.roster import Followed, Roster
 from rotator.core.money.near_limit import refusal
 from rotator.core.target import Access, Target
-from rotator.core.words import few, limit_of, similar
+from rotator.core.words import few, limit_of, quoted, similar
 from rotator.engine.context import Context
 from rotator.engine.customers.members import WrongSettings
 from rotator.engine.customers.rosters import who_waits
 from rotator.engine.observing.watch import look_at
 from rotator.errors import ServiceError
 
-_LARGEST = 64 * 1024 * 1024
+_STDIN = Path("-")
 _MOST = 20
 """So many mistakes of a file, or changes, are shown one by one."""
 
 
+def _parse_mappings(_: click.Context, __: click.Parameter, values: Sequence[str]) -> dict[str, str]:
+    mappings: dict[str, str] = {}
+    for value in values:
+        title, _equals, name = map(column_name, value.rpartition("="))
+        if not title or name not in MAPPABLE:
+            raise click.BadParameter(f"must be TITLE=NAME, with a NAME of {', '.join(MAPPABLE)}")
+        if mappings.setdefault(title, name) != name:
+            raise click.BadParameter(f"the column {quoted(title)} is mapped twice")
+    return mappings
+
+
 @click.command("import", short_help="Add and change customers from a CSV file.")
-@click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
+@click.argument(
+    "file", type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
+)
 @click.option("--dry-run", is_flag=True, help="Only say what would change.")
+@click.option(
+    "--map-column",
+    metavar="TITLE=NAME",
+    multiple=True,
+    callback=_parse_mappings,
+    help="Read a column as member or a setting; or, if it holds true and false, as active or suspended.",
+)
+@click.option("--ignore-column", metavar="TITLE", multiple=True, help="Skip a column.")
+@click.option("--ignore-row", metavar="ID", multiple=True, help="Skip a row, such as Total.")
+@click.option(
+    "--match-ids",
+    is_flag=True,
+    help="Match ids to existing customers regardless of leading zeros and case.",
+)
+@click.option(
+    "--new-member",
+    metavar="ID",
+    multiple=True,
+    help="Add a customer whose row looks like a sum or like an existing customer.",
+)
 @group_option
 @pass_session
-def import_(session: Session, *, file: Path, dry_run: bool, group: str | None) -> int:
+def import_(
+    session: Session,
+    *,
+    file: Path,
+    dry_run: bool,
+    map_column: Mapping[str, str],
+    ignore_column: Sequence[str],
+    ignore_row: Sequence[str],
+    match_ids: bool,
+    new_member: Sequence[str],
+    group: str | None,
+) -> int:
     """Add and change many customers at once, from a CSV file as spreadsheets save it.
 
     The first row names the columns: member, and any of state, plan, limit, limit_reset and policy.
     An empty cell leaves the setting as it is. With one mistake in the file nothing is changed.
-    Customers who are not in the file stay as they are.
+    Customers who are not in the file stay as they are. If FILE is -, standard input is read.
+
+    Other columns are ignored, unless they seem to restrict spending or access: then the import
+    stops until you map or ignore them. Options that take a title or an id can be repeated.
 
     \b
     Examples:
       rotator member import customers.csv --dry-run
+      rotator member import customers.csv --map-column budget=limit --ignore-row Total
     """
+    if both := map_column.keys() & set(map(column_name, ignore_column)):
+        raise click.UsageError(f"the column {quoted(min(both))} is both mapped and ignored")
     config = session.config()
-    groups, listed = chosen_list(config, group), _customers_in(file)
+    groups = chosen_list(config, group)
+    listed = _customers_in(file, Layout(map_column, ignore_column, ignore_row))
     chosen = groups[0]
-    settings, mistakes = {name: row.settings for name, row in listed.rows.items()}, listed.mistakes
     if not dry_run:
         say_where(config)
     with services_for(config, "status" if dry_run else "member") as services:
         context = services.context()
         services.groups.follow(context)
         known = services.groups.roster(chosen)
-        mistakes += tuple(_days_gone_by(listed, known, context.clock.now()))
+        listed = resolve_ids(listed, known.members, match_ids=match_ids, new=new_member)
+        settings = {name: row.settings for name, row in listed.rows.items()}
+        mistakes = (*listed.mistakes, *_days_gone_by(listed, known, context.clock.now()))
         try:
             foreseen = services.groups.foresee(context, chosen, settings)
         except WrongSettings as wrong:
             mistakes += tuple(_mistakes_in(listed, wrong))
         if mistakes:
             raise _refused(file, mistakes)
-        alike = _misspelt(listed, known, foreseen.roster) | known.alike(listed.rows)
+        alike = _misspelt(listed, known, foreseen.roster, confirmed=new_member)
         _tell_changes(context, chosen, listed, known, foreseen, alike, in_full=dry_run)
         if dry_run:
             return exits.DONE
@@ -107,27 +162,26 @@ def _days_gone_by(listed: CustomerList, known: Roster, now: datetime) -> Iterato
                     yield Mistake(row.line, f"{day:%Y-%m-%d} has passed: write what counts now")
 
 
-def _misspelt(listed: CustomerList, before: Roster, after: Roster) -> dict[str, str]:
+def _misspelt(
+    listed: CustomerList, before: Roster, after: Roster, confirmed: Collection[str]
+) -> dict[str, str]:
     """Return whom a list may mean that adds a customer only to stop them."""
     absent = before.members.keys() - listed.rows.keys()
-    new = (name for name in listed.rows if name not in before.members)
+    new = (name for name in listed.rows if name not in before.members and name not in confirmed)
     off = (name for name in new if after.members[name].access is not Access.ACTIVE)
     return {name: meant for name in islice(off, _MOST) if (meant := similar(name, absent, 0.8))}
 
 
-def _customers_in(file: Path) -> CustomerList:
+def _customers_in(file: Path, layout: Layout) -> CustomerList:
     """Return the customers in a file.
 
     Raises:
         click.UsageError: it has none.
     """
-    with file.open("rb") as opened:
-        data = opened.read(_LARGEST + 1)
-    if len(data) > _LARGEST:
-        told = "the file is larger than 64 MiB: is it a list of customers?"
-        raise _refused(file, [Mistake(0, told)])
     try:
-        return read_customers(data)
+        with click.open_file(file, "rb") as stream:
+            data = read_limited(stream, 0 if file == _STDIN else file.stat().st_size)
+        return read_customers(data, layout)
     except WrongList as wrong:
         raise _refused(file, wrong.mistakes) from None
 
@@ -146,8 +200,9 @@ def _refused(file: Path, mistakes: Iterable[Mistake]) -> click.UsageError:
     lines: dict[str, list[int]] = {}
     for each in sorted(mistakes):
         lines.setdefault(each.told, []).append(each.line)
+    source = "standard input" if file == _STDIN else file
     told = [
-        f"{file}{f':{first}' if first else ''}: {text}"
+        f"{source}{f':{first}' if first else ''}: {text}"
         + (f" (and in {counted(len(others), 'more row')})" if others else "")
         for text, (first, *others) in lines.items()
     ]
@@ -239,6 +294,8 @@ def _tell_changes(
         )
     if listed.ignored:
         say(f"ignored columns: {', '.join(listed.ignored)}")
+    if listed.ignored_lines:
+        say(f"ignored lines: {few([*map(str, listed.ignored_lines)], _MOST)}")
 
 
 def _customers(group: Group, roster: Roster, now: datetime) -> dict[str, _Customer]:

@@ -8,7 +8,8 @@ from itertools import product
 
 import pytest
 
-from rotator.cli.customers.customer_list import CustomerList, WrongList, read_customers
+from rotator.cli.customers.customer_list import CustomerList, read_customers
+from rotator.cli.customers.list_input import WrongList
 
 ROWS = (
     ("member", "state", "Company", "limit", "limit_reset"),

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import shlex
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from click.testing import CliRunner, Result
 
+from rotator.cli.root import cli
 from rotator.core.customers.member import SETTINGS
 from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
-from tests.support.stand import CALM, Stand
+from tests.support.stand import CALM, Stand, untouched_logs
 
 
 @pytest.fixture(autouse=True)
@@ -57,10 +60,14 @@ def test_a_list_from_stripe_says_all_that_must_be_changed_at_once(stand: Stand) 
     assert refused.exit_code == 2
     told = [each.partition("customers.csv:")[2] for each in refused.output.splitlines()]
     assert [each for each in told if each] == [
-        '1: column "Status": did you mean state? Rename the column. Without it, new customers are all active',
+        (
+            '1: column "Status": did you mean state? Without it, new customers are all active. Add '
+            "`--map-column Status=state` to read the column, or `--ignore-column Status`"
+        ),
         (
             "1: no column is called member: the first row must name the columns, which are member and "
-            "any of state, plan, limit, limit_reset, policy"
+            "any of state, plan, limit, limit_reset, policy. `--map-column TITLE=member` reads the ids "
+            "from another column"
         ),
         "2: plan price_0: plan must be one of free, pro (and in 39 more rows)",
         "3: plan price_1: plan must be one of free, pro (and in 39 more rows)",
@@ -148,14 +155,78 @@ def test_what_a_list_repeats_is_not_asked_for_again(stand: Stand) -> None:
         assert ("`rotator run`" in result.stdout) is (asked > 0)
 
 
-def test_a_new_customer_who_may_be_a_known_one_is_shown(stand: Stand) -> None:
+def stored(stand: Stand) -> dict[str, object]:
+    return dict(stand.sandbox.vault.read("customers")["data"])
+
+
+def test_a_reformatted_id_stops_the_import_until_a_flag_says_who_is_meant(stand: Stand) -> None:
     patch(stand, acme={}, **{"007": {}})
-    listed = save(stand, "member\nAcme\nbeta\n7\n")
-    shown = stand.call("member", "import", listed, "--dry-run").stdout
-    assert "Acme: new, state active, limit 20 monthly; is it acme?\n" in shown
-    assert "7: new, state active, limit 20 monthly; is it 007?\n" in shown  # as spreadsheets do
-    assert "beta: new, state active, limit 20 monthly\n" in shown
-    assert "They stay as they are\n" in shown, "no advice to end one who may be meant"
+    listed = save(stand, "member,limit\nAcme,1\nbeta,2\n7,4\n")
+    for words in ([], ["--dry-run"]):
+        refused = stand.call("member", "import", listed, *words)
+        assert refused.exit_code == 2
+        assert 'csv:2: "Acme" would be a new customer, but differs from acme' in refused.output
+        assert 'csv:4: "7" would be a new customer, but differs from 007' in refused.output
+        assert "`--match-ids`" in refused.output
+        assert "`--new-member 7`" in refused.output
+    assert stored(stand) == {"acme": {}, "007": {}}
+    result = stand.call("member", "import", listed, "--match-ids", "--new-member", "Acme")
+    assert result.exit_code == 0, result.output
+    limits = {"Acme": {"limit": 1}, "beta": {"limit": 2}, "007": {"limit": 4}}
+    assert stored(stand) == {"acme": {}, **limits}
+
+
+def test_the_flags_that_a_refusal_offers_import_the_sheet_as_it_is_meant(stand: Stand) -> None:
+    patch(stand, old={})
+    sheet = "Course,member,Max Budget,target_disabled,expires\n"
+    sheet += "math,1001,3,false,2031-01-01\nmath,1002,5,TRUE,\n,Total,8,,\n"
+    refused = stand.call("member", "import", save(stand, sheet))
+    assert refused.exit_code == 2
+    assert stored(stand) == {"old": {}}
+    flags = [
+        "--map-column 'Max Budget=limit'",
+        "--map-column target_disabled=suspended",
+        "--ignore-column expires",
+        "--ignore-row Total",
+    ]
+    assert [flag for flag in flags if f"`{flag}`" not in refused.output] == []
+    result = stand.call("member", "import", save(stand, sheet), *shlex.split(" ".join(flags)))
+    assert result.exit_code == 0, result.output
+    assert "ignored columns: Course, expires\nignored lines: 4\n" in result.stdout
+    assert stored(stand) == {
+        "old": {},
+        "1001": {"limit": 3, "state": "active"},
+        "1002": {"limit": 5, "state": "suspended"},
+    }
+
+
+@pytest.mark.parametrize(
+    ("flags", "told"),
+    [
+        ("--map-column budget", "must be TITLE=NAME"),
+        ("--map-column budget=cost", "must be TITLE=NAME"),
+        ("--map-column budget=limit --map-column Budget=plan", "is mapped twice"),
+        ("--map-column budget=limit --ignore-column Budget", "is both mapped and ignored"),
+        ("--map-column bugdet=limit", 'no column is called "bugdet"'),
+    ],
+)
+def test_a_mapping_that_cannot_apply_is_refused(stand: Stand, flags: str, told: str) -> None:
+    result = stand.call("member", "import", save(stand, "member,budget\na,5\n"), *flags.split())
+    assert result.exit_code == 2
+    assert told in result.output
+
+
+def test_standard_input_is_imported_within_the_same_limits(stand: Stand) -> None:
+    def pipe(text: str) -> Result:
+        words = ["--config", str(stand.path), "member", "import", "-"]
+        with untouched_logs():
+            return CliRunner().invoke(cli, words, input=text, env=stand.environment)
+
+    assert pipe("member,limit\nacme,5\n").exit_code == 0
+    refused = pipe("member\n" + "c\n" * 1_000_000)
+    assert refused.exit_code == 2
+    assert "standard input: the file has more than 100,000 lines" in refused.output
+    assert stored(stand) == {"acme": {"limit": 5}}
 
 
 def test_a_change_of_each_setting_is_shown(stand: Stand) -> None:

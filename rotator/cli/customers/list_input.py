@@ -1,0 +1,160 @@
+"""Input of ``member import``: reads a CSV file within the size limits, and splits it into records."""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import re
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from typing import IO, NamedTuple
+
+from rotator.core.encodings import decode_text, wide_encoding
+
+MAX_BYTES = 64 * 1024 * 1024
+MAX_LINES = 100_000
+"""Empty rows do not count, because spreadsheets sometimes save a million of them."""
+MAX_LINE_LENGTH = 128 * 1024
+MAX_CELLS = 2_000_000
+
+_CHUNK_BYTES = 64 * 1024
+"""Less than `MAX_LINE_LENGTH`, so that a line that is too long always spans several chunks."""
+
+_SEPARATORS = (",", ";", "\t")
+_FOR_EXCEL = "sep="
+"""Begins a row above the table that tells Excel the separator."""
+
+_SIGNATURE = 8
+"""Characters among which each workbook has a zero, and no CSV file."""
+
+_LINE = re.compile(r"[^\r\n]*(?:\r\n?|\n)|[^\r\n]+")
+_LINE_END = re.compile(r"[\r\n]")
+_CONTENT = re.compile(r'[^\s,;"][^\r\n]*')
+"""Matches once in each line that is not an empty row."""
+
+_SPLIT = "Split the list into several files, or check that this is the right file"
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Mistake:
+    line: int
+    """Counted from 1; 0 for the whole file."""
+    told: str
+
+
+class WrongList(ValueError):
+    """This is no list of customers."""
+
+    def __init__(self, mistakes: Sequence[Mistake]) -> None:
+        super().__init__("; ".join(f"{each.line}: {each.told}" for each in mistakes))
+        self.mistakes = tuple(mistakes)
+
+
+class Record(NamedTuple):
+    """A non-empty row of a CSV file, and the line on which it begins."""
+
+    line: int
+    cells: list[str]
+
+
+def read_limited(stream: IO[bytes], size: int = 0) -> bytes:
+    """Read a file or a pipe, and stop as soon as it exceeds a size limit.
+
+    Args:
+        size: in bytes, if known in advance.
+
+    Raises:
+        WrongList: the input is too large, or is a workbook.
+    """
+    _check_size(size)
+    chunk = stream.read(_CHUNK_BYTES)
+    if "\0" in decode_text(chunk)[:_SIGNATURE]:
+        raise _not_csv()
+    decoder = codecs.getincrementaldecoder(wide_encoding(chunk) or "utf-8")("replace")
+    data, lines, unfinished = bytearray(), 0, ""
+    while chunk:
+        data += chunk
+        _check_size(len(data))
+        text = unfinished + decoder.decode(chunk)
+        if len(_LINE_END.split(text, maxsplit=1)[0]) > MAX_LINE_LENGTH:
+            raise _file_error(
+                f"a line is longer than {MAX_LINE_LENGTH:,} characters. Check that this is a CSV file"
+            )
+        end = max(text.rfind("\n"), text.rfind("\r")) + 1
+        lines += len(_CONTENT.findall(text, 0, end))
+        unfinished = text[end:]
+        if lines + bool(_CONTENT.search(unfinished)) > MAX_LINES:
+            raise _file_error(f"the file has more than {MAX_LINES:,} lines. {_SPLIT}")
+        chunk = stream.read(_CHUNK_BYTES)
+    return bytes(data)
+
+
+def _check_size(size: int) -> None:
+    if size > MAX_BYTES:
+        raise _file_error(f"the file is larger than {MAX_BYTES // 2**20} MiB. {_SPLIT}")
+
+
+def _file_error(message: str) -> WrongList:
+    return WrongList([Mistake(0, message)])
+
+
+def _not_csv() -> WrongList:
+    return _file_error(
+        "this is not a CSV file: open it in a spreadsheet program, and save it as CSV"
+    )
+
+
+def column_name(title: str) -> str:
+    """Return a column's title in the spelling of a setting: ``Limit Reset`` is ``limit_reset``."""
+    return re.sub(r"[\s_-]+", "_", title.strip().lower())
+
+
+def read_records(data: bytes, expected: Collection[str]) -> Iterator[Record]:
+    """Yield the non-empty rows of a CSV file, beginning with the header.
+
+    Args:
+        expected: column names by which the separator is recognized.
+
+    Raises:
+        WrongList: the file is not valid CSV, or has too many cells.
+    """
+    text = decode_text(data)
+    if "\0" in text[:_SIGNATURE]:
+        raise _not_csv()
+    separator, cell_count = _detect_separator(text, expected), 0
+    rows = csv.reader(_lines(text), delimiter=separator, skipinitialspace=True, strict=True)
+    while True:
+        line = rows.line_num + 1
+        try:
+            cells = [cell.strip() for cell in next(rows)]
+        except StopIteration:
+            return
+        except csv.Error as error:
+            told = f"cannot be read: is there a quotation mark too few or too many? ({error})"
+            raise WrongList([Mistake(line, told)]) from None
+        if any(cells) and not cells[0].startswith(_FOR_EXCEL):
+            cell_count += len(cells)
+            if cell_count > MAX_CELLS:
+                raise _file_error(
+                    f"the file has more than {MAX_CELLS:,} cells. Delete the columns that rotator "
+                    "does not need, or split the list into several files"
+                )
+            yield Record(line, cells)
+
+
+def _lines(text: str) -> Iterator[str]:
+    # `StringIO` would copy the text at four bytes per character.
+    return (line[0] for line in _LINE.finditer(text))
+
+
+def _detect_separator(text: str, expected: Collection[str]) -> str:
+    for line in _lines(text):
+        if re.search(r"\w", line) and not line.startswith(_FOR_EXCEL):
+            known = {
+                mark: sum(
+                    column_name(title.strip('" \r\n')) in expected for title in line.split(mark)
+                )
+                for mark in _SEPARATORS
+            }
+            return max(known, key=lambda mark: (known[mark], line.count(mark)))
+    return _SEPARATORS[0]

@@ -1,0 +1,84 @@
+"""A column that restricts spending or access is read or refused, and never ignored silently."""
+
+from __future__ import annotations
+
+import pytest
+
+from rotator.cli.customers.customer_list import Layout, read_customers
+from tests.integration.cli.test_customer_list import mistakes
+
+
+@pytest.mark.parametrize(
+    ("title", "cell", "advice"),
+    [
+        *((title, "5", "=limit") for title in (
+            "budget", "Total Budget", "maxBudget", "maxbudget", "Spending cap", "QUOTA", "Credits", "USD",
+            "Max. spend ($)", "Allowance", "amount", "Guthaben", "Orçamento",
+        )),
+        ("budget", "five euros", "=limit"),
+        *((title, "TRUE", "=suspended") for title in (
+            "target_disabled", "Blocked?", "isBanned", "inactive", "not active", "Cancelled", "gesperrt",
+        )),
+        ("disabled", "false", "=suspended"),
+        *((title, "no", "=active") for title in ("enabled", "is_active", "API access", "not blocked")),
+        *((title, "2027-01-31", "active until") for title in (
+            "expires", "expires_at", "Expiry date", "Valid until", "End date", "trial_end",
+        )),
+        ("Status", "cancelled", "suspended or ended in the column state"),
+        ("Status", "enrolled", "suspended or ended in the column state"),
+        ("Subscription", "Paused", "suspended or ended in the column state"),
+        ("deleted_at", "2026-01-31", "suspended or ended in the column state"),
+        ("period", "Daily", "=limit_reset"),
+        ("Tier", "pro", "=plan"),
+    ],
+)  # fmt: skip
+def test_a_column_about_money_or_access_is_refused_unless_ignored(title, cell, advice):
+    text = f"member,{title}\nacme,{cell}\n"
+    (message,) = mistakes(text)
+    assert message.startswith(f'1: column "{title}" seems to set')
+    assert advice in message
+    assert "--ignore-column" in message
+    listed = read_customers(text.encode(), Layout(ignored_columns=[title.lower()]))
+    assert (listed.mistakes, listed.ignored) == ((), (title,))
+
+
+@pytest.mark.parametrize(
+    ("title", "cell"), [("daily cap", "1"), ("Status", "cancelled"), ("currency", "EUR")]
+)
+def test_a_second_column_for_a_setting_is_refused_without_an_offer_to_map_it(title, cell):
+    (message,) = mistakes(f"member,limit,state,{title}\nacme,5,active,{cell}\n")
+    assert "--ignore-column" in message
+    assert "--map-column" not in message
+
+
+@pytest.mark.parametrize(
+    ("title", "cell"),
+    [
+        ("email", "a@example.org"), ("name", "Max"), ("course", "Budgeting 101"), ("notes", "blocked in May"),
+        ("Budget owner", "Ann 2"), ("cost center", "4711"), ("Credit card", "4242"), ("Credit hours", "3"),
+        ("Last active", "2026-01-31"), ("Active since", "2026-01-31"), ("newsletter_enabled", "false"),
+        ("Capital", "1"), ("Quotation", "17"), ("Block", "3"), ("period", "3"), ("Total Spend", "240.00"),
+        ("currency", "USD"), ("Status", "enrolled"), ("budget", ""),
+    ],
+)  # fmt: skip
+def test_a_harmless_column_needs_no_flag(title, cell):
+    assert mistakes(f"member,limit,state,{title}\nacme,5,active,{cell}\n") == []
+
+
+@pytest.mark.parametrize(
+    ("name", "states"),
+    [("suspended", ["suspended", "active", None]), ("active", ["active", "suspended", None])],
+)
+def test_a_column_of_booleans_can_decide_the_state(name, states):
+    layout = Layout({"Student ID": "member", "flag": name})
+    listed = read_customers(b"Student ID;flag\na;Yes\nb;0\nc;\nd;maybe\n", layout)
+    assert [listed.rows[member].settings.get("state") for member in "abc"] == states
+    assert [mistake.line for mistake in listed.mistakes] == [5]
+
+
+def test_a_mapped_column_cannot_compete_with_the_setting_unless_that_is_ignored():
+    text = b"member,state,blocked\nacme,Texas,yes\n"
+    listed = read_customers(text, Layout({"blocked": "suspended"}))
+    assert listed.mistakes[0].told == "two columns are called state"
+    listed = read_customers(text, Layout({"blocked": "suspended"}, ["state"]))
+    assert (listed.mistakes, listed.rows["acme"].settings) == ((), {"state": "suspended"})
