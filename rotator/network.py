@@ -16,6 +16,7 @@ import time
 from base64 import b64encode
 from collections.abc import Iterable
 from contextlib import suppress
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from functools import cached_property
@@ -40,8 +41,20 @@ _SEARCHED = 16 * LONGEST
 _UNKNOWN_AUTHORITY = {18, 19, 20, 21}
 """OpenSSL's codes for a certificate that nobody signed whom we trust."""
 
+_OTHER_NAME = {62, 64}
+"""OpenSSL's codes for a certificate of another host name or IP address."""
+
 HEAD_START = 0.3
 """Seconds for which an address of a name may be silent before the next one is tried as well."""
+
+TRY_LAST: ContextVar[tuple[str, ...]] = ContextVar("try_last", default=())
+"""IP addresses that `connect` tries after all others of a name, in this order.
+
+A cluster's name can have an address for each node, and a sealed node still accepts connections.
+"""
+
+_HASHED_NAME = re.compile(r"[0-9a-f]{8}\.\d+")
+"""The name under which OpenSSL looks for a certificate in a directory."""
 
 
 def connect(
@@ -61,6 +74,8 @@ def connect(
         left = socket.getaddrinfo(address[0].strip("[]"), address[1], type=socket.SOCK_STREAM)
     except UnicodeError:  # a part of the name is empty or too long
         raise socket.gaierror(socket.EAI_NONAME, "not a host name") from None
+    rank = {host: position for position, host in enumerate(TRY_LAST.get())}
+    left.sort(key=lambda entry: rank.get(str(entry[4][0]), -1))
     tried: list[socket.socket] = []
     failure = OSError("the name has no address")
     try:
@@ -160,7 +175,7 @@ def tls_context(authorities: Path | None) -> ssl.SSLContext:
     that ``SSLKEYLOGFILE`` names.
 
     Args:
-        authorities: PEM file, or directory of hashed PEM files; None for this machine's.
+        authorities: PEM file, or directory of PEM files; None for this machine's.
 
     Raises:
         OSError: they cannot be read.
@@ -170,6 +185,11 @@ def tls_context(authorities: Path | None) -> ssl.SSLContext:
         context.load_default_certs()
     elif authorities.is_dir():
         context.load_verify_locations(capath=authorities)
+        if not any(_HASHED_NAME.fullmatch(file.name) for file in authorities.iterdir()):
+            # As for VAULT_CAPATH, whose files can have any name.
+            for file in filter(Path.is_file, authorities.rglob("*")):
+                with suppress(ssl.SSLError):  # not a certificate
+                    context.load_verify_locations(cafile=file)
     else:
         context.load_verify_locations(cafile=authorities)
     return context
@@ -255,6 +275,8 @@ def why(error: BaseException, seconds: float, where: str, table: str = "") -> st
             if cause.verify_code in _UNKNOWN_AUTHORITY:
                 to_do = "install its authority, such as your company's, on this machine (ca-certificates)"
                 to_do += f", or set {table}.ca_cert" if table else ""
+            elif cause.verify_code in _OTHER_NAME and table == "vault":
+                to_do = "correct that address, or set vault.tls_server_name to the name in the certificate"
         elif isinstance(cause, socket.gaierror):
             told = f"{where}: the host name cannot be resolved"
         elif isinstance(cause, ssl.SSLError) and cause.reason:

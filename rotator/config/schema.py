@@ -259,7 +259,7 @@ class OpenRouterConfig(Table):
     proxy: Proxy | None = None
     """The URL of an HTTP proxy. If it wants a password, a reference to `http://USER:PASSWORD@HOST:PORT`."""
     ca_cert: File | None = None
-    """A PEM file with the only certificate authorities to trust, instead of this machine's."""
+    """A PEM file, or a directory of them, with the only certificate authorities to trust, instead of this machine's."""
     insecure: StrictBool = False
     """Allows `http://` to other machines. Certificates are always checked."""
 
@@ -281,6 +281,8 @@ class VaultConfig(Table):
     """A PEM file with a client certificate."""
     client_key: File | None = None
     """Its key, if that is in another file."""
+    tls_server_name: Text | None = None
+    """The name in Vault's certificate, if that is not the host of `address`. It is also sent as SNI."""
     insecure: StrictBool = False
     timeout: Positive = timedelta(seconds=30)
     auth: Annotated[Auth, Field(discriminator="method")]

@@ -37,7 +37,7 @@ def vault_login(config: Config, references: References) -> Login:
     match auth:
         case TokenAuth():
             token = references.reader(auth.token, "vault.auth.token")
-            return TokenLogin(token, references.stamp(auth.token))
+            return TokenLogin(token, references.stamp(auth.token), token_advice(auth.token))
         case AppRoleAuth():
             return _approle(auth, references, config.vault.namespace)
         case KubernetesAuth() | JwtAuth():
@@ -47,6 +47,22 @@ def vault_login(config: Config, references: References) -> Login:
             return CertLogin(auth.role, auth.mount)
         case _:
             assert_never(auth)
+
+
+def token_advice(source: SecretSource) -> str:
+    """Return what to do about a rejected Vault token. rotator reads no other source than this one."""
+    if source.file is not None and source.file.name == ".vault-token":
+        return (
+            f"rotator reads the token from {source.file}: run `vault login` (or `bao login`) again. "
+            "A service needs its own login: docs/security.md#a-login-for-rotator"
+        )
+    if source.file is not None:
+        step = f"write a valid token to {source.file}"
+    elif source.env is not None:
+        step = f"set {source.env} to a valid token, and start rotator again"
+    else:
+        step = f"store a valid token in the systemd {source}, and restart the service"
+    return f"{step}. A token that was created without `-orphan` expires with its parent token"
 
 
 def _approle(auth: AppRoleAuth, references: References, namespace: str | None) -> AppRoleLogin:

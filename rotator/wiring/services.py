@@ -293,6 +293,7 @@ def connect(
             ca_cert=config.vault.ca_cert,
             client_cert=config.vault.client_cert,
             client_key=config.vault.client_key,
+            tls_server_name=config.vault.tls_server_name,
             proxy=partial(proxy_url, config.vault.proxy, own, "vault.proxy"),
             timeout=config.vault.timeout,
         ),

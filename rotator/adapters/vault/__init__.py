@@ -1,13 +1,14 @@
 """HashiCorp Vault (or OpenBao) through hvac: the secrets that consumers read, and our ledger.
 
 `connection` sends one call, `login` and `token` provide its token, `client` puts both together,
-`kv` is the two ports, and `search` finds secrets.
+`consistency` retries stale reads, `kv` is the two ports, and `search` finds secrets.
 """
 
 from __future__ import annotations
 
 from rotator.adapters.vault.client import MountedPath, VaultClient, VaultHealth
 from rotator.adapters.vault.connection import VaultSettings
+from rotator.adapters.vault.errors import kv1_advice
 from rotator.adapters.vault.kv import VaultLedgerStore, VaultSecretStore, as_meant
 from rotator.adapters.vault.search import PER_SECOND, VaultSearch
 
@@ -21,4 +22,5 @@ __all__ = [
     "VaultSecretStore",
     "VaultSettings",
     "as_meant",
+    "kv1_advice",
 ]

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Any
 
 from hvac.api import SystemBackend, auth_methods
 from hvac.utils import format_url
 
 from rotator.adapters.vault.connection import Call, Connection, VaultSettings
-from rotator.adapters.vault.errors import CHECK_ADDRESS, SERVICE, Answer, denied
-from rotator.adapters.vault.login import AppRoleLogin, Login, lifetime
+from rotator.adapters.vault.consistency import ReadConsistency
+from rotator.adapters.vault.errors import CHECK_ADDRESS, SERVICE, Answer, denied, kv1_advice
+from rotator.adapters.vault.login import AppRoleLogin, Login, TokenLogin, lifetime
 from rotator.adapters.vault.token import Held, VaultToken
 from rotator.errors import Refused, ServiceError, Transient, Unauthorised
 from rotator.network import clean
@@ -21,6 +23,11 @@ from rotator.ports import Clock
 
 ASSUMED_FOR = 300.0
 """Seconds for which the first part of a path counts as its mount because Vault would not say."""
+
+_CHECK_ROLE = (
+    "the token comes from rotator's own login: check that the role in vault.auth grants the policy "
+    "that `rotator vault-policy` prints, and that its `token_bound_cidrs` include this machine"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,11 +50,16 @@ class MountedPath:
 
 @dataclass(frozen=True, slots=True)
 class VaultHealth:
-    """What a server says of itself without being asked for a token."""
+    """What a server says of itself without being asked for a token.
+
+    Attributes:
+        skipped_node: whether the same address first led to a sealed or uninitialised node.
+    """
 
     sealed: bool
     standby: bool
     version: str
+    skipped_node: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +107,9 @@ class VaultClient:
         Raises:
             ConfigurationError: an unusable address, certificate or key.
         """
-        self._connection = Connection(settings, threads, patience)
+        patience = patience or Patience()
+        self._connection = Connection(settings, threads, clock, patience)
+        self.consistency = ReadConsistency(clock, patience, self._connection.reconnect)
         self._token = VaultToken(login, self._connection, clock)
         self._login = login
         self._clock = clock
@@ -115,6 +129,10 @@ class VaultClient:
         """
         self._token.current()
 
+    def attempts(self) -> Iterator[int]:
+        """Count the attempts of a write that unavailable nodes reject."""
+        return self._connection.attempts()
+
     def call(
         self,
         operation: str,
@@ -127,7 +145,7 @@ class VaultClient:
         """Send one call with our token, and return Vault's answer.
 
         A 403 is a definite no, so after one the call is repeated once if there is another
-        token. Nothing else is ever repeated.
+        token. Otherwise only reads are repeated, as `Connection.send` describes.
 
         Args:
             operation: what is asked, in a few words, for messages.
@@ -140,37 +158,68 @@ class VaultClient:
             Refused: a definite no; also if the token is valid and its policies do not allow this.
             Transient, OutcomeUnknown: as `Connection.send`.
         """
-        held = self._token.current()
-        for last in (False, True):
+
+        def send(held: Held) -> Answer | None:
             try:
-                return self._connection.send(
+                answer = self._connection.send(
                     operation, call, held.grant.token, changes=changes, absent=absent
                 )
             except Unauthorised:
-                pass  # a dead token and a missing right look the same
+                return None  # an invalid token and a missing capability look the same
+            held.accepted.set()
+            return answer
+
+        held = self._token.current()
+        for last in (False, True):
+            is_new = not held.accepted.is_set() and not isinstance(self._login, TokenLogin)
+            answer = send(held)
+            if answer is None and is_new and self._await_replication(operation, held):
+                answer = send(held)
+            if answer is not None:
+                return answer
             another = None if last else self._token.replace(held)
             if another is None:
                 break
             held = another
         raise self._denied(operation, held, needs)
 
-    def _denied(self, operation: str, held: Held, needs: str) -> Unauthorised | Refused | Transient:
-        """Ask what a 403 means: the token is dead, or it lacks a right."""
+    def _await_replication(self, operation: str, held: Held) -> bool:
+        """Wait until the node knows a token from our own login, and return whether it does.
+
+        A lagging standby rejects a token that the active node has just issued.
+        """
+        if held.grant.uses:
+            return False  # each lookup would spend one of them
+        retries = self.consistency.retries()
+        try:
+            while not (valid := self._is_valid(operation, held)) and next(retries, False):
+                pass
+        except ServiceError:
+            return False
+        held.accepted.set()
+        return valid
+
+    def _is_valid(self, operation: str, held: Held) -> bool:
         try:
             self._connection.send(
                 operation, lambda via: auth_methods.Token(via).lookup_self(), held.grant.token
             )
         except Unauthorised:
-            detail = "Vault refuses the token (expired, revoked, or without lookup-self)\n"
-            detail += (
-                "put a valid one in its place: VAULT_TOKEN wins over `vault login`, and one that "
-            )
-            detail += "was made without `-orphan` ends with its maker's login"
-            return Unauthorised(SERVICE, operation, detail, status=403)
+            return False
+        return True
+
+    def _denied(self, operation: str, held: Held, needs: str) -> Unauthorised | Refused | Transient:
+        """Ask what a 403 means: the token is dead, or it lacks a right."""
+        try:
+            valid = self._is_valid(operation, held)
         except ServiceError:
             detail = "permission denied, and Vault cannot say now whether the token is valid"
             return Transient(SERVICE, operation, detail, status=403)
-        return Refused(SERVICE, operation, denied(needs), status=403)
+        if valid:
+            return Refused(SERVICE, operation, denied(needs), status=403)
+        advice = self._login.advice if isinstance(self._login, TokenLogin) else _CHECK_ROLE
+        detail = f"Vault refuses the token (expired, revoked, or without lookup-self)\n{advice}"
+        return Unauthorised(SERVICE, operation, detail, status=403)
 
     def locate(self, path: str) -> MountedPath:
         """Return where a path's mount ends; Vault is asked once for each mount.
@@ -228,8 +277,7 @@ class VaultClient:
             raise Refused(SERVICE, operation, f"mount {mount} is not a KV engine")
         if not isinstance(options, dict) or options.get("version") != "2":
             detail = (
-                f"mount {mount} is KV version 1, and rotator needs version 2\n"
-                f"convert it: `vault kv enable-versioning {mount}`"
+                f"mount {mount} is KV version 1, and rotator needs version 2\n{kv1_advice(mount)}"
             )
             raise Refused(SERVICE, operation, detail)
         return mount
@@ -242,7 +290,31 @@ class VaultClient:
             Refused: redirected.
         """
         operation = "check health"
-        said = self._connection.send(
+        skipped = False
+        for _ in self._connection.attempts():
+            said = self._health(operation)
+            if said.get("sealed") is not True and said.get("initialized") is not False:
+                break
+            self._connection.reconnect()
+            skipped = True
+        if said.get("initialized") is not True:
+            # `vault operator init` on a new node of an existing cluster would create a second cluster.
+            detail = (
+                "it is not initialised\nif this node belongs to an existing cluster, join it with "
+                "`vault operator raft join`; run `vault operator init` only for a new, empty Vault"
+            )
+            if "initialized" not in said:
+                detail = f"the answer is not Vault's\n{CHECK_ADDRESS}"
+            raise Transient(SERVICE, operation, detail)
+        return VaultHealth(
+            sealed=said.get("sealed") is True,
+            standby=said.get("standby") is True,
+            version=clean(str(said.get("version"))),
+            skipped_node=skipped and said.get("sealed") is not True,
+        )
+
+    def _health(self, operation: str) -> Mapping[str, Any]:
+        return self._connection.send(
             operation,
             lambda via: SystemBackend(via).read_health_status(
                 method="GET",
@@ -252,17 +324,8 @@ class VaultClient:
                 sealed_code=200,
                 uninit_code=200,
             ),
+            root_namespace=True,
         ).document
-        if said.get("initialized") is not True:
-            detail = "it is not initialised\ninitialise it with `vault operator init`"
-            if "initialized" not in said:
-                detail = f"the answer is not Vault's\n{CHECK_ADDRESS}"
-            raise Transient(SERVICE, operation, detail)
-        return VaultHealth(
-            sealed=said.get("sealed") is True,
-            standby=said.get("standby") is True,
-            version=clean(str(said.get("version"))),
-        )
 
     def token(self) -> TokenFacts:
         """Ask what Vault knows of our own token.

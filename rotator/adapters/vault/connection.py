@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import ssl
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -23,14 +23,27 @@ from hvac.adapters import RawAdapter
 from hvac.exceptions import VaultError
 from urllib3.exceptions import HTTPError
 
-from rotator.adapters.vault.errors import SERVICE, Answer, Reply, read_answer, unclear
+from rotator.adapters.vault.errors import (
+    SERVICE,
+    Answer,
+    Reply,
+    is_node_unavailable,
+    read_answer,
+    unclear,
+)
 from rotator.errors import ConfigurationError, ServiceError
-from rotator.network import TimedResponse, WayOut, why
+from rotator.network import TRY_LAST, TimedResponse, WayOut, why
 from rotator.patience import Patience
+from rotator.ports import Clock
 from rotator.secret import Secret
 
 LONGEST_ANSWER = 4 * 1024 * 1024
-"""Bytes; a KV secret has at most 1 MiB, which is raft's limit, and more as JSON."""
+"""Bytes. With Raft's default limit a KV secret has at most 1 MiB, and more as JSON."""
+
+MAX_ATTEMPTS = 5
+"""Connections on which a request is tried while the nodes behind them cannot serve it."""
+
+_MAX_AVOIDED = 16
 
 Call = Callable[[RawAdapter], Reply]
 """One call, given what sends it: ``lambda vault: KvV2(vault).read_secret_version(…)``."""
@@ -46,10 +59,12 @@ class VaultSettings:
         address: base URL (``https://vault.example.com:8200``), with a path if a proxy adds one. The
             configuration has checked it.
         namespace: Vault Enterprise or OpenBao namespace, sent with every call.
-        ca_cert: PEM file, or directory of hashed PEM files, of the only authorities to trust;
+        ca_cert: PEM file, or directory of PEM files, of the only authorities to trust;
             None for those that this machine trusts.
         client_cert: PEM file of the certificate for mutual TLS.
         client_key: PEM file of its key, unencrypted; None if it is in `client_cert`.
+        tls_server_name: the name to send as SNI and to expect in the server's certificate; None for
+            the host of `address`.
         proxy: returns the URL of an HTTP proxy, or None. Called before each call, so that a new
             password is used at once. It passes on encrypted bytes, so `address` must be https.
         timeout: how long one call may take, from connecting to the last byte of the answer.
@@ -60,6 +75,7 @@ class VaultSettings:
     ca_cert: Path | None = None
     client_cert: Path | None = None
     client_key: Path | None = None
+    tls_server_name: str | None = None
     proxy: Callable[[], str | None] = field(default=lambda: None, repr=False)
     timeout: timedelta = timedelta(seconds=30)
 
@@ -68,7 +84,7 @@ class Connection:
     """The connections to one Vault, kept open and shared by all threads."""
 
     def __init__(
-        self, settings: VaultSettings, threads: int, patience: Patience | None = None
+        self, settings: VaultSettings, threads: int, clock: Clock, patience: Patience
     ) -> None:
         """Connect nothing yet.
 
@@ -77,7 +93,10 @@ class Connection:
         """
         self._settings = settings
         self._threads = threads
-        self._patience = patience or Patience()
+        self._clock = clock
+        self._patience = patience
+        self._avoided: tuple[str, ...] = ()
+        self._cluster_down = False
         self._timeout = settings.timeout.total_seconds()
         self._files = self._written()
         self._session = self._open()
@@ -89,6 +108,24 @@ class Connection:
         """Wait only a second for each further answer."""
         self._timeout = min(self._timeout, 1.0)
 
+    def reconnect(self) -> None:
+        """Discard the connection of this thread's last request, so that the next can reach another node.
+
+        A load balancer such as a Kubernetes Service picks a node for each connection, not for each request.
+        """
+        if (connection := _call.connection) is not None:
+            connection.discarded = True
+            others = (peer for peer in self._avoided if peer != connection.peer)
+            self._avoided = (*others, connection.peer)[-_MAX_AVOIDED:]
+
+    def attempts(self) -> Iterator[int]:
+        """Count the attempts of a request that unavailable nodes reject. Together they get one timeout."""
+        deadline = self._clock.monotonic() + self._patience.for_one(self._timeout)
+        for attempt in range(MAX_ATTEMPTS):
+            yield attempt
+            if self._clock.monotonic() >= deadline:
+                return
+
     def send(
         self,
         operation: str,
@@ -97,36 +134,58 @@ class Connection:
         *,
         changes: bool = False,
         absent: bool = False,
+        root_namespace: bool = False,
     ) -> Answer:
-        """Send one call, once, and return its answer.
+        """Send a request and return its response.
+
+        If the node is unavailable, a read is repeated on a new connection. A write is sent only once.
 
         Args:
             operation: what is asked, in a few words, for messages.
             token: sent with it; None for calls that need none.
             changes: whether the call may have had its effect though its answer was lost.
             absent: whether to return Vault's 404 for a secret that does not exist or is deleted.
+            root_namespace: whether the endpoint exists only in the root namespace.
 
         Raises:
             Unauthorised: Vault refuses the token, or its policies do not allow the call.
             CheckAndSetConflict, Refused, Transient: nothing happened.
             OutcomeUnknown: `changes`, and whether it happened is not known.
         """
-        answer = self._send(operation, call, token, changes=changes, absent=absent)
+        namespace = None if root_namespace else self._settings.namespace
+        for _ in self.attempts():
+            answer = self._send(operation, call, token, namespace, changes=changes, absent=absent)
+            failed = answer if isinstance(answer, ServiceError) else None
+            unavailable = failed is not None and is_node_unavailable(failed)
+            if unavailable or (failed is not None and (failed.status or 500) >= 500):
+                self.reconnect()
+            if not unavailable or changes or self._cluster_down:
+                break
+        # While no node works, each request makes one attempt, so that an outage does not multiply the load.
+        self._cluster_down = unavailable and (self._cluster_down or not changes)
         if isinstance(answer, ServiceError):
             raise answer
         return answer
 
     def _send(
-        self, operation: str, call: Call, token: Secret | None, *, changes: bool, absent: bool
+        self,
+        operation: str,
+        call: Call,
+        token: Secret | None,
+        namespace: str | None,
+        *,
+        changes: bool,
+        absent: bool,
     ) -> Answer | ServiceError:
         """Raise nothing, so that no traceback leads to the request."""
         vault = RawAdapter(
             urlsplit(self._settings.address).path,
             token=token.reveal() if token else None,
             session=self._current(),
-            namespace=self._settings.namespace,
+            namespace=namespace,
         )
-        _call.sent = False
+        _call.sent, _call.connection = False, None
+        preference = TRY_LAST.set(self._avoided)
         _call.seconds = self._patience.for_one(self._timeout)
         try:
             with self._patience.waiting(in_vain=True):
@@ -134,6 +193,8 @@ class Connection:
         except (OSError, ValueError, HTTPException, HTTPError, VaultError) as error:
             told = why(error, _call.seconds, self._way.where, SERVICE)
             return unclear(operation, told, changes=changes and _call.sent)
+        finally:
+            TRY_LAST.reset(preference)
         return read_answer(operation, reply, self._way.where, changes=changes, absent=absent)
 
     def _current(self) -> _Session:
@@ -155,6 +216,7 @@ class Connection:
     def _open(self) -> _Session:
         self._way, parts = _way(self._settings), urlsplit(self._settings.address)
         host, port = parts.hostname or "", parts.port
+        name = self._settings.tls_server_name
         pool: urllib3.HTTPConnectionPool = _HttpPool(host, port, maxsize=self._threads)
         if self._way.proxy is not None:
             proxy = urllib3.ProxyManager(
@@ -165,9 +227,11 @@ class Connection:
                 proxy_ssl_context=self._way.tls,
             )
             proxy.pool_classes_by_scheme = {"https": _HttpsPool}
-            pool = proxy.connection_from_host(host, port, "https")
+            pool = proxy.connection_from_host(host, port, "https", {"server_hostname": name})
         elif parts.scheme == "https":
-            pool = _HttpsPool(host, port, maxsize=self._threads, ssl_context=self._way.tls)
+            pool = _HttpsPool(
+                host, port, maxsize=self._threads, ssl_context=self._way.tls, server_hostname=name
+            )
         return _Session(pool)
 
 
@@ -200,8 +264,10 @@ class _Session:
             preload_content=False,
         )
         with closing(response):
-            body = response.read(LONGEST_ANSWER, decode_content=False)
-        return Reply(response.status, response.headers, body, (headers.get("X-Vault-Token"), json))
+            body = response.read(LONGEST_ANSWER + 1, decode_content=False)
+        limit = LONGEST_ANSWER if len(body) > LONGEST_ANSWER else None
+        sent = headers.get("X-Vault-Token"), json
+        return Reply(response.status, response.headers, body, sent, limit)
 
     def close(self) -> None:
         self._pool.close()
@@ -240,9 +306,10 @@ def _identity(file: Path) -> tuple[int, int, int] | None:
 
 
 class _Call(threading.local):
-    """A thread's call: whether any of it may have reached Vault."""
+    """A thread's call: whether any of it may have reached Vault, and on which connection."""
 
     sent: bool = False
+    connection: _Http | None = None
 
 
 _call = _Call()
@@ -250,11 +317,24 @@ _call = _Call()
 
 class _Http(urllib3.connection.HTTPConnection):
     response_class = TimedResponse
+    discarded = False
+    peer = ""
+
+    @property
+    def is_connected(self) -> bool:
+        """The pool checks this before it reuses a connection, and reconnects if it is false."""
+        return not self.discarded and super().is_connected
+
+    def connect(self) -> None:
+        super().connect()
+        self.discarded = False
+        with suppress(OSError, AttributeError):  # already reset, or TLS inside a proxy's TLS
+            self.peer = self.sock.getpeername()[0]
 
     def request(self, *args: Any, **kwargs: Any) -> None:
         if self.is_closed:
             self.connect()
-        _call.sent = True
+        _call.sent, _call.connection = True, self
         super().request(*args, **kwargs)
 
 

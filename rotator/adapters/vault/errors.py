@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -27,11 +28,23 @@ from rotator.network import clean, http_date, origin
 SERVICE = "vault"
 
 _CAS_MISMATCH = "check-and-set parameter did not match the current version"
-_NOT_NOW = {412, 429, 472, 473, 501}
+_NOT_NOW = {412, 429, 472, 473, 474, 501}
 """Not caught up, too many calls, standby, not initialised: said before anything is done.
 
 A 503 (sealed, no active node) is not: it may come from a standby that had passed the call on.
 """
+
+_NODE_UNAVAILABLE = frozenset({307, 412, 472, 473, 474, 501, 503})
+"""This node cannot serve the request, but another node of the cluster may.
+
+It redirects to the active node, is behind it, is a standby or a secondary, is not initialised, is sealed,
+or has lost the active node.
+"""
+
+_NOT_VAULT = "something that is not Vault's JSON"
+
+_NO_ACTIVE_NODE = re.compile("node not active|no active Vault|node is not the leader|standby mode")
+"""A standby reports some of these with status 500."""
 
 _TOO_LARGE = re.compile("too large|exceeds allowed")
 """Vault answers with a 500, although it did nothing and never will. Consul's own words are in it, too."""
@@ -76,6 +89,7 @@ class Reply:
         headers: by any spelling of their names.
         body: not decoded yet.
         sent: the token and the document that were sent. A message must not repeat them.
+        limit: the number of bytes at which the body was cut off, or None if it is complete.
         ok: for hvac, which leaves all answers to us.
     """
 
@@ -83,6 +97,7 @@ class Reply:
     headers: Mapping[str, str]
     body: bytes
     sent: tuple[Any, Any]
+    limit: int | None = None
     ok: ClassVar[bool] = True
 
 
@@ -90,6 +105,9 @@ def read_answer(
     operation: str, reply: Reply, where: str, *, changes: bool, absent: bool
 ) -> Answer | ServiceError:
     """Return what an answer from a place means; the other arguments are those of `Connection.send`."""
+    if reply.limit is not None and reply.status == 200 and reply.body[:1] == b"{" and not changes:
+        detail = f"the response is larger than rotator's limit of {reply.limit / 2**20:g} MiB"
+        return TooLarge(SERVICE, operation, detail, status=reply.status)
     status, document = reply.status, _json_object(reply.body)
     answer = Answer(status, document or {}, http_date(reply.headers.get("Date")))
     if 200 <= status < 300 and (document is not None or (changes and status == 204)):
@@ -112,7 +130,7 @@ def read_answer(
         return answer
     if not isinstance(errors, list):  # a proxy's own page, even a JSON one, has no such list
         to_do = _NEEDS_TLS if b"HTTP request to an HTTPS server" in reply.body else CHECK_ADDRESS
-        detail = f"{where} answered {status} with something that is not Vault's JSON\n{to_do}"
+        detail = f"{where} answered {status} with {_NOT_VAULT}\n{to_do}"
         return unclear(operation, detail, changes=changes, status=status)
     told = " ".join(error for error in errors if isinstance(error, str))
     sent = tuple(_texts_in(reply.sent))
@@ -150,6 +168,26 @@ def read_answer(
     if status < 500:
         return Refused(SERVICE, operation, detail, status=status)
     return unclear(operation, detail, changes=changes, status=status)
+
+
+def is_node_unavailable(error: ServiceError) -> bool:
+    """Return whether the node responded that it cannot serve the request, while another node may."""
+    if error.status == 500:
+        return _NO_ACTIVE_NODE.search(error.detail) is not None
+    return error.status in _NODE_UNAVAILABLE and _NOT_VAULT not in error.detail
+
+
+def kv1_advice(mount: str) -> str:
+    """Return the next step for a KV version 1 engine.
+
+    The conversion command is left out on purpose: it would be copied and run.
+    """
+    return (
+        f"create a second engine with `vault secrets enable -path={shlex.quote(f'{mount}-v2')} kv-v2`, "
+        "copy the secrets with OpenRouter keys there, and point their applications at it. "
+        f"Do not convert {mount}/ in place: that cannot be undone, and every application and policy "
+        f"that uses the engine breaks until its paths are changed to {mount}/data/"
+    )
 
 
 def denied(needs: str) -> str:

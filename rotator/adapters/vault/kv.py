@@ -15,8 +15,15 @@ from hvac.api.secrets_engines import KvV2
 from hvac.utils import format_url
 
 from rotator.adapters.vault.client import MountedPath, VaultClient
-from rotator.adapters.vault.errors import SERVICE, Answer, denied
-from rotator.errors import CheckAndSetConflict, OutcomeUnknown, Refused, ServiceError, Transient
+from rotator.adapters.vault.errors import SERVICE, Answer, denied, is_node_unavailable
+from rotator.errors import (
+    CheckAndSetConflict,
+    OutcomeUnknown,
+    Refused,
+    ServiceError,
+    TooLarge,
+    Transient,
+)
 from rotator.ports import LedgerRecord, SecretMetadata, SecretVersion, Written
 from rotator.secret import Secret, SecretFields
 
@@ -29,6 +36,9 @@ class VaultSecretStore:
 
     def metadata(self, path: str) -> SecretMetadata:
         """Return the current version's number and time; see the port."""
+        return self._vault.consistency.read(path, lambda: self._fetch_metadata(path))
+
+    def _fetch_metadata(self, path: str) -> SecretMetadata:
         operation = f"read metadata of {path}"
         place = self._vault.locate(path)
         answer = self._vault.call(
@@ -132,6 +142,7 @@ class VaultLedgerStore:
             needs=f"delete on {place.metadata}",
             changes=True,
         )
+        self._vault.consistency.record(f"{self._prefix}/{name}", 0)
 
 
 def as_meant(vault: VaultClient, path: str) -> str:
@@ -174,6 +185,19 @@ def names_in(vault: VaultClient, inside: MountedPath) -> tuple[str, ...]:
 
 
 def _read(vault: VaultClient, path: str, version: int | None) -> LedgerRecord:
+    try:
+        return vault.consistency.read(path, lambda: _fetch(vault, path, version), version)
+    except TooLarge as error:
+        if error.status != 200:  # Vault's own limit
+            raise
+        which = "the current version" if version is None else f"version {version}"
+        detail = f"{which} of the secret is too large: {error.detail}"
+        if version is None:
+            detail += "\nmove its large fields to another secret, and write a version without them"
+        raise TooLarge(SERVICE, error.operation, detail, status=error.status) from None
+
+
+def _fetch(vault: VaultClient, path: str, version: int | None) -> LedgerRecord:
     operation = f"read {path}"
     place = vault.locate(path)
     answer = vault.call(
@@ -201,54 +225,74 @@ def _read(vault: VaultClient, path: str, version: int | None) -> LedgerRecord:
 
 
 def _write(vault: VaultClient, path: str, data: Mapping[str, Any], cas: int) -> Written:
-    operation = f"write {path}"
-    document = _json_copy(operation, data)
-    place = vault.locate(path)
-    try:
-        answer = vault.call(
-            operation,
-            lambda via: KvV2(via).create_or_update_secret(
-                place.rest, secret=document, cas=cas, mount_point=place.mount
-            ),
-            needs=f"{'update' if cas else 'create'} on {place.data}",
-            changes=True,
-        )
-    except OutcomeUnknown as error:
-        lost = error
-    else:
-        created = _instant(answer.data.get("created_time"))
-        if answer.data.get("version") == cas + 1 and created is not None:
-            # A proxy may remove the Date; the time of the write is Vault's clock as well.
-            now, ends = answer.date, _instant(answer.data.get("deletion_time"))
-            return Written(cas + 1, created, now or created.replace(microsecond=0), ends)
-        lost = OutcomeUnknown(SERVICE, operation, "the answer does not say that it was written")
-    settled = _settled(vault, path, document, cas, lost)
-    if isinstance(settled, ServiceError):
-        raise settled
-    return settled
+    """Write by check-and-set. If the node is unavailable, read, and then repeat the write on another node.
+
+    Every attempt has the same `cas`, so at most one of them takes effect.
+    """
+    document = _json_copy(f"write {path}", data)
+    vault.locate(path)  # a failure here is not a failed write
+    lost: OutcomeUnknown | None = None  # an attempt that may have taken effect, or still may
+    for _ in vault.attempts():
+        try:
+            return _send_write(vault, path, document, cas)
+        except ServiceError as error:
+            failure = error
+        if isinstance(failure, CheckAndSetConflict):
+            vault.consistency.record_conflict(path, cas)
+        lost = failure if isinstance(failure, OutcomeUnknown) else lost
+        if lost is None and not is_node_unavailable(failure):
+            break
+        current, outcome = _read_outcome(vault, path, document, cas)
+        # If no attempt can have taken effect, an identical version is another writer's.
+        if lost is not None and isinstance(outcome, Written):
+            return outcome
+        if lost is not None and isinstance(outcome, CheckAndSetConflict):
+            raise outcome
+        if current != cas or not is_node_unavailable(failure):
+            break
+    raise lost or failure
 
 
-def _settled(
-    vault: VaultClient, path: str, document: Mapping[str, Any], cas: int, lost: OutcomeUnknown
-) -> Written | ServiceError:
-    """Find out by reading what became of a write whose answer was lost.
+def _send_write(vault: VaultClient, path: str, document: dict[str, Any], cas: int) -> Written:
+    operation, place = f"write {path}", vault.locate(path)
+    answer = vault.call(
+        operation,
+        lambda via: KvV2(via).create_or_update_secret(
+            place.rest, secret=document, cas=cas, mount_point=place.mount
+        ),
+        needs=f"{'update' if cas else 'create'} on {place.data}",
+        changes=True,
+    )
+    created = _instant(answer.data.get("created_time"))
+    if answer.data.get("version") != cas + 1 or created is None:
+        raise OutcomeUnknown(SERVICE, operation, "the answer does not say that it was written")
+    vault.consistency.record(path, cas + 1)
+    # A proxy may remove the Date; the time of the write is Vault's clock as well.
+    now, ends = answer.date, _instant(answer.data.get("deletion_time"))
+    return Written(cas + 1, created, now or created.replace(microsecond=0), ends)
+
+
+def _read_outcome(
+    vault: VaultClient, path: str, document: Mapping[str, Any], cas: int
+) -> tuple[int | None, Written | CheckAndSetConflict | None]:
+    """Read what became of an unconfirmed write. Return the current version and the outcome, if known.
 
     Exactly one writer made version ``cas + 1``. As long as there is none, the write may still
     arrive.
     """
     try:
-        found = _read(vault, path, None)
+        current = found = _read(vault, path, None)
         if found.version > cas + 1:
             found = _read(vault, path, cas + 1)
     except ServiceError:
-        return lost
+        return None, None
     if found.version != cas + 1 or found.document is None or found.created_time is None:
-        return lost
+        return current.version, None
     if same_json(found.document, document):
-        return Written(found.version, found.created_time, found.vault_time, found.deletion_time)
-    return CheckAndSetConflict(
-        SERVICE, lost.operation, "the answer was lost, and another writer made this version"
-    )
+        written = Written(found.version, found.created_time, found.vault_time, found.deletion_time)
+        return current.version, written
+    detail = "the answer was lost, and another writer made this version"
+    return current.version, CheckAndSetConflict(SERVICE, f"write {path}", detail)
 
 
 def same_json(read: object, sent: object) -> bool:

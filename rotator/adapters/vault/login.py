@@ -64,10 +64,15 @@ def unchanging() -> None:
 
 @dataclass(frozen=True, slots=True)
 class TokenLogin:
-    """A token that somebody else obtains, such as an agent that keeps it in a file."""
+    """A token that somebody else obtains, such as an agent that keeps it in a file.
+
+    Attributes:
+        advice: what to do if Vault rejects the token. It names where the token comes from.
+    """
 
     token: Callable[[], Secret]
     stamp: Callable[[], object] = unchanging
+    advice: str = "replace it with a valid token"
 
     def log_in(self, vault: Connection) -> Grant:  # noqa: ARG002 - Vault is not asked
         """Read the token. Most commands are done before its life matters, and save that call."""

@@ -51,6 +51,7 @@ class Held:
         ends_at: when it ends.
         stamp: the credential's stamp when it was read.
         calls: counts for how many calls it was given out.
+        accepted: set once Vault has accepted it, or once it is no use waiting for that.
     """
 
     grant: Grant
@@ -58,6 +59,7 @@ class Held:
     ends_at: float
     stamp: object
     calls: Iterator[int] = field(default_factory=lambda: count(1))
+    accepted: threading.Event = field(default_factory=threading.Event)
 
     def lasts(self) -> bool:
         """Count one call, and tell whether Vault takes the token for it.
@@ -156,7 +158,7 @@ class VaultToken:
                 if grant is None:
                     self._log_in()
                 else:
-                    self._keep(grant, held.stamp)
+                    self._keep(grant, held.stamp).accepted.set()
             except ServiceError:
                 self._held = replace(held, renew_at=now + RETRY)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from rotator.adapters.vault import PER_SECOND, VaultSearch
+from rotator.adapters.vault import PER_SECOND, VaultSearch, kv1_advice
 from rotator.cli import exits
 from rotator.cli.base.common import Interrupt
 from rotator.cli.output import counted, say, warn
@@ -55,7 +55,8 @@ def starts_of(paths: Iterable[str], engines: Mapping[str, str]) -> list[str]:
             if kind == "kv-v1":
                 say(f"{mount}/ is left out: {_too_old(mount)}")
         if not usable:
-            how = "`vault secrets enable -path=secret kv-v2`"
+            free = "secret-v2" if "secret" in engines else "secret"
+            how = f"`vault secrets enable -path={free} kv-v2`"
             raise click.UsageError(
                 f"your token can use no KV engine of version 2: create one with {how}"
             )
@@ -79,9 +80,7 @@ def starts_of(paths: Iterable[str], engines: Mapping[str, str]) -> list[str]:
 
 
 def _too_old(mount: str) -> str:
-    return (
-        f"it is KV version 1 (`vault kv enable-versioning {shlex.quote(mount)}` makes it version 2)"
-    )
+    return f"it is KV version 1, and rotator needs version 2; {kv1_advice(mount)}"
 
 
 def search_vault(
@@ -141,9 +140,9 @@ def _shown(
         yield from bar
 
 
-def what_is_left(file: Path, found: Found, paths: tuple[str, ...]) -> str:
+def what_is_left(file: Path, found: Found, arguments: tuple[str, ...]) -> str:
     """Say how to go on with a search that ended early."""
-    where = " ".join(map(shlex.quote, ("--from", found.left[0], *paths)))
+    where = " ".join(map(shlex.quote, ("--from", found.left[0], *arguments)))
     other = shlex.quote(str(file.with_name("rest.toml")))
     return (
         f"{found.why or 'interrupted'}; not looked at yet: {counted(len(found.left), 'secret')}. `rotator "

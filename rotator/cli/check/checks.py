@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -104,15 +105,20 @@ def _audit(services: Services) -> Result:
         return Result("audit trail", True, "on standard output")
     usable = path if path.exists() else path.parent
     if not path.parent.is_dir():
-        hint = f"create it for the account that runs rotator: mkdir -p {path.parent}"
+        hint = (
+            f"create it for the account that runs rotator: mkdir -p {shlex.quote(str(path.parent))}"
+        )
         return Result("audit trail", False, f"{path.parent} is not a directory", hint)
     folder = path.parent.stat().st_uid
-    like_folder = f"chown --reference={path.parent} {path}"
+    like_folder = shlex.join(("chown", f"--reference={path.parent}", str(path)))
     if not os.access(usable, os.W_OK):
-        ours = folder == os.getuid()
+        # A `chown` to this account could take the file from the service, or take over /var/log.
         hint = (
-            f"give it to this account: {like_folder if ours else f'chown {os.getuid()} {usable}'}"
+            "run this as the account of the service; if this is that account, set `audit.path` to a file in a "
+            "directory that it can write"
         )
+        if folder == os.getuid() and usable == path:
+            hint = f"give it to this account: {like_folder}"
         return Result("audit trail", False, f"this account cannot write {usable}", hint)
     if usable.stat().st_uid == 0 != folder:  # root itself can write it
         told = f"{path} belongs to root, so the service may not be able to write it"
@@ -132,7 +138,12 @@ def _vault_health(services: Services) -> Result:
     if health.sealed:
         return Result("Vault", False, f"{address} is sealed", "unseal it: vault operator unseal")
     role = "standby" if health.standby else "active"
-    return Result("Vault", True, f"{address}: version {health.version}, {role}")
+    detail = f"{address}: version {health.version}, {role}"
+    if health.skipped_node:
+        detail += "; another node at this address is sealed or not initialised"
+        hint = "rotator uses the working nodes; run `vault status` on each node to find that one"
+        return Result("Vault", True, detail, hint, warning=True)
+    return Result("Vault", True, detail)
 
 
 def _token(services: Services) -> Result:
@@ -276,7 +287,7 @@ def _attachments(services: Services) -> Iterator[Result]:
         yield Result("guardrails", True, what, hint, warning=True)
     for place in full_lists(context):
         detail = f"the list of the {place} is full, so no key on it is replaced"
-        hint = "at OpenRouter, remove keys from it, or open it to all keys"
+        hint = "at OpenRouter, remove keys from it, or open it to all keys, which lets every key of the workspace use it"
         yield Result("lists", True, detail, hint, warning=True)
     try:
         workspaces = services.issuer.list_workspaces().values()
@@ -284,7 +295,7 @@ def _attachments(services: Services) -> Iterator[Result]:
         return  # a management key may lack this right
     for workspace in (each for each in workspaces if each.selects_keys):
         detail = f"workspace {workspace.name} logs input and output of selected keys only"
-        hint = "at OpenRouter, select each new key there after a rotation, or log all keys"
+        hint = "at OpenRouter, select each new key there after a rotation, or log all keys, which stores the prompts of every key in the workspace"
         yield Result("logs", True, detail, hint, warning=True)
 
 

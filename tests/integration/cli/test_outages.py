@@ -56,7 +56,7 @@ VAULT_AWAY: list[tuple[Arrange, str]] = [
     (vault_down, "correct that address"),
     (vault_sealed, "with `vault operator unseal`"),
     (token_without_rights, "permission denied; needs read on"),
-    (token_revoked, "put a valid one in its place"),
+    (token_revoked, "set STAND_VAULT_TOKEN to a valid token"),
     (struck("vault", FaultKind.RATE_LIMIT), "vault"),
     (struck("vault", FaultKind.HTML, 502), "vault"),
     (struck("vault", FaultKind.CUT), "vault"),

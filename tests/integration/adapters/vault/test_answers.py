@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from rotator.adapters.vault import VaultSecretStore
+from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.kv import same_json
 from rotator.errors import (
     CheckAndSetConflict,
@@ -117,11 +118,7 @@ NOTHING_HAPPENED: dict[str, tuple[Reply, type[ServiceError]]] = {
     ),
     "a method not allowed": (errors(405), Refused),
     "no mount": (errors(404, NO_ROUTE), Refused),
-    "a stale replica": (errors(412, "required index state not present"), Transient),
     "too many": (errors(429, "rate limit quota exceeded", retry_after="7"), Transient),
-    "a secondary": (errors(472), Transient),
-    "a performance standby": (errors(473), Transient),
-    "not initialised": (errors(501, "Vault is not initialized"), Transient),
 }
 
 OF_A_STANDBY: dict[str, tuple[Reply, type[ServiceError]]] = {
@@ -200,6 +197,18 @@ def test_an_answer_without_end_is_given_up(
         store.read("secret/a")
 
 
+def test_an_oversized_version_is_refused_with_its_size_as_the_cause(
+    vault: RawVault, store: VaultSecretStore
+) -> None:
+    vault.will(value(3, {"KEY": VALUE, "BUNDLE": "x" * 4 * 2**20}))
+    with pytest.raises(TooLarge, match="the current version of the secret is too large") as current:
+        store.read("secret/a")
+    assert "4 MiB; move its large fields" in str(current.value)
+    with pytest.raises(TooLarge, match="version 3 of the secret") as old:
+        store.read("secret/a", 3)
+    assert "address" not in f"{current.value} {old.value}"
+
+
 def test_a_connection_that_was_never_made_leaves_no_doubt_about_a_write(
     vault: RawVault, connect: Connect
 ) -> None:
@@ -251,7 +260,7 @@ SETTLED: dict[str, tuple[list[Reply], type[ServiceError] | None, list[str]]] = {
     ),
     "gone altogether": ([errors(404)], OutcomeUnknown, [""]),
     "made anew": ([value(1, {"KEY": VALUE})], OutcomeUnknown, [""]),
-    "the read fails": ([errors(503, "Vault is sealed")], OutcomeUnknown, [""]),
+    "the read fails": ([errors(503, "Vault is sealed")], OutcomeUnknown, [""] * MAX_ATTEMPTS),
     "the read is cut": ([hang_up()], OutcomeUnknown, [""]),
     "the read has no date": ([value(3, {"KEY": VALUE}, date=None)], OutcomeUnknown, [""]),
 }

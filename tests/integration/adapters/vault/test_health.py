@@ -8,6 +8,7 @@ import hvac
 import pytest
 
 from rotator.adapters.vault import VaultHealth, VaultSecretStore
+from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.login import TokenLogin
 from rotator.errors import OutcomeUnknown, Transient
 from rotator.secret import Secret, SecretFields
@@ -36,7 +37,8 @@ def test_a_servers_state_is_read_without_a_token(
 ) -> None:
     vault.respond = lambda asked: reply
     assert connect(vault.address).check() == expected
-    (asked,) = vault.asked
+    assert len(vault.asked) == (MAX_ATTEMPTS if expected.sealed else 1)
+    asked = vault.asked[-1]
     assert asked.path == "sys/health"
     assert "sealedcode=200" in asked.target
     assert "x-vault-token" not in asked.headers

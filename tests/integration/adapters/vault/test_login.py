@@ -12,6 +12,7 @@ import hvac
 import pytest
 
 from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
+from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, Login, TokenLogin
 from rotator.errors import Refused, Transient, Unauthorised
 from rotator.secret import Secret, SecretFields
@@ -511,10 +512,10 @@ def test_while_a_renewal_fails_the_token_that_still_lives_is_used(
     clock.seconds += 2401
     assert store.read("secret/a").version == 1
     assert store.read("secret/a").version == 1
-    assert tokens.count("login") == 2
+    assert tokens.count("login") == 1 + MAX_ATTEMPTS
     clock.seconds += 11
     assert store.read("secret/a").version == 1
-    assert tokens.count("login") == 3
+    assert tokens.count("login") == 1 + 2 * MAX_ATTEMPTS
     clock.seconds += 2000
     with pytest.raises(Transient, match="sealed"):
         store.read("secret/a")
@@ -545,7 +546,8 @@ def test_a_login_that_fails_says_whether_it_may_succeed_later(
     with pytest.raises(kind) as caught:
         VaultSecretStore(connect(vault.address, APPROLE)).read("secret/a")
     assert type(caught.value) is kind
-    assert vault.calls == ["POST auth/approle/login"]
+    attempts = MAX_ATTEMPTS if getattr(caught.value, "status", None) in {307, 503} else 1
+    assert vault.calls == ["POST auth/approle/login"] * attempts
 
 
 def test_a_refusal_that_cannot_be_explained_now_is_transient(

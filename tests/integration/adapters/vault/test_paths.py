@@ -20,6 +20,7 @@ from rotator.adapters.vault import (
     VaultSettings,
 )
 from rotator.adapters.vault.client import check_path
+from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.login import TokenLogin
 from rotator.errors import Refused, Transient
 from rotator.secret import Secret, SecretFields
@@ -146,8 +147,11 @@ def test_the_real_vaults_version_1_mount_is_refused_by_name(
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
     expected = "mount team/old is KV version 1, and rotator needs version 2"
-    with pytest.raises(Refused, match=expected):
+    with pytest.raises(Refused, match=expected) as caught:
         VaultSecretStore(client).write("team/old/a", SecretFields({"a": "1"}), cas=0)
+    assert "`vault secrets enable -path=team/old-v2 kv-v2`" in caught.value.to_do
+    assert "cannot be undone" in caught.value.to_do
+    assert "enable-versioning" not in str(caught.value)
 
 
 @pytest.mark.parametrize("path", ["sys/seal", "cubbyhole/a", "identity/entity"])
@@ -225,11 +229,12 @@ def test_a_mount_that_cannot_be_asked_for_now_is_not_guessed(
 ) -> None:
     vault.scripted = lambda asked: "mounts" in asked.path
     elsewhere = answer(200, {"data": {"path": "other/", "type": "kv", "options": {"version": "2"}}})
-    for reply in (page(404), errors(503, "Vault is sealed"), elsewhere):
+    sealed = errors(503, "Vault is sealed")
+    for reply in (page(404), sealed, elsewhere):
         vault.will(reply)
         with pytest.raises(Transient):
             store.read("secret/a")
-        assert len(vault.calls) == 1
+        assert len(vault.calls) == (MAX_ATTEMPTS if reply is sealed else 1)
 
 
 def test_a_reference_gives_one_field_or_says_what_is_missing(

@@ -1,0 +1,85 @@
+"""Commands against a Vault cluster with a sealed node, a lagging standby or a namespace."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from tests.e2e.proxy import Answer, Forward, Proxy, Request
+from tests.integration.cli.test_leaked import works
+from tests.support.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
+from tests.support.stand import Stand
+
+
+@pytest.fixture
+def proxy(stand: Stand) -> Iterator[Proxy]:
+    assert stand.call("run", "--once").exit_code == 0
+    with Proxy(stand.sandbox.vault_url) as running:
+        stand.write(vault=running.url)
+        yield running
+
+
+def test_a_leaked_key_is_replaced_although_the_first_node_is_sealed(
+    stand: Stand, proxy: Proxy
+) -> None:
+    proxy.meddle = LoadBalancer([SEALED, None, None])
+    leaked = stand.value()
+    result = stand.call("rotate", "--compromised", "billing-api")
+    assert result.exit_code == 0, result.output
+    assert works(stand, stand.value())
+    assert not works(stand, leaked)
+
+
+@pytest.mark.parametrize("options", [(), ("--compromised",)], ids=["ordinary", "emergency"])
+def test_a_rotation_completes_on_a_lagging_standby(
+    stand: Stand, proxy: Proxy, options: tuple[str, ...]
+) -> None:
+    proxy.meddle = standby = LaggingStandby(time.monotonic, 0.5)
+    old, keys = stand.value(), len(stand.sandbox.account.all_keys())
+    result = stand.call("rotate", *options, "billing-api")
+    assert result.exit_code == 0, result.output
+    assert standby.stale_reads
+    assert len(stand.sandbox.account.all_keys()) == keys + 1
+    assert stand.value() != old
+    assert works(stand, stand.value())
+    assert works(stand, old) == (not options)
+
+
+def test_check_warns_of_a_sealed_node_beside_working_ones(stand: Stand, proxy: Proxy) -> None:
+    proxy.meddle = LoadBalancer([SEALED, None, None])
+    result = stand.call("check")
+    assert result.exit_code == 0, result.output
+    assert "another node at this address is sealed" in " ".join(result.output.split())
+
+
+def test_check_asks_for_health_in_the_root_namespace_only(stand: Stand, proxy: Proxy) -> None:
+    def namespaced(request: Request, forward: Forward) -> Answer:
+        wanted = None if request.route == "/v1/sys/health" else "team-a"
+        if request.headers.get("x-vault-namespace") != wanted:
+            return rejection(404, "unsupported path")
+        return forward()
+
+    proxy.meddle = namespaced
+    stand.path.write_text(
+        stand.path.read_text().replace("[vault]\n", '[vault]\nnamespace = "team-a"\n')
+    )
+    result = stand.call("check")
+    assert result.exit_code == 0, result.output
+
+
+def test_an_oversized_version_blocks_its_target_only_while_it_is_current(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rotator.adapters.vault.connection.LONGEST_ANSWER", 2**19)
+    assert stand.call("run", "--once").exit_code == 0
+    fields = {"OPENROUTER_API_KEY": stand.value()}
+    stand.sandbox.vault.write("apps/billing-api", {**fields, "BUNDLE": "x" * 2**19})
+    blocked = stand.call("run", "--once")
+    assert blocked.exit_code != 0
+    assert "the secret is too large" in " ".join(blocked.output.split())
+    stand.sandbox.vault.write("apps/billing-api", fields)
+    for command in (("rotate", "billing-api"), ("rollback", "billing-api"), ("status",)):
+        result = stand.call(*command)
+        assert result.exit_code == 0, result.output

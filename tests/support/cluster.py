@@ -1,0 +1,71 @@
+"""Behaviours for a `Proxy` that make one Vault look like a cluster."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+
+from tests.e2e.proxy import Answer, Forward, Request
+
+
+def rejection(status: int, *messages: str) -> Answer:
+    return Answer(status, {}, json.dumps({"errors": messages}).encode())
+
+
+SEALED = rejection(503, "Vault is sealed")
+
+
+class LoadBalancer:
+    """Like a Kubernetes Service: each connection stays with the next node, whatever its health.
+
+    Attributes:
+        nodes: the response with which each node rejects every request, or None if it works.
+        requests: the node and the method of each request.
+    """
+
+    def __init__(self, nodes: Iterable[Answer | None]) -> None:
+        self.nodes = list(nodes)
+        self.connections = 0
+        self.requests: list[tuple[int, str]] = []
+        self._connection = threading.local()  # the proxy has a thread for each connection
+
+    def __call__(self, request: Request, forward: Forward) -> Answer:
+        if not hasattr(self._connection, "node"):
+            self._connection.node = self.connections % len(self.nodes)
+            self.connections += 1
+        self.requests.append((self._connection.node, request.method))
+        response = self.nodes[self._connection.node]
+        if response is SEALED and request.route == "/v1/sys/health":
+            return Answer(200, {}, b'{"initialized": true, "sealed": true}')
+        return response or forward()
+
+
+class LaggingStandby:
+    """Forwards writes, but shows them to reads only after a delay. The same goes for new tokens."""
+
+    def __init__(self, monotonic: Callable[[], float], lag: float) -> None:
+        self.stale_reads = 0
+        self._monotonic = monotonic
+        self._lag = lag
+        self._before: dict[str, list[tuple[float, Answer]]] = {}
+        self._known_from: dict[str, float] = {}
+
+    def __call__(self, request: Request, forward: Forward) -> Answer:
+        now = self._monotonic()
+        if now < self._known_from.get(request.headers.get("x-vault-token", ""), now):
+            return rejection(403, "permission denied")
+        if request.method == "GET":
+            for until, stale in self._before.get(request.path, ()):
+                if now < until:
+                    self.stale_reads += 1
+                    return stale
+        elif "/data/" in request.path:
+            for path in (request.path, request.path.replace("/data/", "/metadata/", 1)):
+                stale = forward(replace(request, method="GET", path=path, body=b""))
+                self._before.setdefault(path, []).append((now + self._lag, stale))
+        response = forward()
+        if request.path.endswith("/login"):
+            self._known_from[response.json["auth"]["client_token"]] = now + self._lag
+        return response
