@@ -12,6 +12,8 @@ from textwrap import wrap
 from rotator.config import text
 from rotator.config.schema import SecretSource
 from rotator.core.account.discovery import FirstTarget, Place
+from rotator.core.account.keys import IssuedKey
+from rotator.core.account.marker import parse_marker
 from rotator.core.target import NEVER
 from rotator.redaction import printable
 
@@ -60,6 +62,7 @@ class First:
         base_url: of OpenRouter's API if it is not the usual one.
         namespace: of Vault, or None.
         ca_cert: the authorities to trust for Vault, or None.
+        client_cert, client_key, tls_server_name, proxy: the settings of these names in ``[vault]``, or None.
         notes: sentences for the reader.
     """
 
@@ -73,18 +76,29 @@ class First:
     base_url: str | None = None
     namespace: str | None = None
     ca_cert: Path | None = None
+    client_cert: Path | None = None
+    client_key: Path | None = None
+    tls_server_name: str | None = None
+    proxy: str | SecretSource | None = None
     notes: tuple[str, ...] = ()
 
 
 def written(first: First) -> str:
     """Return the configuration as TOML."""
-    more = {"namespace": first.namespace, "ca_cert": first.ca_cert}
+    more = {
+        "namespace": first.namespace,
+        "ca_cert": first.ca_cert,
+        "client_cert": first.client_cert,
+        "client_key": first.client_key,
+        "tls_server_name": first.tls_server_name,
+        "proxy": first.proxy,
+    }
     head = _SERVICES.format(
         instance=_quoted(first.instance),
         base_url=f"base_url = {_quoted(first.base_url)}\n" if first.base_url is not None else "",
         management_key=_reference(first.management_key),
         address=_quoted(first.address),
-        vault_more="".join(f"{key} = {_quoted(it)}\n" for key, it in more.items() if it),
+        vault_more="".join(f"{key} = {_value(it)}\n" for key, it in more.items() if it),
         token=_reference(first.token),
         state=_quoted(first.state),
         audit=_quoted(first.audit),
@@ -115,9 +129,27 @@ def _target(target: FirstTarget) -> Iterator[str]:
         yield f"field = {_quoted(target.field)}"
     if target.unlimited:
         yield _LIMIT
-    elif target.key is not None:
-        reset = _quoted(target.key.limit_reset or NEVER)
-        yield f"key = {{ limit = {target.key.limit}, limit_reset = {reset} }}"
+    elif target.key is not None and target.key.limit is not None:
+        yield from _found_limit(target.key, of_group=bool(target.members))
+
+
+def _found_limit(key: IssuedKey, *, of_group: bool) -> Iterator[str]:
+    """Yield a key's limit as comments. As a setting, it would revert an emergency limit from the console."""
+    whose, amount = "One customer's key" if of_group else "Its key", str(key.limit)
+    found = f"{whose} has this limit at OpenRouter."
+    if key.limit_reset is None and parse_marker(key.name) is not None:
+        # A successor gets only what its predecessors have left, and the key does not show the total.
+        amount = "TOTAL"
+        found = (
+            f"{whose} has a lifetime limit, which may be only what earlier keys left unspent. "
+            "Replace TOTAL with the full lifetime limit in US dollars."
+        )
+    effect = "A configured limit overrides the console and survives rotations."
+    yield from _comment(
+        f"{found} {effect}" + " Without it, new customers have no limit." * of_group
+    )
+    byok = ", include_byok_in_limit = true" * key.include_byok_in_limit
+    yield f"# key = {{ limit = {amount}, limit_reset = {_quoted(key.limit_reset or NEVER)}{byok} }}"
 
 
 def _comment(sentence: str) -> list[str]:
@@ -132,6 +164,10 @@ def _comment(sentence: str) -> list[str]:
         break_on_hyphens=False,
     )
     return [line.replace("\0", " ") for line in lines]
+
+
+def _value(value: object) -> str:
+    return _reference(value) if isinstance(value, SecretSource) else _quoted(value)
 
 
 def _reference(source: SecretSource) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from rotator.cli.begin.given import text_in
+from rotator.cli.begin.vault_environment import text_in
 from rotator.cli.output import say
 from rotator.config import parse
 from rotator.config.schema import AuditConfig

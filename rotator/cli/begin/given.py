@@ -3,31 +3,40 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass
-from pathlib import Path
 
 import click
 
-from rotator.adapters.vault import VaultSettings
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.vault import VaultClient, VaultSettings
+from rotator.adapters.vault.login import TokenLogin
+from rotator.cli.begin.vault_environment import Variable, VaultEnvironment, usable_address
+from rotator.cli.output import warn
 from rotator.cli.show.keys import every_key
 from rotator.cli.show.management_key import VARIABLE, explained
-from rotator.config import SecretSource, read_secret
-from rotator.config.text import safe_url, without_quotes
+from rotator.config import SecretSource
+from rotator.config.text import without_quotes
 from rotator.core.account.keys import IssuedKey
+from rotator.errors import ConfigurationError
 from rotator.secret import Secret
 from rotator.wiring.bare import issuer_with
-
-_ADDRESS, TOKEN = "VAULT_ADDR", "VAULT_TOKEN"
-_PRINT = "`vault print token` prints yours"
+from rotator.wiring.credentials import token_advice
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """What somebody gave us: by the environment, or typed."""
+    """What somebody gave us: by the environment, or typed.
 
+    Attributes:
+        reword: replaces the names of settings in an error with the names of variables.
+        proxy: the value for `vault.proxy`, or None.
+    """
+
+    reword: Callable[[str], str]
     vault: VaultSettings
+    proxy: str | SecretSource | None
     token: Secret
     token_from: SecretSource
     management_key: Secret
@@ -38,48 +47,47 @@ class Access:
 def access_given(*, ask: bool) -> Access:
     """Return what the environment has, and ask for the rest."""
     given = {name: without_quotes(each.strip()) for name, each in os.environ.items()}
-    login = Path(given.get("HOME") or "/").absolute() / ".vault-token"  # of `vault login`
-    source, token = SecretSource(env=TOKEN), given.get(TOKEN, "")
-    if not token and (kept := text_in(login).strip()):
-        source, token = SecretSource(file=login), kept
-    address, key = given.get(_ADDRESS, ""), given.get(VARIABLE, "")
-    values = {_ADDRESS: address, TOKEN: token, VARIABLE: key}
+    environment = VaultEnvironment(given)
+    for warning in environment.warnings():
+        warn(warning)
+    address = environment.address() or Variable("VAULT_ADDR", "")
+    source, token = environment.token()
+    key, token_name = given.get(VARIABLE, ""), f"{environment.prefix}_TOKEN"
+    values = {address.name: address.value, token_name: token, VARIABLE: key}
     missing = [name for name, value in values.items() if not value]
+    print_token = f"`{environment.command} print token` prints yours"
     if missing and not ask:
-        raise click.UsageError(f"set {', '.join(missing)}{f'; {_PRINT}' * (TOKEN in missing)}")
-    if _ADDRESS in missing:
-        address = click.prompt("Vault's address", default="https://127.0.0.1:8200", err=True)
-    if TOKEN in missing:
-        token = click.prompt(f"Your Vault token ({_PRINT}; not shown)", hide_input=True, err=True)
-    if VARIABLE in missing:
+        raise click.UsageError(f"set {', '.join(missing)}{f'; {print_token}' * (not token)}")
+    if not address.value:
+        typed = click.prompt("Vault's address", default="https://127.0.0.1:8200", err=True)
+        address = Variable(address.name, typed.strip())
+    url = usable_address(address)
+    if not token:
+        token = click.prompt(
+            f"Your Vault token ({print_token}; not shown)", hide_input=True, err=True
+        )
+    if not key:
         where = "Settings, Management keys"
         told = f"The management key of your OpenRouter account ({where}; not shown)"
         key = click.prompt(told, hide_input=True, err=True)
-    try:
-        address = safe_url(address.strip())
-    except ValueError as error:
-        raise click.UsageError(f"{_ADDRESS} {error}") from None
-    authorities = given.get("VAULT_CACERT")
-    settings = VaultSettings(
-        address=address,
-        namespace=given.get("VAULT_NAMESPACE") or None,
-        ca_cert=Path(authorities).absolute() if authorities else None,
-    )
     return Access(
-        settings,
+        environment.reword,
+        environment.settings(url),
+        environment.proxy(url),
         Secret(token.strip()),
         source,
         Secret(key.strip()).key(),
-        typed_token=TOKEN in missing,
+        typed_token=token_name in missing,
         typed_key=VARIABLE in missing,
     )
 
 
-def text_in(file: Path) -> str:
+def open_vault(access: Access) -> VaultClient:
+    login = TokenLogin(lambda: access.token, advice=token_advice(access.token_from))
     try:
-        return read_secret(file).decode()
-    except (OSError, UnicodeDecodeError):
-        return ""
+        return VaultClient(access.vault, login, SystemClock())
+    except ConfigurationError as error:
+        raise ConfigurationError(tuple(map(access.reword, error.problems))) from None
 
 
 def account_keys(access: Access, base_url: str) -> Mapping[str, IssuedKey]:

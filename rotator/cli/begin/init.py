@@ -18,7 +18,7 @@ from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSearch, a
 from rotator.cli import exits
 from rotator.cli.base.common import pass_session
 from rotator.cli.begin.first_files import audit_file, keep_key, refuse_unusable, write_new
-from rotator.cli.begin.given import TOKEN, Access, access_given, account_keys
+from rotator.cli.begin.given import Access, access_given, account_keys, open_vault
 from rotator.cli.begin.search_vault import Found, search_vault, starts_of, what_is_left
 from rotator.cli.output import counted, safe, say, warn
 from rotator.cli.root import Session, tell
@@ -30,7 +30,6 @@ from rotator.core.account.keys import IssuedKey
 from rotator.core.words import few
 from rotator.engine.observing.discovery import groups_in
 from rotator.errors import Refused, ServiceError
-from rotator.wiring.bare import vault_with
 from rotator.wiring.first_state import (
     USUAL_MOUNT,
     State,
@@ -65,9 +64,9 @@ def init(
     PATH is where to look, such as `secret/apps`; without one, it is every KV engine that you may list.
     The configuration is config.toml in this directory, or the file that --config names.
 
-    This changes nothing in Vault or at OpenRouter. It uses VAULT_ADDR, VAULT_TOKEN and
-    OPENROUTER_MANAGEMENT_KEY, and asks for what is missing. Vault's own audit log shows each secret
-    that it reads.
+    This changes nothing in Vault or at OpenRouter. It uses OPENROUTER_MANAGEMENT_KEY and the variables
+    of the `vault` or `bao` command, such as VAULT_ADDR and VAULT_TOKEN, and asks for what is missing.
+    Vault's own audit log shows each secret that it reads.
 
     \b
     Examples:
@@ -82,7 +81,7 @@ def init(
     configure_logging(session.log_level or "critical", "auto")
     keys = account_keys(access, base_url)
     try:
-        with closing(vault_with(access.token, access.vault)) as vault:
+        with closing(open_vault(access)) as vault:
             search = VaultSearch(vault, SystemClock())
             engines = search.engines()
             paths = tuple(as_meant(vault, path.strip("/")) for path in paths)
@@ -99,7 +98,8 @@ def init(
                 with suppress(Refused, ValueError):  # `status` names customers without a group
                     groups = groups_in(VaultLedgerStore(vault, state.prefix), keys)
                     discovery = replace(discovery, targets=(*discovery.targets, *groups))
-            left = what_is_left(file, found, paths) if found.left else ""
+            options = ("--base-url", base_url) if base_url != USUAL_URL else ()
+            left = what_is_left(file, found, (*options, *paths)) if found.left else ""
             if not discovery.targets:
                 if left:
                     warn(left)
@@ -113,6 +113,9 @@ def init(
             if not found.why:
                 _tell_missing_rights(vault, secrets)
     except ServiceError as error:
+        if error.to_do:
+            warn(access.reword(str(error)))
+            return exits.FAILURE
         return tell(error)
     key = SecretSource(env=VARIABLE)
     if access.typed_key:
@@ -129,10 +132,14 @@ def init(
         base_url=base_url if base_url != USUAL_URL else None,
         namespace=access.vault.namespace,
         ca_cert=access.vault.ca_cert,
+        client_cert=access.vault.client_cert,
+        client_key=access.vault.client_key,
+        tls_server_name=access.vault.tls_server_name,
+        proxy=access.proxy,
         notes=(*discovery.notes, *([left] if left else [])),
     )
     write_new(file, written(first))
-    _tell_what_next(file, first, state, access, named)
+    _tell_what_next(file, first, state, access, named, has_engine=USUAL_MOUNT in mounts)
     if left:
         warn(left)
     return exits.FAILURE if left else exits.DONE
@@ -193,7 +200,13 @@ def _tell_missing_rights(vault: VaultClient, secrets: Iterable[str]) -> None:
 
 
 def _tell_what_next(
-    file: Path, first: First, state: State, access: Access, named: ParameterSource | None
+    file: Path,
+    first: First,
+    state: State,
+    access: Access,
+    named: ParameterSource | None,
+    *,
+    has_engine: bool,
 ) -> None:
     if state.installation is not None:
         say(
@@ -213,17 +226,29 @@ def _tell_what_next(
             f"rotator's own data will be in {state.prefix}. If applications can write there, first create an engine "
             f'for it, with {_NEW_ENGINE}, and set `state` to "{USUAL_MOUNT}/{state.instance}".'
         )
+    if not state.writable and has_engine:
+        say(
+            f"Your token cannot write {state.prefix}: before `rotator run`, give it the policy that "
+            "`rotator vault-policy` prints."
+        )
     say()
     groups = sum(bool(each.members) for each in first.targets)
     count = counted(len(first.targets) - groups, "target")
     count += f" and {counted(groups, 'group')} of customers" if groups else ""
     say(f"Wrote {file} with {count}. Nothing was changed in Vault or at OpenRouter.")
+    for group in first.targets:
+        if group.members and not group.unlimited:
+            warn(
+                f"new customers of the group {group.name} get no spending limit until you set `key` in its "
+                "[[group]] table: do that before `rotator run`"
+            )
     say("Next, type:")
     say()
-    if not state.writable:
+    if not state.writable and not has_engine:
         say(f"  {_NEW_ENGINE.strip('`')}", fold=False)
     if access.typed_token:
-        say(f"  read -rs {TOKEN} && export {TOKEN}    # then paste your token", fold=False)
+        variable = access.token_from.env
+        say(f"  read -rs {variable} && export {variable}    # then paste your token", fold=False)
     if named is not ParameterSource.ENVIRONMENT:
         say(f"  export ROTATOR_CONFIG={shlex.quote(str(file))}", fold=False)
     say("  rotator plan          # what will happen, and why", fold=False)

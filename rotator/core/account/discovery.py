@@ -52,7 +52,7 @@ class FirstTarget:
         notes: what a person should know of its key.
         unlimited: whether its key may spend without a limit, or will be made so.
         members: of a group: the secrets whose fields are the customers.
-        key: of a group: one with the limit that new ones get.
+        key: the served key, or one customer's key for a group. Its limit is suggested in a comment.
     """
 
     name: str
@@ -110,7 +110,7 @@ def discover(
         if _is_unlimited(key):
             notes = (*notes, "its key has no spending limit; `key` sets one")
         targets.append(
-            FirstTarget(names[place], place.secret, place.field, notes, _is_unlimited(key))
+            FirstTarget(names[place], place.secret, place.field, notes, _is_unlimited(key), key=key)
         )
     told = [f"{names[place]}: {note}." for place in ours for note in special[place]]
     return Discovery(

@@ -55,7 +55,13 @@ def test_a_new_configuration_continues_with_all_customers_as_they_are(newcomer: 
     result = newcomer.call()
     assert result.exit_code == 0, result.output
     assert "with 1 target and 1 group of customers" in " ".join(result.output.split())
+    assert "new customers of the group clients get no spending limit until" in " ".join(
+        result.stderr.split()
+    )
     (group,) = load(newcomer.file).groups
+    assert group.key.limit is None
+    suggested = 'key = { limit = 5.0, limit_reset = "monthly" }'
+    newcomer.file.write_text(newcomer.file.read_text().replace(f"# {suggested}", suggested))
     assert group.members == ("secret/clients", "secret/more")
     assert group.secret == "secret/keys/{member}/llm"
     told = newcomer.rotator("run", "--once").output

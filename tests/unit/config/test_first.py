@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.config import SecretSource, parse
 from rotator.config.first import First, fits, written
-from rotator.core.account.discovery import Place, discover
+from rotator.core.account.discovery import FirstTarget, Place, discover
+from rotator.core.account.installation import Installation
 from rotator.core.account.keys import IssuedKey
+from rotator.core.account.marker import Marker
 
 NOW = datetime(2026, 12, 23, tzinfo=UTC)
 TEXT = st.text(min_size=1, max_size=12) | st.text(
@@ -45,3 +49,47 @@ def test_a_first_configuration_loads_without_a_mistake_whatever_its_secrets_are_
     assert {(each.secret.path, each.secret.field) for each in config.targets} == usable.keys()
     assert config.openrouter.management_key == first.management_key
     assert config.audit.path == first.audit
+
+
+CONSOLE_KEY = IssuedKey("1", "billing", disabled=False, limit=10.0, limit_remaining=3.25)
+SUCCESSOR = replace(CONSOLE_KEY, name=str(Marker("main", "f" * 16, "billing", "1" * 16)))
+
+
+@pytest.mark.parametrize("members", [(), ("secret/customers",)], ids=["target", "group"])
+@pytest.mark.parametrize(
+    ("key", "suggestion"),
+    [
+        (replace(CONSOLE_KEY, limit_reset="monthly"), 'limit = 10.0, limit_reset = "monthly"'),
+        (replace(SUCCESSOR, limit_reset="daily"), 'limit = 10.0, limit_reset = "daily"'),
+        (
+            replace(CONSOLE_KEY, include_byok_in_limit=True),
+            'limit = 10.0, limit_reset = "never", include_byok_in_limit = true',
+        ),
+        (SUCCESSOR, 'limit = TOTAL, limit_reset = "never"'),
+    ],
+)
+def test_a_limit_that_is_found_is_only_a_comment_and_never_a_remainder(
+    key: IssuedKey, suggestion: str, members: tuple[str, ...]
+) -> None:
+    places, ours = [Place("secret/billing", "KEY", "1")], Installation("f" * 16, "main")
+    (target,) = discover(places, {"1": key}, ours, NOW).targets
+    if members:
+        target = FirstTarget("clients", "secret/keys/{member}", "KEY", members=members, key=key)
+    source = SecretSource(env="NAME")
+    text = written(
+        First(
+            "main",
+            source,
+            "https://vault.example.com",
+            source,
+            "rotator/main",
+            Path("/a"),
+            (target,),
+        )
+    )
+    config = parse(text.encode(), Path("config.toml"))
+    assert [table.key.limit for table in config.groups or config.targets] == [None]
+    assert f"\n# key = {{ {suggestion} }}\n" in text
+    assert "overrides the console and survives rotations" in " ".join(text.replace("#", "").split())
+    assert "3.25" not in text
+    assert ("10.0" in text) == (key is not SUCCESSOR)
