@@ -21,6 +21,13 @@ from rotator.secret import Secret
 STATE = "secret/rotator/contract"
 
 
+class SleeplessClock(SystemClock):
+    """Skips the wait for a lagging standby after a test has deleted a secret."""
+
+    def sleep(self, seconds: float) -> None:
+        pass
+
+
 class Relay(ThreadingHTTPServer):
     """Passes requests on to one server.
 
@@ -157,7 +164,7 @@ def relayed(address: str, token: str) -> Iterator[tuple[VaultClient, hvac.Client
         serving = threading.Thread(target=relay.serve_forever, kwargs={"poll_interval": 0.01})
         serving.start()
         client = VaultClient(
-            VaultSettings(relay.address), TokenLogin(lambda: Secret(token)), SystemClock()
+            VaultSettings(relay.address), TokenLogin(lambda: Secret(token)), SleeplessClock()
         )
         hands = hvac.Client(url=address, token=token)
         try:

@@ -11,14 +11,18 @@ import hvac
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from rotator.adapters.vault import VaultSearch, VaultSettings
+from rotator.adapters.vault import VaultClient, VaultSearch, VaultSettings
+from rotator.adapters.vault.login import TokenLogin
 from rotator.errors import Transient, Unauthorised
 from rotator.ports import SecretVersion
 from rotator.secret import Secret
-from rotator.wiring.bare import vault_with
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 from tests.support.servers.vault_server import VaultServer
+
+
+def client_with(token: str, address: str) -> VaultClient:
+    return VaultClient(VaultSettings(address), TokenLogin(lambda: Secret(token)), SystemClock())
 
 
 def go_on() -> bool:
@@ -45,7 +49,7 @@ RIGHTS = {
 
 @contextmanager
 def searching(address: str, token: str) -> Iterator[VaultSearch]:
-    with closing(vault_with(Secret(token), VaultSettings(address=address))) as client:
+    with closing(client_with(token, address)) as client:
         yield VaultSearch(client, SystemClock())
 
 
@@ -140,7 +144,7 @@ def hasty() -> Iterator[tuple[Sandbox, VaultSearch, Hasty]]:
     with Sandbox() as sandbox:
         for number in range(300):
             sandbox.vault.write(f"apps/{number:03}", {"KEY": "x"})
-        client = vault_with(Secret(sandbox.vault_token), VaultSettings(address=sandbox.vault_url))
+        client = client_with(sandbox.vault_token, sandbox.vault_url)
         with closing(client):
             search = VaultSearch(client, clock)
             search.engines()
