@@ -27,8 +27,8 @@ from rotator.engine.context import Context
 from rotator.errors import ServiceError
 
 _WITHOUT_VAULT = (
-    "without Vault, no target gets a new key, and the leaked one still works. `rotator leaked` stops it all the same: "
-    "give it the key, or the hash that `rotator keys --json` shows"
+    "the leaked key was not disabled and may still work, because no replacement can be published without Vault. "
+    "To stop it anyway, run `rotator leaked`, and paste the key or the hash that `rotator keys --json` shows"
 )
 
 
@@ -69,7 +69,8 @@ def rotate(
     Works with and without a daemon. If another process is changing the target, it waits and
     tries again until the time is up. With --compromised it waits for at most 3 seconds, and
     returns when all old keys are disabled too. If other targets use one of these keys, they
-    get a new key as well.
+    get a new key as well. If no replacement can be published, the leaked key stays enabled, and
+    the message names the `rotator leaked` command that stops the key anyway.
 
     Exit code: 0 Vault serves the key whose hash is printed, or --all skipped a target on hold;
     1 failed or not done in time, the message says why; 3 something needs attention first.
@@ -118,9 +119,8 @@ def rotate(
         outcomes, code = rotated(None if everything else names, reads_newer=compromised and yes)
     except ServiceError as error:
         if compromised and error.service == "vault":
-            code = tell(error)
             warn(_WITHOUT_VAULT)
-            return code
+            return tell(error)
         raise
     stopped = {each.name: each for each in outcomes if each.reason is Reason.LEDGER_NEWER}
     if stopped and compromised and not yes and _goes_on(stopped.values()):

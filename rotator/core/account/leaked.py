@@ -183,6 +183,19 @@ def replace_later(targets: tuple[str, ...], *, elsewhere: bool = False) -> str:
     return f"{may}: `rotator rotate {targets[0]}`{where} does it at once."
 
 
+def stop_anyway(hashes: tuple[str, ...]) -> str:
+    """Return the advice for leaked keys that stay enabled because no replacement was published."""
+    command = (
+        f"`echo {' '.join(hashes)} | rotator leaked --yes`"
+        if hashes
+        else "`rotator leaked` and paste the key"
+    )
+    return (
+        f"To stop it anyway, run {command}: applications are then rejected until they get a new key. "
+        f"If OpenRouter's API is unavailable, delete the key at {CONSOLE}."
+    )
+
+
 UNHEARD = (
     "if another configuration has the same `vault.state`, it may use the key, too: type `rotator check` there "
     "(rotator sees that itself if it has the rights that `rotator vault-policy` prints last)"

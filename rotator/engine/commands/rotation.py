@@ -7,14 +7,15 @@ from contextlib import suppress
 from dataclasses import replace
 from math import inf
 
-from rotator.core.account.leaked import UNHEARD, replace_outside
+from rotator.core.account.leaked import UNHEARD, replace_outside, stop_anyway
+from rotator.core.life.emergency import keys_not_disabled, ledger_is_stale, replaced_key
 from rotator.core.memory import edits
 from rotator.core.memory.ledger import Ledger, Removal, RetiringKey
 from rotator.core.reasons import Reason
 from rotator.core.seen.demand import Before, Demand
 from rotator.core.target import Target
 from rotator.core.words import few, limited
-from rotator.engine.commands.outcome import Outcome, Verdict, may_work
+from rotator.engine.commands.outcome import Outcome, Verdict
 from rotator.engine.commands.passes import HOPELESS, SHORTEST_WAIT, Passes, served_before
 from rotator.engine.context import Context
 from rotator.engine.observing.observe import Observation, look_at, observe, with_others
@@ -35,6 +36,11 @@ _HELD = frozenset(
     }
 )
 """What a person means to be left alone: a rotation of all targets passes by."""
+
+_NO_LEAK_ADVICE = frozenset(
+    {Reason.SUSPENDED, Reason.ENDED, Reason.OVER_LIMIT, Reason.LEDGER_NEWER}
+)
+"""A paused target's keys are disabled without a replacement. For a newer ledger, `rotate` asks."""
 
 _MISSING = (
     "targets that were left out may still use an old key, which is refused now: "
@@ -69,9 +75,25 @@ class Rotation(Passes):
         }
         self._note("rotate", " ".join(flag for flag, given in flags.items() if given))
         outcome = self._rotate(demand)
-        if demand.compromised and outcome.new is None and outcome.verdict is Verdict.FAILED:
-            return replace(outcome, detail=may_work(outcome.detail))
-        return outcome
+        return self._with_leak_advice(outcome) if demand.compromised else outcome
+
+    def _with_leak_advice(self, outcome: Outcome) -> Outcome:
+        """If a leaked key stays enabled for lack of a replacement, say so, and how to stop it anyway."""
+        cause = outcome.detail.rstrip(".")
+        if outcome.reason in _NO_LEAK_ADVICE or outcome.verdict is Verdict.ROTATED:
+            return outcome
+        if outcome.new is not None:
+            stuck = (other for other in outcome.elsewhere if other.new is None)
+            shared = [other.old for other in stuck if other.old and other.reason not in _HELD]
+            advice = stop_anyway(tuple(dict.fromkeys(shared)))
+            return replace(outcome, detail=f"{cause}. {advice}") if shared else outcome
+        keys: tuple[str, ...] = ()
+        with suppress(ServiceError):  # the advice then asks for the key itself
+            keys = keys_not_disabled(look_at(self._context, self._target).snapshot)
+            if not keys:
+                return outcome
+        first = "the leaked key was not disabled and may still work, because it has no replacement"
+        return replace(outcome, detail=f"{first}: {cause}. {stop_anyway(keys)}")
 
     def stop_leak(self, key: str) -> Outcome:
         """Disable one key that leaked, served or old, and no other.
@@ -108,6 +130,8 @@ class Rotation(Passes):
         """Return the outcome once a new key is served, or will not be."""
         if (ledger := _rotated(report)) is None:
             return self._hindered(report)
+        if _may_serve_leaked_key(report):
+            return self._await_ledger(report)
         outcome = self._proved(report, ledger, served_before(report.demand), Verdict.ROTATED)
         terms = ledger.served.terms if ledger.served is not None else None
         others = self._context.fleet.others_serving(outcome.old or "", self.name)
@@ -143,13 +167,18 @@ class Rotation(Passes):
             return self._hindered(report)
         demand = report.demand
         assert demand is not None  # else not rotated
-        self._published, old_keys = ledger, _compromised(ledger, demand)
+        stale, old_keys = _may_serve_leaked_key(report), _compromised(ledger, demand)
+        self._published = None if stale else ledger
         keys = tuple(each.hash for each in old_keys)
         if spared := [x.hash for x in old_keys if not (x.compromised or x.never_served)]:
             # They were old already, or another process was faster with an ordinary rotation.
             for key in spared:
                 self._write(edits.OldKeyLeaked(key))
             return self._leak_is_stopped(reconcile(self._context, self._target, demand=demand))
+        if stale:
+            return self._await_ledger(report)
+        old = served_before(demand)
+        old = old if demand.elsewhere else replaced_key(ledger, old)
         stopped = all(each.disabled_at is not None for each in old_keys)
         context = self._unhurried if stopped else self._context
         unread = look_at_others(context, self._target.name, EMERGENCY)
@@ -159,12 +188,12 @@ class Rotation(Passes):
             if blocked is None or served is None:
                 return blocked  # None: the next pass disables it
             new, version = served.hash, served.secret_version
-            return replace(blocked, old=served_before(demand), new=new, version=version)
+            return replace(blocked, old=old, new=new, version=version)
         if not stopped:
             return self._hindered(report)
         self._tell_all(keys)
-        outcome = self._proved(report, ledger, served_before(demand), Verdict.ROTATED)
-        leaked = ledger.entry(outcome.old or "")
+        outcome = self._proved(report, ledger, old, Verdict.ROTATED)
+        leaked = ledger.entry(served_before(demand) or "")
         if leaked is not None and leaked.removal is Removal.NEVER:
             key = leaked.hash[:12]
             detail = (
@@ -176,6 +205,11 @@ class Rotation(Passes):
             )
         left = "; ".join((*self._refused_elsewhere(old_keys), *_unread(unread)))
         return replace(outcome, keys=keys, detail=outcome.detail or left)
+
+    def _await_ledger(self, report: Report) -> Outcome | None:
+        """Make another pass, which records what Vault serves, unless something prevents that."""
+        # A pass that changed something ended early, because the stale ledger looked rotated.
+        return None if report.changed else self._hindered(report)
 
     def _refused_elsewhere(self, keys: Collection[RetiringKey]) -> Iterator[str]:
         """Say what to type for applications outside of the configuration that may use keys that are off."""
@@ -230,6 +264,11 @@ class Rotation(Passes):
     def _hindered(self, report: Report) -> Outcome | None:
         """Return the outcome if it makes no sense to try again."""
         failure, chosen, old = report.failure, report.plan, served_before(report.demand)
+        emergency = report.demand is not None and report.demand.compromised
+        if emergency and chosen is not None and chosen.reason is Reason.CLAIMED:
+            recorded = report.ledger.failure if report.ledger is not None else None
+            if failure == recorded:
+                return None  # an earlier process failed; this one has yet to take the claim over
         if failure is not None:
             over = self._gives_up and self._context.patience.left < SHORTEST_WAIT
             return self._failed(report, old) if over or failure.reason in HOPELESS else None
@@ -262,10 +301,7 @@ class Rotation(Passes):
                 failed = outcome
         if failed is None:
             return None
-        detail = (
-            f"{key[:12]} still works, because {failed.name} uses it: {failed.detail} "
-            f"(repeat the command later, or disable the key at OpenRouter if {failed.name} may fail)"
-        )
+        detail = f"{key[:12]} still works, because {failed.name} uses it: {failed.detail}"
         return self._not_done(failed.verdict, failed.reason, detail)
 
 
@@ -273,6 +309,12 @@ def _rotated(report: Report) -> Ledger | None:
     """Return the ledger if it says that the rotation that was asked for is done."""
     ledger, demand = report.ledger, report.demand
     return ledger if demand and ledger and demand.is_rotated(ledger) else None
+
+
+def _may_serve_leaked_key(report: Report) -> bool:
+    """Return whether a named leaked key may be in the secret, although the ledger records another."""
+    snapshot, demand = report.snapshot, report.demand
+    return bool(snapshot and demand and demand.elsewhere and ledger_is_stale(snapshot))
 
 
 def hurried(context: Context) -> Context:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from rotator.core.account.keys import IssuedKey
 from rotator.core.account.marker import parse_marker
 from rotator.core.account.owner import Owner, Owners, Role
+from rotator.core.life.emergency import ledger_is_stale
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.gate import Rank
@@ -57,7 +58,11 @@ def find_owners(
         if value is not None and value.sha256 is not None:
             served[value.sha256] = Owner(Role.SERVED, target.name)
         if ledger is not None and ledger.served is not None:
-            served[ledger.served.hash] = Owner(Role.SERVED, target.name)
+            # The secret decides: the ledger lags after a crash or an out-of-band write.
+            if ledger.secret == target.secret and ledger_is_stale(snapshot):
+                old[ledger.served.hash] = Owner(Role.OLD, target.name)
+            else:
+                served[ledger.served.hash] = Owner(Role.SERVED, target.name)
         for entry in ledger.retiring if ledger is not None else ():
             old[entry.hash] = Owner(Role.OLD, target.name)
         for entry in ledger.deleted if ledger is not None else ():
