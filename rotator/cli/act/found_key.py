@@ -1,33 +1,45 @@
-"""Reads what somebody has of leaked keys, and shows no part of it."""
+"""Finds keys, masked keys and hashes in the input of ``leaked``. No I/O."""
 
 from __future__ import annotations
 
-import os
 import re
-import select
+from bisect import bisect_left
 from dataclasses import dataclass
 
 import click
 
-from rotator.cli.output import warn
+from rotator.cli.act.leak_decoding import base64_layers, compression_of, plain_text
 from rotator.secret import Secret
 
-_USUAL = re.compile(r"sk-or-(?:v1-[0-9a-f]{64}|(?!v1-).{20,})", re.ASCII)
-"""How today's keys look. One that OpenRouter does not know, and that looks otherwise, was cut."""
+MAX_KEYS = 20_000
+"""Each key costs several requests to OpenRouter."""
 
-_ENDS = re.compile(r"(sk-or-[a-z0-9]{1,8}-[0-9a-f]{3,})[ ]?(?:[.*…•xX]+|\\u2026)[ ]?([0-9a-f]{3,})")
-"""A key whose middle is masked, as in OpenRouter's dashboard and in the reports of scanners."""
+_PREFIX = "sk-or-v1-"
 
-_HASH = re.compile(r"(?<![0-9a-z])[0-9a-f]{64}(?![0-9a-z])", re.IGNORECASE)
+_WHOLE = re.compile(r"sk-or-[a-z0-9]{1,8}-[0-9a-f]{64}(?![0-9A-Za-z])")
 
-_CUT = "OpenRouter knows no such key, and it looks as if a part was missing: copy all of it"
-_NO_HASH = "no key that your management key sees has this SHA-256: it was deleted, or belongs to another workspace or account"
+_REJOINED = re.compile(rb"sk-or-v1-[0-9a-f]{64}")
+_LINE_DECORATION = b" \t\r\n\f\v\"'`\\>|#+="
+"""What stands between the parts of a key that an email, an editor or source code has wrapped."""
+
+_MASKED = re.compile(r"(sk-or-[a-z0-9]{1,8}-[0-9a-f]{3,}) ?[.*…•xX]+ ?([0-9a-f]{3,})")
+"""A key whose middle is masked, as in OpenRouter's console and in the reports of scanners."""
+
+_OTHER = re.compile(
+    r"sk-or-v1-[0-9a-f]*\*{3,}[0-9a-f]*|(?<![A-Za-z0-9])sk-or-[A-Za-z0-9._~+/-]{6,}=*|sk-or-v1-[0-9a-f]{3,}"
+)
+"""A truncated key, or a key in a future format: OpenRouter only guarantees a bearer token."""
+
+_FUTURE_FORMAT = re.compile(r"sk-or-(?!v1-).{20,}")
+
+_HASH = re.compile(r"(?<![0-9a-z])[0-9a-f]{64}(?![0-9a-z])")
+
+_TRUNCATED = (
+    "OpenRouter knows no such key, and it looks as if a part was missing: copy the whole key"
+)
 
 _LONG = 60
-"""Of a key with more characters, 16 give nothing away."""
-
-_MOST = 1024 * 1024
-_SOON, _LONGEST = 1.0, 60.0
+"""Showing 16 characters of a key that is longer than this gives nothing away."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,24 +48,26 @@ class FoundKey:
 
     Attributes:
         hash: its SHA-256.
-        secret: the key itself, or None if nobody has all of it.
-        unknown: what it means if the account has no such key, or "" if that is no mistake.
+        secret: the key itself, or None if the input does not have the whole key.
+        if_unknown: the error if OpenRouter does not know the key, or "" if that proves it rejected.
     """
 
     hash: str
     secret: Secret | None = None
-    unknown: str = ""
+    if_unknown: str = ""
 
     @property
     def shown(self) -> str:
-        """Its beginning and end, as OpenRouter and scanners show them, or else how its hash begins."""
-        text = self.secret.reveal() if self.secret is not None else ""
-        return f"{text[:12]}...{text[-4:]}" if len(text) > _LONG else self.hash[:12]
+        """The key masked as OpenRouter and scanners show it, or else the start of its hash."""
+        if self.secret is None:
+            return self.hash[:12]
+        text = self.secret.reveal()
+        return f"{text[:12]}...{text[-4:] if len(text) > _LONG else ''}"
 
 
 @dataclass(frozen=True, slots=True)
-class Ends:
-    """The beginning and the end of a key. Others may show more or less of them."""
+class MaskedKey:
+    """The beginning and the end of a key. Another mask of the same key may show more or less."""
 
     begin: str
     end: str
@@ -62,61 +76,119 @@ class Ends:
     def shown(self) -> str:
         return f"{self.begin[:12]}...{self.end[-4:]}"
 
-    def fit(self, text: str) -> bool:
-        """Tell whether this can be the key of a text: a whole one, or again its beginning and end."""
-        masked = _ENDS.fullmatch(text)
+    def matches(self, text: str) -> bool:
+        """Return whether `text`, a whole key or a masked one, can be this key."""
+        masked = _MASKED.fullmatch(text)
         begin, end = masked.groups() if masked else (text, text)
         begins = begin.startswith(self.begin) or self.begin.startswith(begin)
         return bool(text) and begins and (end.endswith(self.end) or self.end.endswith(end))
 
 
-def read_keys() -> tuple[FoundKey | Ends, ...]:
-    """Ask for the key on a terminal, else read standard input, which may have several.
+@dataclass(frozen=True, slots=True)
+class HexDigits:
+    """64 hex digits: a key's hash, a key without its prefix, or any other checksum or secret."""
+
+    digits: Secret
+
+    @property
+    def shown(self) -> str:
+        return self.digits.reveal()[:12]
+
+    def as_hash(self) -> FoundKey:
+        unknown = (
+            "no key that your management key sees has this SHA-256. If it is a key's hash at all, "
+            "the key was deleted, or belongs to another workspace or account"
+        )
+        return FoundKey(self.digits.reveal(), if_unknown=unknown)
+
+    def as_key(self) -> FoundKey:
+        return _found(_PREFIX + self.digits.reveal(), _TRUNCATED)
+
+
+Candidate = FoundKey | MaskedKey | HexDigits
+
+
+@dataclass(frozen=True, slots=True)
+class Candidates:
+    """Everything in an input that may name a key.
+
+    Attributes:
+        reported: the whole and masked keys, or the hashes if the input has nothing else.
+        incidental: the hashes beside keys. Application logs contain the hashes of healthy keys.
+    """
+
+    reported: tuple[Candidate, ...]
+    incidental: tuple[HexDigits, ...] = ()
+
+
+def find_candidates(data: bytes) -> Candidates:
+    """Return each candidate in the input once, whatever surrounds or encodes it.
 
     Raises:
-        click.UsageError: there is none.
+        click.UsageError: the input is compressed, or has no candidate, or too many.
     """
-    if os.isatty(0):
-        asked = "The key that leaked (it is not shown)"
-        text = click.prompt(asked, "", hide_input=True, show_default=False, err=True)
-    else:
-        text = _standard_input()
-    return keys_in(text)
-
-
-def keys_in(text: str) -> tuple[FoundKey | Ends, ...]:
-    """Return the different keys of OpenRouter that a text names, whatever stands around them.
-
-    Raises:
-        click.UsageError: there is none.
-    """
-    if not text.strip():
+    if not data.strip():
         raise click.UsageError("there is no key: paste it when asked, or use `< FILE`")
-    left, keys = _ENDS.sub(" ", text), list[Secret]()
-    while more := Secret(left).keys():  # first the whole ones, then those that were cut
-        keys += more
-        left = re.sub("|".join(re.escape(each.reveal()) for each in more), " ", left)
-    masked = (Ends(*each) for each in dict.fromkeys(_ENDS.findall(text)))
-    ends = [each for each in masked if not any(each.fit(key.reveal()) for key in keys)]
-    if keys or ends:
-        whole = (_USUAL.fullmatch(key.reveal()) is not None for key in keys)
-        found = zip(keys, whole, strict=True)
-        return (*(FoundKey(key.sha256(), key, "" if all_ else _CUT) for key, all_ in found), *ends)
-    hashes = dict.fromkeys(each.lower() for each in _HASH.findall(text))
+    if name := compression_of(data):
+        cause = f"cannot search the input, because it is a compressed file of type {name}"
+        raise click.UsageError(f"{cause}: extract it or export it as text, and pass that")
+    text = plain_text(data)
+    layers = (text, *base64_layers(text))
+    keys, masked = _keys_in(layers)
+    named = {key.hash for key in keys}
+    remainder = _MASKED.sub(" ", _WHOLE.sub(" ", text.decode())).lower()
+    digits = (HexDigits(Secret(match)) for match in dict.fromkeys(_HASH.findall(remainder)))
+    hashes = tuple(
+        candidate
+        for candidate in digits
+        if named.isdisjoint((candidate.as_hash().hash, candidate.as_key().hash))
+    )
+    if keys or masked:
+        return Candidates((*keys, *masked), hashes)
     if not hashes:
-        told = "the text has no OpenRouter key; they begin with sk-or-"
-        raise click.UsageError(f"{told}. The SHA-256 of one will do, too")
-    return tuple(FoundKey(each, unknown=_NO_HASH) for each in hashes)
+        cause = "the text has no OpenRouter key; they begin with sk-or-"
+        next_step = "If a scanner redacted its report, scan again without redaction"
+        raise click.UsageError(f"{cause}. A key's SHA-256 is accepted too. {next_step}")
+    _refuse_too_many(len(hashes))
+    return Candidates(hashes)
 
 
-def _standard_input() -> str:
-    """Read it all, but do not wait for ever for somebody who will never write."""
-    if not select.select([0], [], [], _SOON)[0]:
-        warn("waiting for the key on standard input")
-        if not select.select([0], [], [], _LONGEST)[0]:
-            raise click.UsageError(f"no key came on standard input within {_LONGEST:.0f} s")
-    with open(0, "rb", closefd=False) as stream:
-        data = stream.read(_MOST + 1)
-    if len(data) > _MOST:
-        raise click.UsageError("the text is longer than 1 MiB: give only the key")
-    return data.decode(errors="replace")
+def _keys_in(layers: tuple[bytes, ...]) -> tuple[list[FoundKey], list[MaskedKey]]:
+    """Return the keys in some texts, without truncated or masked copies of the whole ones."""
+    text = b"\0".join(layers).decode()
+    whole = dict.fromkeys(_WHOLE.findall(text), "")
+    text = _WHOLE.sub("\0", text)
+    # A rejoined key is a guess: if OpenRouter does not know it, the real key may still work.
+    for match in _REJOINED.findall(text.encode().translate(None, _LINE_DECORATION).lower()):
+        whole.setdefault(match.decode(), _TRUNCATED)
+    masks = dict.fromkeys(_MASKED.findall(text))
+    others = dict.fromkeys(_OTHER.findall(_MASKED.sub("\0", text)))
+    _refuse_too_many(len(whole))
+    ordered = sorted(whole)
+
+    def beginning_with(begin: str) -> list[str]:
+        return ordered[bisect_left(ordered, begin) : bisect_left(ordered, f"{begin}\x7f")]
+
+    keys = [_found(key, if_unknown) for key, if_unknown in whole.items()]
+    for other in others:
+        begin = other.lower()[: len(_PREFIX) + 64].rstrip(".*")
+        if len(begin) < len(_PREFIX) + 3 or not beginning_with(begin):
+            keys.append(_found(other, "" if _FUTURE_FORMAT.fullmatch(other) else _TRUNCATED))
+    masked = [
+        mask
+        for mask in (MaskedKey(*ends) for ends in masks)
+        if not any(map(mask.matches, beginning_with(mask.begin)))
+    ]
+    _refuse_too_many(len(keys) + len(masked))
+    return keys, masked
+
+
+def _found(key: str, if_unknown: str) -> FoundKey:
+    secret = Secret(key)
+    return FoundKey(secret.sha256(), secret, if_unknown)
+
+
+def _refuse_too_many(count: int) -> None:
+    if count > MAX_KEYS:
+        cause = f"the input names {count:,} keys, and the limit is {MAX_KEYS:,}"
+        raise click.UsageError(f"nothing was changed: {cause}. Split the input between lines")

@@ -1,0 +1,110 @@
+"""Decoding of the encodings in which keys leak: UTF-16, escape sequences and base64.
+
+The input is never parsed as JSON, YAML or CSV, because a paste is often a fragment. Each function
+returns text that is only good for searching: everything but keys may be mangled.
+"""
+
+from __future__ import annotations
+
+import binascii
+import codecs
+import re
+import string
+from collections.abc import Iterator
+
+from rotator.core.encodings import decode_text
+
+MAX_LAYERS = 3
+"""How many layers of base64, and of escape sequences, are decoded."""
+
+_COMPRESSED = {
+    b"\x1f\x8b": "gzip",
+    b"PK\x03\x04": "zip (also .xlsx and .docx)",
+    b"BZh9": "bzip2",
+    b"\xfd7zXZ": "xz",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"7z\xbc\xaf": "7z",
+    b"%PDF-": "PDF",
+}
+
+_ESCAPE = re.compile(
+    r"%([0-9A-Fa-f]{2})"  # URL
+    r"|\\{1,8}(?:u([0-9A-Fa-f]{4})|x([0-9A-Fa-f]{2})|([nrt])|(?=[-*./]))"  # JSON, C, Markdown
+    r"|&#(?:[xX]([0-9A-Fa-f]{1,4})|([0-9]{1,5}));"  # HTML, XML
+)
+_COLOUR = re.compile(r"\x1b\[[0-9;]*[mK]")
+
+# What word processors and web pages make of a key. "â€¦" and "â€¢" are UTF-8 read as Windows-1252.
+_TYPOGRAPHY = (
+    (re.compile("…|â€¦"), "..."),
+    (re.compile("[•●]|â€¢"), "*"),
+    (re.compile("[\u2010-\u2015\u2212]"), "-"),
+    (re.compile("[\u00ad\u200b-\u200d\u2060]"), ""),
+    (re.compile("[\u00a0\u202f]"), " "),
+)
+
+# The ellipsis and the bullet of a masked key are the only characters of interest beyond ASCII.
+_WIDE_MASK = re.compile(rb'(?<=\0)(?:[&"] )+|(?: [&"]){1,80}(?=\0)')
+
+_NOT_BASE64 = bytes(set(range(256)) - set(f"{string.ascii_letters}{string.digits}=".encode()))
+_PADDING_AS_ZERO = bytes.maketrans(b"=", b"A")
+_IS_TEXT = bytes(byte in b"\0\t\n\r" or 0x20 <= byte < 0x7F for byte in range(256))
+_SHORTEST_TEXT = b"\1" * 18
+
+
+def compression_of(data: bytes) -> str | None:
+    """Return the name of the compressed format of a file, or None for other files."""
+    return next((name for magic, name in _COMPRESSED.items() if data.startswith(magic)), None)
+
+
+def plain_text(data: bytes) -> bytes:
+    """Return the input as ASCII, with escape sequences resolved."""
+    text = decode_text(data)
+    if b"\0" in data:
+        # PowerShell's `>>` appends UTF-16 to a UTF-8 file, so no single codec reads all of it.
+        narrow = _WIDE_MASK.sub(b"...", data).replace(b"\0", b"")
+        for mark in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
+            narrow = narrow.replace(mark, b"\n")
+        text = f"{text}\0{decode_text(narrow)}"
+    for _ in range(MAX_LAYERS):
+        text, count = _ESCAPE.subn(_unescape, text)
+        if not count:
+            break
+    text = _COLOUR.sub("", text)
+    for pattern, replacement in () if text.isascii() else _TYPOGRAPHY:
+        text = pattern.sub(replacement, text)
+    return text.encode("ascii", "replace")
+
+
+def _unescape(match: re.Match[str]) -> str:
+    url, unicode, byte, control, entity_hex, entity = match.groups()
+    if digits := url or unicode or byte or entity_hex:
+        return chr(int(digits, 16))
+    if entity:
+        return chr(int(entity))
+    return "\n" if control else ""
+
+
+def base64_layers(text: bytes) -> Iterator[bytes]:
+    """Yield the text that base64 in `text` hides, then the text that base64 in that hides, and so on."""
+    for _ in range(MAX_LAYERS):
+        text = plain_text(b"\n".join(_decode_base64(text)))
+        if not text:
+            return
+        yield text
+
+
+def _decode_base64(text: bytes) -> Iterator[bytes]:
+    """Yield the readable parts of `text` decoded as base64, at each of the four alignments.
+
+    The base64 of a key has only letters and digits. So dropping all other characters joins wrapped
+    lines, whatever indents or quotes them, and no search for the start of a value is needed.
+    """
+    digits = text.translate(_PADDING_AS_ZERO, _NOT_BASE64)
+    for offset in range(4):
+        aligned = digits[offset:]
+        decoded = binascii.a2b_base64(aligned + b"A" * (-len(aligned) % 4))
+        is_text, end = decoded.translate(_IS_TEXT) + b"\0", 0
+        while (start := is_text.find(_SHORTEST_TEXT, end)) >= 0:
+            end = is_text.index(0, start)
+            yield decoded[start:end]

@@ -1,0 +1,121 @@
+"""Reads the whole input of ``leaked``, from a pipe, a file or a paste, without showing it."""
+
+from __future__ import annotations
+
+import os
+import select
+import sys
+import termios
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import click
+
+from rotator.cli.output import warn
+
+MAX_BYTES = 16 * 1024 * 1024
+
+_NOTICE_AFTER, _GIVE_UP_AFTER = 1.0, 60.0
+"""Seconds without input on a pipe."""
+
+_PASTE_PAUSE = 1.0
+"""Seconds of silence after Enter that end the input. Enter alone cannot: a paste has many lines."""
+
+# With bracketed paste, a terminal marks both ends of a paste, however slow the connection is.
+_BRACKETS_ON, _BRACKETS_OFF = "\x1b[?2004h", "\x1b[?2004l"
+_PASTE_START, _PASTE_END = b"\x1b[200~", b"\x1b[201~"
+
+_END_OF_FILE, _KILL_LINE, _ERASE = b"\x04", b"\x15", b"\x7f\x08"
+
+
+def read_input() -> bytes:
+    """Prompt for a paste on a terminal, or else read standard input to its end.
+
+    Raises:
+        click.UsageError: no input arrives, or too much.
+    """
+    data = _read_paste() if os.isatty(0) else _read_stream()
+    if len(data) > MAX_BYTES:
+        cause = f"the input is larger than {MAX_BYTES // 2**20} MiB"
+        raise click.UsageError(f"nothing was changed: {cause}. Split the input between lines")
+    return data
+
+
+def discard_late_input() -> bool:
+    """Return whether text reached the terminal after the paste, and keep it away from the shell."""
+    if not os.isatty(0):
+        return False
+    late = False
+    with _hidden_input():
+        while _readable(0) and (chunk := os.read(0, 65536)):
+            late |= len(chunk.strip()) > len(b"yes")  # not a repeated answer to a question
+    return late
+
+
+def _read_stream() -> bytes:
+    if not _readable(_NOTICE_AFTER):
+        warn("waiting for the key on standard input")
+        if not _readable(_GIVE_UP_AFTER):
+            raise click.UsageError(f"no key came on standard input within {_GIVE_UP_AFTER:.0f} s")
+    with open(0, "rb", closefd=False) as stream:
+        return stream.read(MAX_BYTES + 1)
+
+
+def _read_paste() -> bytes:
+    """Read until Enter and a pause, or Ctrl-D. Excess is consumed too, so no shell executes it."""
+    data, tail, in_paste = bytearray(), b"", False
+    with _hidden_input(), _bracketed_paste():
+        click.echo("Paste the leaked key or text (hidden), then press Enter: ", nl=False, err=True)
+        while _readable(_PASTE_PAUSE if tail.endswith(b"\n") and not in_paste else None):
+            chunk = os.read(0, 65536)
+            if len(data) <= MAX_BYTES:
+                data += chunk
+            tail = tail[-len(_PASTE_START) :] + chunk  # a marker may arrive in two parts
+            if _PASTE_START in tail or _PASTE_END in tail:
+                in_paste = tail.rfind(_PASTE_START) > tail.rfind(_PASTE_END)
+            if not chunk or chunk.endswith(_END_OF_FILE):
+                break
+    return bytes(data) if len(data) > MAX_BYTES else edit_lines(bytes(data))
+
+
+def edit_lines(typed: bytes) -> bytes:
+    """Apply Backspace and Ctrl-U, and remove the terminal's control sequences."""
+    for control in (_PASTE_START, _PASTE_END, _END_OF_FILE):
+        typed = typed.replace(control, b"")
+    lines = []
+    for line in typed.split(b"\n"):
+        edited = bytearray()
+        for byte in line.rpartition(_KILL_LINE)[2]:
+            if byte in _ERASE:
+                del edited[-1:]
+            else:
+                edited.append(byte)
+        lines.append(edited)
+    return b"\n".join(lines)
+
+
+def _readable(seconds: float | None) -> bool:
+    return bool(select.select([0], [], [], seconds)[0])
+
+
+@contextmanager
+def _hidden_input() -> Iterator[None]:
+    """Turn off echo, and line editing, which silently drops what exceeds 4,096 bytes in a line."""
+    saved, hidden = termios.tcgetattr(0), termios.tcgetattr(0)
+    hidden[3] &= ~(termios.ECHO | termios.ICANON)
+    hidden[6][termios.VMIN], hidden[6][termios.VTIME] = 1, 0
+    termios.tcsetattr(0, termios.TCSANOW, hidden)
+    try:
+        yield
+    finally:
+        termios.tcsetattr(0, termios.TCSANOW, saved)
+
+
+@contextmanager
+def _bracketed_paste() -> Iterator[None]:
+    supported = sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+    click.echo(_BRACKETS_ON if supported else "", nl=False, err=True)
+    try:
+        yield
+    finally:
+        click.echo(_BRACKETS_OFF if supported else "", err=True)

@@ -1,0 +1,125 @@
+"""Takes each candidate of ``leaked`` to a verdict. No failure of one candidate hides another."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Protocol
+
+import click
+
+from rotator.cli import exits
+from rotator.cli.act.found_key import (
+    Candidate,
+    Candidates,
+    HexDigits,
+)
+from rotator.cli.act.leak_lookup import KeyLookup, Reach, Unidentified
+from rotator.cli.act.leak_report import KeyResult, KeyVerdict, Result, Unresolved
+from rotator.cli.act.leak_stop import Ending, Operator, stop_key
+from rotator.core.account.keys import IssuedKey
+from rotator.core.account.leaked import (
+    BY_HAND,
+    CONSOLE,
+    Leak,
+)
+from rotator.errors import ServiceError, Unauthorised
+
+_MAX_FAILURES = 3
+"""After this many failed lookups in a row, the other candidates do not each wait for a timeout."""
+
+_NO_MATCH = "64 hex digits that match no key that your management key sees"
+
+_HASH_ONLY = (
+    "Nothing was changed, because the input has only this key's hash, as logs do for healthy keys. "
+    "If the key has leaked too, run the command again with --include-hashes."
+)
+
+
+class Dialogue(Operator, Protocol):
+    """The operator of a whole input."""
+
+    def introduce(self, shown: str, key: IssuedKey, leak: Leak) -> None:
+        """Say whose a key is, before any question about the key."""
+
+    def confirm_hash(self) -> bool:
+        """Ask whether the key just introduced has leaked, although the input has only its hash."""
+
+
+class LeakWorkflow:
+    """The handling of one input."""
+
+    def __init__(
+        self, reach: Reach, candidates: Candidates, user: Dialogue, trail: Path | None
+    ) -> None:
+        self._reach = reach
+        self._candidates = candidates
+        self._user = user
+        self._lookup = KeyLookup(reach, candidates, trail)
+        self._handled: set[str] = set()
+        self._failures = 0
+        self._given_up: Unresolved | None = None
+
+    def results(self) -> Iterator[Result]:
+        """Yield one result for each key or other candidate. Reported keys go first: they are urgent."""
+        for candidate in self._candidates.reported:
+            yield from self._attempt(candidate, incidental=False)
+        for digits in self._candidates.incidental:
+            yield from self._attempt(digits, incidental=True)
+
+    def _attempt(self, candidate: Candidate, *, incidental: bool) -> Iterator[Result]:
+        shown = candidate.shown
+        interrupted = Unresolved(shown, KeyVerdict.NOT_CHECKED, "interrupted", exits.FAILURE)
+        if self._given_up is not None or self._reach.stopping():
+            yield replace(self._given_up or interrupted, shown=shown)
+            return
+        try:
+            yield from self._handle(candidate, incidental=incidental)
+        except Unidentified as error:
+            yield Unresolved(shown, KeyVerdict.UNIDENTIFIED, str(error), exits.USAGE)
+        except click.Abort:
+            self._given_up = interrupted
+            yield interrupted
+        except ServiceError as error:
+            failed = _lookup_failed(shown, error)
+            self._failures += 1
+            if self._failures >= _MAX_FAILURES or isinstance(error, Unauthorised):
+                self._given_up = failed
+            yield failed
+        else:
+            self._failures = 0
+
+    def _handle(self, candidate: Candidate, *, incidental: bool) -> Iterator[Result]:
+        shown = candidate.shown
+        if incidental and isinstance(candidate, HexDigits):
+            match = self._lookup.match(candidate)
+            if match is None:
+                yield Unresolved(shown, KeyVerdict.NO_MATCH, _NO_MATCH, exits.DONE)
+                return
+            if match.hash in self._handled:
+                return  # it may have been deleted by now
+            # Digits that are a key without its prefix have leaked like any whole key.
+            candidate, incidental = match, match.secret is None
+        found, leak, key = self._lookup.identify(candidate)
+        if found.hash in self._handled:
+            return  # for example, a masked key and its hash
+        shown = found.shown if found.secret is not None else shown
+        self._user.introduce(shown, key, leak)
+        if incidental and not leak.works:
+            ending = Ending(refused=True)
+        elif incidental and not self._user.confirm_hash():
+            ending = Ending(refused=False, detail=_HASH_ONLY, attention=True)
+        else:
+            ending = stop_key(self._reach, found, leak, key, self._user)
+        self._handled.add(found.hash)
+        yield KeyResult(shown, found.hash, leak, ending, incidental)
+
+
+def _lookup_failed(shown: str, error: ServiceError) -> Unresolved:
+    if isinstance(error, Unauthorised):
+        next_step = f"Give it a management key that works (`--key-file FILE`), or delete the key at {CONSOLE}."
+        detail, code = f"{error.what}. {next_step}", exits.ATTENTION
+    else:
+        detail, code = f"{str(error).rstrip('.')}. {BY_HAND}", exits.FAILURE
+    return Unresolved(shown, KeyVerdict.NOT_CHECKED, detail, code)

@@ -1,0 +1,106 @@
+"""``rotator leaked`` gives a verdict on every candidate in its input."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+
+from rotator.cli.act.leak_input import MAX_BYTES
+from sandbox.faults import Fault, FaultKind
+from tests.integration.cli.test_leaked import hashed, leaked, on_a_terminal, works
+from tests.support.stand import Stand
+
+
+def two_served_keys(stand: Stand) -> tuple[str, str]:
+    stand.write(("billing-api", "search"))
+    stand.call("run", "--once")
+    return stand.value(), stand.value("search")
+
+
+def test_a_whole_paste_is_read_and_a_hash_in_it_gets_its_own_question(stand: Stand) -> None:
+    first, healthy = two_served_keys(stand)
+    second = stand.make_key("notebook")
+    paste = f"A={first}\n\nused {hashed(healthy)}\n{'.' * 5000} B={second}\n"
+    code, shown = on_a_terminal(stand, paste, "n\n", words=("leaked", "--yes"))
+    assert code == 3, shown
+    assert "search uses it. The input has only the hash of this key." in shown
+    assert [works(stand, key) for key in (first, second, healthy)] == [False, False, True]
+    assert not any(key[12:-4] in shown for key in (first, second))
+
+
+def test_a_hash_beside_a_key_is_listed_and_only_the_flag_stops_it(stand: Stand) -> None:
+    key, healthy = two_served_keys(stand)
+    checksum = hashed("a file")
+    text = f"key: {base64.b64encode(key.encode()).decode()}\n{hashed(healthy)} {checksum}"
+    ran = leaked(stand, text, "--yes")
+    assert ran.returncode == 3, ran.stderr
+    assert " ".join(ran.stdout.split()).endswith(
+        f"3 candidates: {key[:12]}...{key[-4:]} rejected billing-api "
+        f"{hashed(healthy)[:12]} not stopped search "
+        f"{checksum[:12]} no match 64 hex digits that match no key that your management key sees"
+    )
+    assert "--include-hashes" in ran.stderr
+    assert [works(stand, key), works(stand, healthy)] == [False, True]
+
+    ran = leaked(stand, text, "--yes", "--include-hashes", "--json")
+    assert ran.returncode == 0, ran.stderr
+    document = json.loads(ran.stdout)
+    assert (document["key"], document["verdict"]) == (hashed(key), "rejected")
+    others = [(other["key"], other["verdict"]) for other in document["other_candidates"]]
+    assert others == [(hashed(healthy), "rejected"), (None, "no_match")]
+    assert checksum not in ran.stdout
+    assert not works(stand, healthy)
+    assert works(stand, stand.value("search"))
+
+
+def test_a_key_without_its_prefix_is_stopped_and_not_printed(stand: Stand) -> None:
+    first, second = two_served_keys(stand)
+    for key, beside in ((first, ""), (second, first)):
+        ran = leaked(stand, f"{key[-64:]}\n{beside}", "--yes", "--json")
+        assert ran.returncode == 0, ran.stderr
+        assert not works(stand, key)
+        assert key[-64:-52] not in ran.stdout + ran.stderr
+
+
+def test_a_failed_lookup_does_not_hide_the_other_keys(stand: Stand) -> None:
+    stand.call("run", "--once")
+    keys = [stand.make_key(name) for name in ("one", "two", "three")]
+    path = f"*/keys/{hashed(keys[1])}"
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", path=path, status=400, count=None)
+    )
+    ran = leaked(stand, "\n".join(keys), "--yes", "--json")
+    assert ran.returncode == 1
+    assert "nothing was changed" not in ran.stderr
+    assert [works(stand, key) for key in keys] == [False, True, False]
+    (failed,) = json.loads(ran.stdout)["other_candidates"]
+    assert failed["verdict"] == "not_checked"
+
+
+def test_the_hash_of_the_management_key_is_not_called_rejected(stand: Stand) -> None:
+    ran = leaked(stand, hashed(stand.sandbox.management_key), "--yes", "--json")
+    assert (ran.returncode, json.loads(ran.stdout)["refused"]) == (3, False)
+
+
+def test_oversized_input_is_refused_before_any_change(stand: Stand) -> None:
+    key = stand.make_key()
+    ran = leaked(stand, f"{key}\n".ljust(MAX_BYTES + 1), "--yes")
+    assert ran.returncode == 2
+    assert "larger than 16 MiB" in ran.stderr
+    assert works(stand, key)
+
+
+def test_the_command_that_a_failed_emergency_rotation_names_stops_the_key(stand: Stand) -> None:
+    stand.call("run", "--once")
+    key = stand.value()
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, api="openrouter", method="POST", status=400, count=None)
+    )
+    result = stand.call("rotate", "billing-api", "--compromised")
+    assert result.exit_code == 1
+    assert works(stand, key)
+    assert "billing-api: the leaked key was not disabled" in result.stderr
+    (hashes,) = re.findall(r"`echo ([0-9a-f ]+) \| rotator leaked --yes`", result.stderr)
+    assert leaked(stand, hashes, "--yes").returncode == 3
+    assert not works(stand, key)
