@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from datetime import datetime
 from pathlib import Path
 
 import click
@@ -13,10 +12,10 @@ import click
 from rotator.adapters.vault import VaultLedgerStore
 from rotator.cli import exits
 from rotator.cli.base.common import agrees, in_threads, operator, pass_session, services_for
-from rotator.cli.output import counted, say, short, warn
+from rotator.cli.begin.remaining_keys import KeyPrinter, OldKey, old_keys
+from rotator.cli.output import counted, say, warn
 from rotator.cli.root import DEFAULT_CONFIG, Session
 from rotator.cli.run import deeds
-from rotator.config import Config
 from rotator.core.account.installation import DOCUMENT as INSTALLATION
 from rotator.core.memory.ledger import Ledger
 from rotator.core.reasons import Reason
@@ -55,8 +54,9 @@ def uninstall(session: Session, *, dry_run: bool, yes: bool) -> int:
     """List what is removed and what stays, ask, and remove it. Stop the daemon first.
 
     It removes rotator's own data in Vault, and old keys that no application uses. Served keys, the
-    secrets that hold them, lists of customers and the audit trail stay. For the rest, it prints
-    commands. If it is interrupted, type it again.
+    secrets that hold them, lists of customers and the audit trail stay. It lists every old key that
+    remains at OpenRouter, so save its output. For the rest, it prints commands. If it is
+    interrupted, run it again.
 
     \b
     Examples:
@@ -75,7 +75,7 @@ def uninstall(session: Session, *, dry_run: bool, yes: bool) -> int:
             if context.question is not None:
                 raise Undecided(context.question)
             ledgers = _ledgers(context.ledgers, names, config.daemon.workers)
-            _tell(config, len(names), ledgers, services.clock.now(), cleans=sign is not None)
+            _tell(services, len(names), ledgers, cleans=sign is not None)
             if sign is None:
                 warn(UNSEEN)
         else:
@@ -130,16 +130,13 @@ def _ledgers(store: LedgerStore, names: Iterable[str], workers: int) -> dict[str
     }
 
 
-def _tell(
-    config: Config, count: int, ledgers: Mapping[str, Ledger], now: datetime, *, cleans: bool
-) -> None:
+def _tell(services: Services, count: int, ledgers: Mapping[str, Ledger], *, cleans: bool) -> None:
     """List what goes and what stays."""
-    due, still_on, off = list[str](), list[str](), list[str]()
-    for name, ledger in ledgers.items():
-        for key in ledger.retiring:
-            goes = cleans and stage_of(key, ledger.policy, now).is_due(now)
-            kept = off if key.disabled_at is not None and not key.enabled_by_hand else still_on
-            (due if goes else kept).append(f"{name} {short(key.hash)}")
+    config, now, printer = services.config, services.clock.now(), KeyPrinter(services.issuer)
+    due, kept = list[OldKey](), list[OldKey]()
+    for name, key in old_keys(ledgers):
+        goes = cleans and stage_of(key, ledgers[name].policy, now).is_due(now)
+        (due if goes else kept).append((name, key))
     served = {name: each.served for name, each in ledgers.items() if each.served is not None}
     paused = [name for name in served if ledgers[name].paused is not None]
     ends = [f"{n} on {key.expires_at:%Y-%m-%d}" for n, key in served.items() if key.expires_at]
@@ -149,21 +146,22 @@ def _tell(
     def lines(*told: tuple[str, list[str]]) -> None:
         for text, names in told:
             if names:
-                say(f"- {text}: {few(names, _MANY)}", indent=4)
+                say(f"- {text}: {', '.join(names)}", indent=4)
 
     say("This is removed for good:")
     say(f"- rotator's own data: {counted(count, 'document')} in Vault at {config.vault.state}")
-    lines(
-        (f"also of targets that {config.source} does not name. Has another file them?", others),
-        ("old keys, unless an application still uses them", due),
-    )
+    lines((f"also of targets that {config.source} does not name. Has another file them?", others))
+    printer.print("- old keys, unless an application still uses them", due)
     say("This stays:")
+    printer.print("- old keys", kept)
+    if served:  # the only list that is shortened: it needs no action, and the secrets remain
+        say(
+            f"- served keys, and the secrets in Vault that hold them: {few(served, _MANY)}",
+            indent=4,
+        )
     lines(
-        ("served keys, and the secrets in Vault that hold them", [*served]),
         ("served keys that end. rotator will not replace them", ends),
         ("served keys that are off. rotator will not enable them again", paused),
-        ("old keys that may still be in use. Delete them at OpenRouter later", still_on),
-        ("old keys that are disabled", off),
         (
             "lists of customers. Changes, end dates and temporary limits have no effect any more",
             [path for each in config.groups for path in each.members],
@@ -180,6 +178,14 @@ def _remove(services: Services, *, cleans: bool) -> None:
     if cleans:
         _remove_old_keys(context, workers)
     names = _documents(services)
+    # This comes first, because nothing identifies these keys once the ledgers are removed.
+    if remaining := old_keys(_ledgers(context.ledgers, names, workers)):
+        KeyPrinter(services.issuer).print("These old keys remain at OpenRouter", remaining)
+        url = f"{services.config.openrouter.base_url}/keys/HASH"
+        say(
+            "Save this list. When no application uses a key any more, delete it by name in "
+            f"OpenRouter's console, or with the management key: `DELETE {url}`"
+        )
 
     def remove() -> None:
         services.ledgers.remove(names[0])

@@ -33,7 +33,7 @@ def test_it_lists_asks_and_leaves_what_applications_use(stand: Stand) -> None:
     assert told.exit_code == 0
     assert f"{len(before) - 1} documents in Vault at secret/rotator" in told.stdout
     assert "hold them: billing, search" in told.stdout
-    assert re.search("still be in use.*: search [0-9a-f]{12}", told.stdout)
+    assert re.search("search  [0-9a-f]{64}  enabled", told.stdout)
     assert stand.call("uninstall").exit_code == 1  # nobody is there to say yes
     assert left(stand) == before
     assert stand.call("uninstall", "--yes").exit_code == 0
@@ -45,6 +45,29 @@ def test_it_lists_asks_and_leaves_what_applications_use(stand: Stand) -> None:
     assert "has nothing of rotator" in stand.call("uninstall").stdout
     assert stand.call("run", "--once").exit_code == 3, "a job that was forgotten makes no new keys"
     assert stand.issued() == keys
+
+
+def test_every_remaining_old_key_is_listed_with_its_hash_and_name(stand: Stand) -> None:
+    names = [f"app-{number}" for number in range(21)]
+    stand.write(names)
+    stand.call("run", "--once")
+    old = {name: stand.served(name) for name in names}
+    stand.call("rotate", "--all")
+    keys = stand.issued()
+    for option in ("--dry-run", "--yes"):
+        lines = [line.split() for line in stand.call("uninstall", option).stdout.splitlines()]
+        for name, key in old.items():
+            assert [name, key, "enabled", keys[key]["name"]] in lines
+
+
+def test_an_old_key_that_another_target_serves_is_not_listed_for_deletion(stand: Stand) -> None:
+    stand.write(("billing", "search"))
+    value = stand.make_key("shared")
+    for name in ("billing", "search"):
+        stand.put(value, name)
+    stand.call("run", "--once")
+    stand.call("rotate", "search")
+    assert stand.served("billing")[:12] not in stand.call("uninstall", "--yes").stdout
 
 
 def test_a_daemon_must_be_stopped_first(stand: Stand) -> None:
@@ -104,6 +127,9 @@ def test_old_keys_go_by_the_same_rules_as_always(
     told = stand.call("uninstall", "--yes")
     assert told.exit_code == 0, told.output
     assert "unused: disabled an old key" in told.stdout
+    remaining = told.stdout.partition("remain at OpenRouter")[2]
+    assert f"{old['used']}  enabled" in remaining, "it was due, but is still in use"
+    assert f"{old['unused']}  disabled" in remaining
     assert {name: stand.sandbox.account.works(key) for name, key in old.items()} == {
         "used": True,
         "unused": False,
