@@ -9,30 +9,33 @@ from rotator.cli.base.common import complete_target, pass_session, refuse_unknow
 from rotator.cli.base.options import json_option
 from rotator.cli.check.checks import service_checks
 from rotator.cli.check.result import Result
-from rotator.cli.output import counted, document, say
+from rotator.cli.output import counted, document, say, warn
 from rotator.cli.root import Session
 
 
 @click.command()
 @click.argument("names", nargs=-1, metavar="[NAME...]", shell_complete=complete_target)
 @click.option("--offline", is_flag=True, help="Check only the configuration file, send nothing.")
+@click.option("--strict", is_flag=True, help="Exit with 1 if there is any warning.")
 @json_option
 @pass_session
-def check(session: Session, *, names: tuple[str, ...], offline: bool, as_json: bool) -> int:
+def check(
+    session: Session, *, names: tuple[str, ...], offline: bool, strict: bool, as_json: bool
+) -> int:
     """Check the configuration, Vault, OpenRouter, rotator's rights there, and what applications get.
 
     Changes nothing. With names, the keys of these targets are asked about themselves, too: that shows
     spent budgets of OpenRouter's workspaces and guardrails. If a check fails, the line below it says
     what to do.
 
-    Exit code: 0 all is well; 1 a check failed; 2 the configuration has a mistake; 3 somebody has to
+    Exit code: 0 all is well; 1 a check failed or, with --strict, warned; 2 the configuration has a mistake; 3 somebody has to
     act: an application is refused, or the management key.
 
     \b
     Examples:
       rotator check
       rotator check billing-api
-      rotator check --offline            in CI, before you deploy a change
+      rotator check --offline --strict   in CI, before you deploy a change
     """
     config = session.config()
     refuse_unknown(config, names)
@@ -51,6 +54,10 @@ def check(session: Session, *, names: tuple[str, ...], offline: bool, as_json: b
         for each in results:
             _tell(each)
     failed = [each for each in results if not each.ok]
+    warnings = sum(result.warning for result in results)
+    if strict and warnings and not failed:
+        warn(f"check failed because of --strict: {counted(warnings, 'warning')}")
+        return exits.FAILURE
     if not failed:
         return exits.DONE
     return exits.ATTENTION if all(each.attention for each in failed) else exits.FAILURE
