@@ -19,6 +19,12 @@ _LEAST_WIDTH = 8
 _WORD = re.compile(r"\s*(?:`[^`]*`|\S)+")
 """With the space before it. A command in backquotes is one word, so that it can be copied."""
 
+_FORMULA_START = re.compile(r'(?:^|(?<=;))(?=[\s"]*[=+\-@\uff1d\uff0b\uff0d\uff20])')
+"""Where a spreadsheet may see a formula, including one that begins with a full-width character.
+
+In many locales it splits lines at semicolons, and then ignores the quotes around our cells.
+"""
+
 
 def safe(text: object) -> str:
     """Escape everything that could move a terminal's cursor, colour it or end the line."""
@@ -101,8 +107,7 @@ def csv_rows(head: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
 
 
 def _inert(text: str) -> str:
-    text = safe(text)
-    return f"'{text}" if text[:1] in {"=", "+", "-", "@"} else text
+    return _FORMULA_START.sub("'", safe(text))
 
 
 def is_terminal() -> bool:

@@ -101,6 +101,20 @@ def test_no_name_is_a_formula_in_the_table_for_a_spreadsheet() -> None:
     assert row["can_spend"] == ""
 
 
+def test_no_name_is_a_formula_if_the_table_is_read_with_semicolons() -> None:
+    names = ["a;=1+1;", "a,b;@SUM(1)", 'a;"-1', "a; +1", " =1", "a;;=1;=2", "a;\uff1d1", "a;b-c"]
+    with Sandbox() as sandbox:
+        for name in names:
+            make(sandbox, name)
+        table = call(sandbox, "--csv").stdout
+    for delimiter in ",;":
+        cells = [
+            cell for row in csv.reader(io.StringIO(table), delimiter=delimiter) for cell in row
+        ]
+        assert not [cell for cell in cells if cell.lstrip(' "').startswith(tuple("=+-@\uff1d"))]
+    assert ",a;b-c," in table
+
+
 def test_the_management_key_may_be_in_a_file(tmp_path: Path) -> None:
     with Sandbox() as sandbox:
         file = tmp_path / "key"
