@@ -26,6 +26,13 @@ from rotator.core.words import moment
 Length = Literal["weekly", "monthly"]
 _NOTHING = Spent(0.0, 0.0, 0.0, 0.0)
 _DIGITS = 6
+"""Decimals in reports."""
+
+_KEPT_DIGITS = 9
+"""Decimals in the books: more than in reports, so that rounding errors do not add up over keys."""
+
+_RELEASED_DIGITS = 4
+"""Decimals of the stored figures that earlier releases read and write."""
 
 OTHERS = ""
 """Stands for a target's name where the account's other keys are meant."""
@@ -199,7 +206,7 @@ class Books:
             for name, ledger in ledgers.items()
             for each in (*ledger.known_keys(), *ledger.deleted)
             if each.minted_at is not None and each.minted_at < self.at - _CLOCKS
-            if not each.delete_claimed
+            if not each.delete_claimed and _may_have_been_served(ledger, each.hash)
         }
         return replace(self, keys={**unseen, **self.keys})
 
@@ -231,7 +238,11 @@ class Books:
     def to_json(self) -> dict[str, Any]:
         document: dict[str, Any] = {
             "at": self.at.isoformat(),
-            "targets": {name: _packed(each, self.at) for name, each in self.targets.items()},
+            "targets": {
+                # Release 2 reads the document without keys, and fails on remainders.
+                name: _packed(each, self.at, exact=bool(self.keys))
+                for name, each in self.targets.items()
+            },
         }
         if self.allowances:
             document["allowances"] = {
@@ -272,20 +283,34 @@ def _total(key: KeySpending) -> float:
     return (key.spent.credits.total or 0.0) + (key.spent.byok.total or 0.0)
 
 
-def _packed(seen: Spending, at: datetime) -> list[float | None]:
-    """Return some spending in few characters, since a document of 1 MiB holds thousands."""
+def _packed(seen: Spending, at: datetime, *, exact: bool = True) -> list[float | None]:
+    """Return some spending in few characters, since a document of 1 MiB holds thousands.
+
+    The list has the age in seconds, up to six rounded figures, and then what rounding removed from
+    each, in billionths. Release 4 ignores these remainders. Longer figures would not work: it would
+    take one that exceeds its own rounded figure for newer, and stop counting the key.
+    """
     figures = [
         figure
         for each in (seen.credits, seen.byok)
         for figure in (each.total, each.weekly, each.monthly)
     ]
-    if not any(figures[3:]):
-        figures = figures[:3]
-    return [round((at - seen.seen_at).total_seconds()), *map(_rounded, figures)]
+    rounded = [_rounded(figure, _RELEASED_DIGITS) for figure in figures]
+    remainders = [
+        round(((figure or 0.0) - (short or 0.0)) * 10**_KEPT_DIGITS)
+        for figure, short in zip(figures, rounded, strict=True)
+    ]
+    age = round((at - seen.seen_at).total_seconds())
+    has_byok = any(figures[3:])
+    if not (exact and any(remainders)):
+        return [age, *(rounded if has_byok else rounded[:3])]
+    if has_byok:
+        return [age, *rounded, *remainders]
+    return [age, *rounded[:3], 0, 0, 0, *remainders[:3]]
 
 
-def _rounded(figure: float | None) -> float | None:
-    return None if figure is None else round(float(figure), 4)
+def _rounded(figure: float | None, digits: int = _KEPT_DIGITS) -> float | None:
+    return None if figure is None else round(float(figure), digits)
 
 
 def _as_written(seen: Spending) -> Spending:
@@ -296,6 +321,9 @@ def _as_written(seen: Spending) -> Spending:
 
 def _unpacked(figures: list[float | None], at: datetime) -> Spending:
     age, *rest = (None if each is None else float(each) for each in figures)  # Vault drops ".0"
+    for index, remainder in enumerate(rest[6:12]):
+        if remainder and (figure := rest[index]) is not None:
+            rest[index] = _rounded(figure + remainder / 10**_KEPT_DIGITS)
     credits_and_byok = [
         once(Spent(total, weekly=weekly, monthly=monthly))
         for total, weekly, monthly in (rest[:3], rest[3:6] or (0.0, 0.0, 0.0))
@@ -327,6 +355,11 @@ def looked_at(
     base = before or Books(at, {})
     made_for = {key_hash: name for name, hashes in marked.items() for key_hash in hashes}
     serving, knowing = _who_has(ledgers)
+    maybe_served = {
+        key_hash
+        for key_hash, names in (*serving.items(), *knowing.items())
+        if any(_may_have_been_served(ledgers[name], key_hash) for name in names)
+    }
     recent = _recent(at)
     known = {name: each for name, each in base.keys.items() if each.spent.seen_at >= recent}
     more: dict[str, Spending] = defaultdict(lambda: Spending(at, _NOTHING, _NOTHING))
@@ -342,10 +375,13 @@ def looked_at(
         former, made, key = base.of_key(key_hash), made_for.get(key_hash), keys.get(key_hash)
         if former is not None and key is None and former.spent.seen_at >= spent.seen_at:
             continue
-        if former is not None and (former.spent.credits.total or 0.0) > (
-            spent.credits.total or 0.0
-        ):
+        if former is not None and _is_ahead(former.spent, spent):
             continue  # another process saw it later: nothing that was spent comes back
+        is_unused = not (spent.credits.total or spent.byok.total)
+        if former is None and is_unused and made in ledgers and key_hash not in maybe_served:
+            # An interrupted rotation leaves such a key, and rotator deletes it without a record.
+            # In the books, it would then look like a key that vanished with unknown spending.
+            continue
         serves = serving.get(key_hash, ())
         names = serves or knowing.get(key_hash, ())
         target = former.target if former is not None else made or OTHERS
@@ -365,6 +401,18 @@ def looked_at(
     current = {each.target for each in known.values()}
     kept = {name: x for name, x in targets.items() if name in current or x.seen_at >= recent}
     return Books(at, kept, keys=known, sharing=sharing)
+
+
+def _is_ahead(stored: Spending, listed: Spending) -> bool:
+    """Return whether a stored total exceeds a listed one, other than by an earlier release's rounding."""
+    stored_total, total = stored.credits.total or 0.0, listed.credits.total or 0.0
+    return stored_total > total and stored_total != _rounded(total, _RELEASED_DIGITS)
+
+
+def _may_have_been_served(ledger: Ledger, key_hash: str) -> bool:
+    """Return whether an application may have had a key that the ledger knows."""
+    entry = ledger.entry(key_hash)
+    return entry is None or not entry.never_served
 
 
 def _added(base: Books, more: Mapping[str, Spending], *, first: bool) -> dict[str, Spending]:

@@ -171,3 +171,13 @@ def test_what_a_key_spent_before_it_was_pasted_is_of_other_keys(stand: Stand) ->
     assert [(each["name"], each["spent"]) for each in found["spending"]] == [("billing-api", 1.5)]
     assert found["other_keys"] == {"spent": 300.0, "byok": 0.0}
     assert "Other keys of the account spent $300.00." in stand.call("spend").stdout
+
+
+def test_json_and_csv_have_six_decimals_and_cents_are_rounded_once(stand: Stand) -> None:
+    stand.call("run", "--once")
+    stand.sandbox.account.spend(stand.served(), 0.014951)
+    stand.call("run", "--once")
+    (row,) = stand.document("spend")["spending"]
+    assert (row["spent"], row["today"], row["this_week"]) == (0.014951,) * 3
+    cells = stand.call("spend", "--csv").stdout.splitlines()[1].split(",")
+    assert (cells[2], cells[-1]) == ("0.014951", "1")
