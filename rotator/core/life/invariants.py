@@ -10,7 +10,7 @@ and looks at nothing but the snapshot and the change. In short:
 * no key is disabled or deleted that its own or another target serves, that no ledger entry names,
   whose grace, drain or quarantine is not over, while the value is foreign, while there is no live
   version (unless the target has ended), while the clocks disagree, or while a key is unexplained;
-  but one that leaked is disabled at once, unless it is served;
+  nor the old key of a recreated secret, until an operator retires it; but one that leaked is disabled at once, unless it is served;
 * a key is deleted only if a look shows it disabled;
 * a key is recorded as served only if the secret was seen to hold it;
 * a key's limit is set only if it is the target's, and never above what is configured;
@@ -240,5 +240,7 @@ def _too_early(snapshot: Snapshot, entry: RetiringKey, change: Disable | Delete)
         return None
     if safe < entry.since + policy.grace:
         return "its grace period is not over"
+    if entry.secret_recreated:
+        return "its secret was recreated, and no operator has retired it"
     unused = stage_by_all(snapshot, entry, key).stage is Stage.DISABLE
     return None if unused else "there is no proof that it is no longer used"

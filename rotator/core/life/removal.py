@@ -11,6 +11,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from rotator.core.account.keys import IssuedKey
+from rotator.core.life.recovery import VERSIONS_READ
 from rotator.core.life.rotation import claim_for
 from rotator.core.memory import edits
 from rotator.core.memory.ledger import ClaimKind, Removal, RetiringKey
@@ -24,7 +25,7 @@ from rotator.core.rules.checks import (
     value_is_foreign,
 )
 from rotator.core.rules.elsewhere import used_elsewhere
-from rotator.core.rules.stages import Should, Wish, quiet_since
+from rotator.core.rules.stages import Should, Wish, durations, quiet_since
 from rotator.core.rules.wish import wish
 from rotator.core.seen.changes import Delete, Disable, Finding, NeedLook, Plan, Record
 from rotator.core.seen.snapshot import VAULT_SECOND, Snapshot
@@ -59,6 +60,8 @@ def _plan_entry(snapshot: Snapshot, entry: RetiringKey, standstill: Finding | No
     """Plan the next thing for one retiring key."""
     safe, asked = snapshot.safe_now, snapshot.looks.get(entry.hash)
     wished, used = wish(snapshot, entry), None
+    if wished.why is Reason.SECRET_RECREATED and (ended := _plan_if_invalid(snapshot, entry)):
+        return ended
     if asked and wished.should is Should.LEFT_ALONE and wished.is_due(safe):
         used = asked.key  # else the look was made for another reason
         wished = wish(snapshot, entry, used)
@@ -78,8 +81,27 @@ def _plan_entry(snapshot: Snapshot, entry: RetiringKey, standstill: Finding | No
         since = quiet_since(entry, used, snapshot.late_now)
         edit = edits.look_recorded(entry.hash, safe, used, since)
         return Plan(wished.why, Record(edit), findings=findings)
-    wake = _local(snapshot, wished.until) if wished.until is not None else None
+    until, deadline = wished.until, entry.deadline(durations(snapshot))
+    if until is not None and entry.first_since is not None and safe < deadline:
+        until = min(until, deadline)  # the deadline can fall within a restarted grace period
+    wake = _local(snapshot, until) if until is not None else None
     return Plan(wished.why, findings=findings, wake_at=wake)
+
+
+def _plan_if_invalid(snapshot: Snapshot, entry: RetiringKey) -> Plan | None:
+    """Plan to stop waiting for an operator if the key was disabled or deleted, or has expired."""
+    asked = snapshot.looks.get(entry.hash)
+    if snapshot.works(entry.hash) or (asked is None and snapshot.listing is None):
+        return None
+    if asked is None:
+        return Plan(Reason.SECRET_RECREATED, needs=(NeedLook(entry.hash),))
+    if asked.key is None:
+        return _plan_gone(snapshot, entry)
+    if asked.key.disabled:
+        return Plan(Reason.DISABLED, Record(edits.KeyDisabled(entry.hash, snapshot.late_now)))
+    if entry.secret_recreated:  # otherwise the mark is in another target's ledger
+        return Plan(Reason.EXPIRED, Record(edits.expired_after_recreation(entry.hash)))
+    return None
 
 
 def _local(snapshot: Snapshot, until: datetime) -> datetime:
@@ -161,10 +183,14 @@ def _remove(snapshot: Snapshot, entry: RetiringKey, wished: Wish, key: IssuedKey
 
 def findings_about(snapshot: Snapshot, entry: RetiringKey, why: Reason) -> tuple[Finding, ...]:
     """Return what a person should see of an old key that is left alone."""
+    if why is Reason.SECRET_RECREATED:
+        return (_secret_recreated(snapshot, entry),) if snapshot.secret.live else ()
     if why not in (Reason.BLOCKED, Reason.ENABLED_BY_HAND, Reason.LEFT_BEHIND):
         return ()
     if why is Reason.BLOCKED and (used := used_elsewhere(snapshot, entry)):
         return (used,)
+    if why is Reason.BLOCKED and _was_just_restarted(snapshot, entry):
+        return (_grace_keeps_restarting(snapshot, entry),)
     retire = f"`rotator retire {snapshot.target.name} {entry.hash[:12]}` disables it."
     if why is Reason.BLOCKED:
         at, reads = entry.last_used_at, "Let the application read its key again"
@@ -178,3 +204,35 @@ def findings_about(snapshot: Snapshot, entry: RetiringKey, why: Reason) -> tuple
             else ""
         )
     return (Finding(why, retire, entry.hash),)
+
+
+def _was_just_restarted(snapshot: Snapshot, entry: RetiringKey) -> bool:
+    """Return whether the grace period restarted too recently for the key to count as unused."""
+    policy = durations(snapshot)
+    earliest_proof = entry.since + policy.grace + policy.quiet_for
+    return entry.first_since is not None and snapshot.safe_now < earliest_proof
+
+
+def _grace_keeps_restarting(snapshot: Snapshot, entry: RetiringKey) -> Finding:
+    detail = (
+        f"It counts as used because another writer changed {entry.secret.path}, and a version that "
+        f"rotator did not see may have served the key. Its grace period last restarted on "
+        f"{entry.since:%Y-%m-%d at %H:%M} UTC. Stop that writer, or let rotator read every version: "
+        f"it reads up to {VERSIONS_READ} new versions per poll, if the secret's `max_versions` keeps "
+        f"them. If no application uses the key, {_how_to_disable(snapshot, entry)}."
+    )
+    return Finding(Reason.BLOCKED, detail, entry.hash)
+
+
+def _secret_recreated(snapshot: Snapshot, entry: RetiringKey) -> Finding:
+    detail = (
+        f"If {entry.secret.path} was moved, configure the new path as a target and rotate that target. "
+        f"When no application uses the old key, {_how_to_disable(snapshot, entry)}."
+    )
+    return Finding(Reason.SECRET_RECREATED, detail, entry.hash)
+
+
+def _how_to_disable(snapshot: Snapshot, entry: RetiringKey) -> str:
+    if snapshot.target.configured:
+        return f"run `rotator retire {snapshot.target.name} {entry.hash[:12]}`"
+    return "disable it in OpenRouter's console"  # commands only accept configured targets

@@ -20,11 +20,13 @@ from rotator.core.memory.ledger import (
     Ledger,
     PolicyDurations,
     PutBack,
+    RetiringKey,
     ServedKey,
 )
 from rotator.core.money.limits import has_spent_limit
 from rotator.core.reasons import Reason
 from rotator.core.rules.checks import access_is_over, too_many_dead
+from rotator.core.rules.stages import durations
 from rotator.core.rules.wish import is_leaked, wish
 from rotator.core.seen.changes import (
     Enable,
@@ -104,7 +106,8 @@ def follow_value(snapshot: Snapshot) -> Plan | None:
     """Plan what follows if the secret has another version than the ledger last saw."""
     ledger = snapshot.ledger
     explained = _explained_foreign(snapshot)
-    if not snapshot.target.configured or not (has_moved(snapshot) or explained):
+    purged = bool(ledger.vacant) and snapshot.secret.version == 0  # after the field was emptied
+    if not snapshot.target.configured or not (has_moved(snapshot) or explained or purged):
         return None
     if not snapshot.may_read_values:
         if ledger.served is None and ledger.foreign is None:
@@ -187,9 +190,23 @@ def _fresh_grace(snapshot: Snapshot) -> frozenset[str]:
     ledger, version = snapshot.ledger, snapshot.ledger.version_seen()
     between = versions_since(snapshot, version) if version is not None else None
     digests = [snapshot.versions.get(each) for each in between or ()]
-    if between is None or None in digests or not snapshot.secret.live:
-        return frozenset(each.hash for each in ledger.retiring)
-    return frozenset(each.hash for each in ledger.retiring if each.value_sha256 in digests)
+    unknown = between is None or None in digests or not snapshot.secret.live
+    return frozenset(
+        entry.hash
+        for entry in ledger.retiring
+        if unknown or entry.value_sha256 in digests
+        if not _quarantine_is_exhausted(snapshot, entry)
+    )
+
+
+def _quarantine_is_exhausted(snapshot: Snapshot, entry: RetiringKey) -> bool:
+    """Return whether restarts have already doubled a disabled key's quarantine.
+
+    Without this bound, a secret that is rewritten continually would keep the key forever.
+    """
+    if entry.disabled_at is None or entry.never_served:
+        return False
+    return entry.since - entry.disabled_at > durations(snapshot).quarantine
 
 
 def _seen(

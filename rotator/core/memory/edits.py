@@ -79,6 +79,21 @@ def _with_changed(ledger: Ledger, key: str, **changes: object) -> Ledger:
     return ledger if entry is None else ledger.with_entry(replace(entry, **changes))  # type: ignore[arg-type]
 
 
+_NOT_WAITING: Mapping[str, Any] = MappingProxyType({"first_since": None, "secret_recreated": False})
+"""Resets the fields that only matter while a key waits to be disabled. Earlier releases do not know them."""
+
+
+def _is_waiting(entry: RetiringKey) -> bool:
+    return entry.removal is Removal.AFTER_GRACE and entry.disabled_at is None
+
+
+def _grace_restarted(entry: RetiringKey, at: datetime) -> RetiringKey:
+    """Restart a key's grace period because it may have been served until `at`. Its deadline stays."""
+    if at > entry.since and _is_waiting(entry):
+        entry = replace(entry, first_since=entry.first_since or entry.since)
+    return replace(entry, since=max(entry.since, at), quiet_since=None)
+
+
 @dataclass(frozen=True, slots=True)
 class Leaked:
     """An operator calls keys of the target compromised, so old ones go at once.
@@ -146,6 +161,7 @@ def _with_doomed(ledger: Ledger, entry: RetiringKey) -> Ledger:
             # Do not trust that it was disabled once: a person may have enabled it since.
             disabled_at=None,
             enabled_by_hand=False,
+            **_NOT_WAITING,
         )
     )
 
@@ -209,6 +225,11 @@ def look_recorded(key: str, at: datetime, used: IssuedKey, quiet_since: datetime
 def enabled_by_hand(key: str) -> Note:
     """A person enabled an old key again in its quarantine. It is reported, and not deleted."""
     return Note("enabled_by_hand", {"enabled_by_hand": True}, key)
+
+
+def expired_after_recreation(key: str) -> Note:
+    """The old key of a recreated secret has expired, so no application can depend on it."""
+    return Note("old_key_expired", {"secret_recreated": False}, key)
 
 
 _SERVED_AFTER_ALL: Mapping[str, Any] = MappingProxyType(
@@ -359,8 +380,9 @@ class Promote:
             # Its last key was taken out of the field, and gets its successor only now.
             last = ledger.last_retired()
             if last is not None and last.removal is not Removal.AT_ONCE:
+                # Applications had no other key until now, so the deadline restarts too.
                 afresh = replace(last, since=self.served.published_at, quiet_since=None)
-                ledger = ledger.with_entry(afresh)
+                ledger = ledger.with_entry(replace(afresh, first_since=None))
         if ledger.served is not None and ledger.served.hash != self.served.hash:
             attached = tuple(sorted(joined(ledger.served.attached, self.served.attached)))
             ledger = replace(ledger, served=replace(ledger.served, attached=attached))
@@ -382,7 +404,7 @@ class FollowValue:
         put_back: set if a known key was put back.
         hold: set if that happened twice within one period.
         nonce: from the served key's marker; it is not abandoned any longer.
-        vacant: the secret's version, if the field is empty in it.
+        vacant: the secret's version, if the field is empty in it; 0 if the secret has no versions.
     """
 
     change: ClassVar[str] = "value_seen"
@@ -407,10 +429,15 @@ class FollowValue:
             ledger = ledger.without_entry(self.served.hash)
         for entry in ledger.retiring:
             if entry.hash in self.fresh_grace:
-                afresh = replace(entry, since=max(entry.since, self.at), quiet_since=None)
+                afresh = _grace_restarted(entry, self.at)
                 if entry.never_served:
                     afresh = replace(afresh, **_SERVED_AFTER_ALL)
                 ledger = ledger.with_entry(afresh)
+        if self.vacant == 0:
+            # Marked before the secret is recreated, so that no crash after the publish can lose it.
+            for entry in ledger.retiring:
+                if entry.why is Reason.WITHDRAWN and _is_waiting(entry):
+                    ledger = ledger.with_entry(replace(entry, secret_recreated=True))
         return replace(
             ledger,
             served=self.served,
@@ -506,7 +533,9 @@ class KeyDisabled:
             paused = replace(paused, at=max(paused.at, self.at))
             served = replace(served, disable_claimed=True)
             ledger = replace(ledger, paused=paused, served=served, failure=None)
-        return _with_changed(ledger, self.key, disabled_at=self.at, enabled_by_hand=False)
+        return _with_changed(
+            ledger, self.key, disabled_at=self.at, enabled_by_hand=False, **_NOT_WAITING
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -564,7 +593,7 @@ class KeyRemoved:
         if entry is None or entry.never_served:
             return ledger
         others = tuple(each for each in ledger.deleted if each.hash != self.key)
-        entry = replace(entry, limit_kept=False, elsewhere=(), spending=spent)
+        entry = replace(entry, limit_kept=False, elsewhere=(), spending=spent, **_NOT_WAITING)
         return replace(ledger, deleted=(*others, entry)[-DELETED_KEPT:])
 
 
@@ -583,6 +612,7 @@ class ServedThere:
             why=Reason.LEFT_BEHIND,
             removal=Removal.NEVER,
             never_served=False,
+            **_NOT_WAITING,
         )
 
 
@@ -608,6 +638,10 @@ class GraceAfresh:
 
     The operator who rolled back wanted the key to work and may have enabled it, so neither an
     earlier disable nor an earlier reason to hurry counts any longer. But one that leaked goes at once.
+
+    Attributes:
+        keeps_deadline: whether the cause is a write to the secret instead of a rollback. Such writes
+            can repeat forever, so they do not postpone the drain deadline.
     """
 
     change: ClassVar[str] = "grace_afresh"
@@ -615,6 +649,7 @@ class GraceAfresh:
     key: str
     at: datetime
     failure: Failure | None = None
+    keeps_deadline: bool = False
 
     def apply(self, ledger: Ledger) -> Ledger:
         ledger = replace(ledger, claim=None, failure=self.failure or ledger.failure)
@@ -622,10 +657,12 @@ class GraceAfresh:
         if entry is None:
             return ledger
         hurried = entry.removal is Removal.AT_ONCE and not entry.compromised
+        first_since = _grace_restarted(entry, self.at).first_since if self.keeps_deadline else None
         return ledger.with_entry(
             replace(
                 entry,
                 since=self.at,
+                first_since=first_since,
                 why=Reason.MAYBE_SERVED if hurried else entry.why,
                 removal=Removal.AFTER_GRACE if hurried else entry.removal,
                 never_served=False,
@@ -743,6 +780,7 @@ class RetireByHand:
                     never_served=False,  # as one of those a hold would keep it
                     enabled_by_hand=False,
                     disabled_at=None if entry.enabled_by_hand else entry.disabled_at,
+                    **_NOT_WAITING,
                 )
                 ledger = ledger.with_entry(retired)
         return ledger

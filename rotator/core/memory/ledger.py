@@ -265,6 +265,10 @@ class RetiringKey(KnownKey):
         disabled_at: when it was disabled; its quarantine counts from there.
         enabled_by_hand: whether it was seen enabled again in its quarantine.
         spending: what it had spent when its delete was claimed, or when the target left it to others.
+        first_since: when its first grace period began, if a write to the secret restarted the grace
+            period. Cleared when the key is disabled.
+        secret_recreated: whether its secret was deleted with all its versions. The secret may have
+            been moved, so the key is not disabled until an operator retires it.
     """
 
     secret: SecretRef
@@ -279,6 +283,12 @@ class RetiringKey(KnownKey):
     disabled_at: datetime | None = None
     enabled_by_hand: bool = False
     spending: Spending | None = None
+    first_since: datetime | None = later(None)
+    secret_recreated: bool = later(False)
+
+    def deadline(self, policy: PolicyDurations) -> datetime:
+        """Return the drain deadline. Restarting the grace period does not postpone it."""
+        return (self.first_since or self.since) + policy.grace + policy.deadline
 
     @property
     def is_left_to_others(self) -> bool:

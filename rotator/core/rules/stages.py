@@ -86,7 +86,13 @@ def stage_of(
     if entry.removal is Removal.AT_ONCE:
         return CurrentStage(Should.OFF, now, entry.why, Stage.DISABLE)
     grace_ends = entry.since + policy.grace
+    if entry.secret_recreated:
+        if now < grace_ends:
+            return CurrentStage(Should.LEFT_ALONE, grace_ends, Reason.SECRET_RECREATED, Stage.GRACE)
+        return CurrentStage(Should.LEFT_ALONE, None, Reason.SECRET_RECREATED, Stage.BLOCKED)
     if now < grace_ends:
+        if now >= entry.deadline(policy):  # the grace period was restarted, and is still honoured
+            return CurrentStage(Should.LEFT_ALONE, grace_ends, Reason.BLOCKED, Stage.BLOCKED)
         return CurrentStage(Should.LEFT_ALONE, grace_ends, entry.why, Stage.GRACE)
     if look is not None:
         return _looked_at(entry, look, policy, now)
@@ -111,7 +117,7 @@ def _looked_at(
 ) -> CurrentStage:
     if look.disabled or is_quiet(entry, look, policy, now):
         return CurrentStage(Should.OFF, now, Reason.DRAINED, Stage.DISABLE)
-    deadline = entry.since + policy.grace + policy.deadline
+    deadline = entry.deadline(policy)
     if now < deadline:
         return CurrentStage(Should.LEFT_ALONE, deadline, Reason.STILL_USED, Stage.DRAIN)
     if policy.then is AfterDeadline.DISABLE and entry.minted_by_us:
@@ -120,7 +126,7 @@ def _looked_at(
 
 
 def _between_looks(entry: RetiringKey, policy: PolicyDurations, now: datetime) -> CurrentStage:
-    deadline = entry.since + policy.grace + policy.deadline
+    deadline = entry.deadline(policy)
     again = next_look_at(entry, policy)
     if policy.then is AfterDeadline.DISABLE and entry.minted_by_us:
         again = min(again, deadline) if now <= deadline else now
@@ -211,7 +217,13 @@ def stage_by_all(
         if not isinstance(key, RetiringKey) or (key.disabled_at is not None) is not off:
             continue
         if off or (patient and key.removal is Removal.AFTER_GRACE):
-            theirs = replace(entry, since=key.since, disabled_at=key.disabled_at)
+            theirs = replace(
+                entry,
+                since=key.since,
+                first_since=key.first_since,
+                secret_recreated=key.secret_recreated,
+                disabled_at=key.disabled_at,
+            )
             stages.append(stage_of(theirs, word.policy, safe, look))
     return max(stages, key=_patience)
 

@@ -273,7 +273,7 @@ def _assert_not_written_since(entry: RetiringKey, read: SecretVersion) -> None:
     """
     written = read.created_time
     if written is not None and written > entry.since + VAULT_SECOND:
-        afresh = edits.GraceAfresh(entry.hash, written)
+        afresh = edits.GraceAfresh(entry.hash, written, keeps_deadline=True)
         raise ChangeFailed(Reason.MAYBE_SERVED, ending=afresh, quiet=True)
 
 

@@ -229,6 +229,8 @@ def retiring_keys(draw: st.DrawFn, key_hash: str) -> RetiringKey:
         minted_at=draw(st.none() | pasts),
         secret=draw(st.sampled_from((PATH, PATH, OTHER_PATH))),
         since=draw(instants),
+        first_since=draw(st.none() | st.none() | pasts),
+        secret_recreated=draw(st.integers(0, 7)) == 7,
         why=draw(st.sampled_from(Reason)),
         removal=draw(st.sampled_from(Removal)),
         never_served=draw(st.booleans()),

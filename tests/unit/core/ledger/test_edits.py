@@ -60,6 +60,7 @@ ALL: tuple[Edit, ...] = (
     edits.KeyRemoved(B),
     edits.look_recorded(B, NOW, issued(B, last_used_at=NOW - DAY, usage=1.0), NOW - HOUR),
     edits.enabled_by_hand(B),
+    edits.expired_after_recreation(B),
     edits.ServedThere(B),
     edits.GraceAfresh(B, NOW),
     edits.FollowValue(
