@@ -22,7 +22,8 @@ by. A person may break a promise by hand. What he broke is excused, and no more 
   numbers begin anew, and a check-and-set prepared before may fit;
 * a write that was read for before he made the secret anew: its version may fit again;
 * a cap of which consumers spent after the look that the new key's limit was taken from, or
-  whose key he put there only after the create was sent, which lands late.
+  whose key was pasted so late that the ledger did not record it before the create was sent. The
+  create may land much later, but its key is never published over the pasted one.
 """
 
 from __future__ import annotations
@@ -86,6 +87,7 @@ class Sent:
         intent: the last thing that the process had written into the trail.
         target: what that is about, as configured for the process; None where it is not.
         file: names of the targets that the process has in its configuration.
+        recorded: the key that the target's ledger recorded as served, or None.
     """
 
     holder: str
@@ -95,6 +97,7 @@ class Sent:
     intent: Event | None
     target: Target | None
     file: frozenset[str]
+    recorded: str | None
 
 
 _ON_REQUEST = frozenset({Reason.REQUESTED, Reason.COMPROMISED, Reason.OVERWRITE_FOREIGN})
@@ -172,6 +175,7 @@ class Judge(Promises):
         self._replaces: set[str] = set()
         self.retired_by: set[str] = set()
         self._served_before: dict[str, datetime | None] = {}
+        self._replaced_at: dict[str, datetime] = {}
         self._disabled_again: set[str] = set()
         self._touched_at: dict[str, datetime] = {}
         self._begun_anew: dict[str, datetime] = {}
@@ -222,6 +226,10 @@ class Judge(Promises):
         """Return a target's ledger as it stands, as JSON."""
         return self.vault.current(f"{FakeLedgers.prefix}targets/{name}")
 
+    def recorded(self, name: str) -> str | None:
+        """Return the hash of the key that a target's ledger records as served, or None."""
+        return ((self.document(name) or {}).get("served") or {}).get("hash")
+
     def book(self, name: str) -> Ledger | None:
         """Return a target's ledger, or None where it cannot be used."""
         try:
@@ -232,8 +240,7 @@ class Judge(Promises):
     def erase(self, target: Target) -> None:
         """A person makes the secret anew: what was put back and not seen yet leaves no trace."""
         self.note_served()
-        served, document = self.serving[target.name], self.document(target.name)
-        seen = ((document or {}).get("served") or {}).get("hash")
+        served, seen = self.serving[target.name], self.recorded(target.name)
         self.recreated_at[target.secret.path] = self.account.now()
         if served is None or served == seen:
             return
@@ -255,6 +262,8 @@ class Judge(Promises):
             if served != before:
                 if before is not None:
                     self.owner[before] = target.name
+                    if self.recorded(target.name) == before or before not in self._replaced_at:
+                        self._replaced_at[before] = now
                 self.serving[target.name] = served
                 self.served_since[target.name] = now
                 if served is not None:
@@ -415,7 +424,7 @@ class Judge(Promises):
         if book is None or book.served is None:
             return
         known = served is not None and self.put_at.get(served.hash, sent.at) <= sent.at
-        if served is not None and known and book.served.hash == served.hash:
+        if served is not None and known and book.served.hash == sent.recorded == served.hash:
             self._check_cap(sent, new, served)
         self._check_due(sent.target, book, sent)
 
@@ -612,7 +621,9 @@ class Judge(Promises):
             return "within its grace period"
         used = self.account.keys[key_hash].last_used_at
         stays = waits.then is AfterDeadline.KEEP or key_hash in self.strangers
-        over = since >= waits.grace + waits.deadline
+        # Being served again between two polls restarts the grace period, but not the deadline.
+        replaced_for = self.account.now() - self._replaced_at.get(key_hash, self.account.now())
+        over = max(since, replaced_for) >= waits.grace + waits.deadline
         quiet = used is None or self.account.now() - used >= waits.quiet_for
         return "while it is used" if not quiet and (stays or not over) else ""
 

@@ -112,7 +112,8 @@ class SimulatedFaults(Faults):
         named = last.target if last is not None else None
         target = next((each for each in process.targets if each.name == named), None)
         now, file = sim.hub.now(), frozenset(each.name for each in process.targets)
-        return Sent(process.holder, now, process.clock.now(), read_at, last, target, file)
+        recorded = sim.judge.recorded(named) if named is not None else None
+        return Sent(process.holder, now, process.clock.now(), read_at, last, target, file, recorded)
 
     def _answered(self) -> None:
         self.sim.judge.check()

@@ -14,6 +14,7 @@ import pytest
 
 from rotator.core.life import plan as planning
 from rotator.core.target import KeySettings
+from rotator.events import KeyCreate, Result
 from tests.simulation.campaign import ENOUGH_FOR_ALL, Totals, lived, run
 from tests.simulation.scenario import CELLS, CONDITIONS, Trouble, scenario
 from tests.support.paths import ROOT
@@ -127,3 +128,19 @@ def test_some_seed_comes_upon_a_planted_bug(name: str, monkeypatch: pytest.Monke
     BUGS[name].plant(monkeypatch)
     errors = (lived(scenario(seed))[1] for seed in (SEEN[name], *range(200)))
     assert any(isinstance(each, BrokenPromiseError) for each in errors)
+
+
+def test_a_late_create_is_not_compared_with_a_key_that_was_pasted_after_the_secret_was_read() -> (
+    None
+):
+    """The new key has no limit, but it is deleted without ever replacing the pasted key."""
+    sim, broken = lived(scenario(1798279251922))
+    assert broken is None
+    (created,) = [
+        event
+        for _, event in sim.trail.lines
+        if isinstance(event, KeyCreate) and event.result is Result.UNKNOWN
+    ]
+    assert sim.account.deleted
+    assert created.key_name not in {key.name for key in sim.account.keys.values()}
+    assert sim.judge.serving["app0"] in sim.judge.strangers
