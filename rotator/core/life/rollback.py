@@ -14,6 +14,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from rotator.core.account.keys import cause_of_death
+from rotator.core.life.lost_limit import limit_lost_by
 from rotator.core.life.rotation import claim_for
 from rotator.core.memory.ledger import ClaimKind, Removal, RetiringKey
 from rotator.core.reasons import Reason
@@ -96,6 +97,7 @@ def plan_rollback(snapshot: Snapshot, rollback: Rollback) -> Plan:
     if version is None:
         return Plan.stopped_by(Finding(Reason.VALUE_GONE, _rotate(snapshot), entry.hash))
     claim = claim_for(snapshot, ClaimKind.ROLLBACK, Reason.ROLLED_BACK, entry.hash)
+    claim = replace(claim, lost_limit=limit_lost_by(snapshot, entry))
     change = RollBack(claim, version, enable=look.key.disabled)
     return Plan(Reason.ROLLED_BACK, change, urgent=True)
 

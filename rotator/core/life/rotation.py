@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 
 from rotator.core.account.keys import IssuedKey, KeyLimit, NewKey, attainable
 from rotator.core.account.marker import Marker
+from rotator.core.life.lost_limit import limit_lost_by
 from rotator.core.memory.edits import Leaked
 from rotator.core.memory.ledger import Claim, ClaimKind, KeyTerms, KnownKey, ServedKey
 from rotator.core.money.limits import budget_of, counted
@@ -241,7 +242,8 @@ def claim_for(snapshot: Snapshot, kind: ClaimKind, reason: Reason, key: str | No
 def rotation(snapshot: Snapshot, new: NewKey, reason: Reason) -> Rotate:
     """Return the change that replaces the served key, or makes a first one."""
     claim = claim_for(snapshot, ClaimKind.ROTATE, reason)
-    claim = replace(claim, nonce=snapshot.draft.nonce, workspace=new.workspace_id)
+    lost = limit_lost_by(snapshot) if new.limit is None else None
+    claim = replace(claim, nonce=snapshot.draft.nonce, workspace=new.workspace_id, lost_limit=lost)
     # A key that only leaked from another target takes no old keys of this one with it.
     leaks = reason in EMERGENCIES or reason is Reason.PUT_BACK_COMPROMISED
     leaked = Leaked(all_keys=reason is Reason.COMPROMISED) if leaks else None

@@ -12,6 +12,7 @@ from datetime import datetime
 
 from rotator.core.account.keys import IssuedKey, cause_of_death
 from rotator.core.account.marker import parse_marker
+from rotator.core.life.lost_limit import follow_own_limit, limit_lost_by, looks_for_lost_limit
 from rotator.core.life.recovery import needed_value, served_again, served_from, versions_since
 from rotator.core.memory import edits
 from rotator.core.memory.ledger import (
@@ -103,12 +104,17 @@ def follow_path(snapshot: Snapshot) -> Plan | None:
 
 
 def follow_value(snapshot: Snapshot) -> Plan | None:
-    """Plan what follows if the secret has another version than the ledger last saw."""
+    """Plan what follows if the secret has another version than the ledger last saw.
+
+    If it has not, plan what follows from the served key's own limit.
+    """
     ledger = snapshot.ledger
     explained = _explained_foreign(snapshot)
     purged = bool(ledger.vacant) and snapshot.secret.version == 0  # after the field was emptied
-    if not snapshot.target.configured or not (has_moved(snapshot) or explained or purged):
+    if not snapshot.target.configured:
         return None
+    if not (has_moved(snapshot) or explained or purged):
+        return follow_own_limit(snapshot)
     if not snapshot.may_read_values:
         if ledger.served is None and ledger.foreign is None:
             return None  # the version may well be the one in which rotator emptied the field
@@ -216,8 +222,9 @@ def _seen(
     removed = served is None and snapshot.access is Access.ACTIVE
     # Only until the next key, so not for one that has ended: earlier releases stop at that word.
     fresh, vacant = _fresh_grace(snapshot), snapshot.secret.version if removed else None
+    lost = limit_lost_by(snapshot, served) if served is not None else None
     edit = edits.FollowValue(
-        served, None, why, snapshot.late_now, fresh, nonce=nonce, vacant=vacant
+        served, None, why, snapshot.late_now, fresh, nonce=nonce, vacant=vacant, lost_limit=lost
     )
     found = (Finding(why, "To change one field, use `vault kv patch`."),) if removed else ()
     return Plan(why, Record(edit), findings=found)
@@ -253,6 +260,7 @@ def _put_back(snapshot: Snapshot, served: ServedKey) -> Plan:
         _fresh_grace(snapshot) - {served.hash},
         None if restored else PutBack(served.hash, now),
         hold,
+        lost_limit=limit_lost_by(snapshot, served),
     )
     leaked = Finding(Reason.PUT_BACK_COMPROMISED, "", served.hash)
     found = (leaked,) if is_leaked(snapshot, served.hash) else ()
@@ -265,6 +273,8 @@ def _adopt(snapshot: Snapshot, key: IssuedKey) -> Plan:
     If it replaces a served key its age counts from now, else from its making.
     """
     served = _taken_over(snapshot, key)
+    if needs := looks_for_lost_limit(snapshot, served):
+        return Plan(Reason.VALUE_MOVED, needs=needs)
     if snapshot.ledger.served is not None:
         served = replace(served, due_from=snapshot.now)
     marker = snapshot.marker_of(key)

@@ -23,7 +23,9 @@ from rotator.core.memory.ledger import (
     Failure,
     ForeignValue,
     Hold,
+    KeyTerms,
     Ledger,
+    LostLimit,
     Paused,
     PutBack,
     Removal,
@@ -191,6 +193,9 @@ WRITE_AGAIN = Note("write_again", {})
 
 FAILURE_OVER = Note("failure_over", {"failure": None})
 """Nothing of the last failure is left to be tried again."""
+
+FORGET_LOST_LIMIT = Note("forget_lost_limit", {"lost_limit": None})
+"""The target has a limit again, or the loss was reported long enough ago."""
 
 RELEASE = Note("release", {"hold": None, "put_back": None, "failure": None})
 """An operator releases the target; past failures and paste-backs are forgotten."""
@@ -387,6 +392,8 @@ class Promote:
             attached = tuple(sorted(joined(ledger.served.attached, self.served.attached)))
             ledger = replace(ledger, served=replace(ledger.served, attached=attached))
             ledger = _retire_served(ledger, since=self.served.published_at, why=self.why)
+        if ledger.claim is not None and ledger.claim.lost_limit is not None:
+            ledger = replace(ledger, lost_limit=ledger.claim.lost_limit)
         ledger = ledger.without_entry(self.served.hash)
         return replace(ledger, served=served, foreign=None, vacant=None, claim=None, failure=None)
 
@@ -405,6 +412,7 @@ class FollowValue:
         hold: set if that happened twice within one period.
         nonce: from the served key's marker; it is not abandoned any longer.
         vacant: the secret's version, if the field is empty in it; 0 if the secret has no versions.
+        lost_limit: the limit that the previous key had and the served key lacks, or None.
     """
 
     change: ClassVar[str] = "value_seen"
@@ -418,6 +426,7 @@ class FollowValue:
     hold: Hold | None = None
     nonce: str | None = None
     vacant: int | None = None
+    lost_limit: LostLimit | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
         before = ledger.served
@@ -443,6 +452,7 @@ class FollowValue:
             served=self.served,
             foreign=self.foreign,
             vacant=self.vacant,
+            lost_limit=self.lost_limit or ledger.lost_limit,
             put_back=self.put_back or ledger.put_back,
             hold=ledger.hold if ledger.hold and not ledger.hold.is_over(self.at) else self.hold,
             abandoned=tuple(each for each in ledger.abandoned if each != self.nonce),
@@ -757,6 +767,35 @@ class WarnByok:
 
     def apply(self, ledger: Ledger) -> Ledger:
         return replace(ledger, byok_warned=self.warned)
+
+
+@dataclass(frozen=True, slots=True)
+class TermsSeen:
+    """The served key's own limit was changed at OpenRouter."""
+
+    change: ClassVar[str] = "terms_seen"
+
+    key: str
+    terms: KeyTerms
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        if ledger.served is None or ledger.served.hash != self.key:
+            return ledger
+        return replace(ledger, served=replace(ledger.served, terms=self.terms))
+
+
+@dataclass(frozen=True, slots=True)
+class ReportLostLimit:
+    """A lost limit is reported."""
+
+    change: ClassVar[str] = "report_lost_limit"
+
+    at: datetime
+
+    def apply(self, ledger: Ledger) -> Ledger:
+        if ledger.lost_limit is None:
+            return ledger
+        return replace(ledger, lost_limit=replace(ledger.lost_limit, reported_at=self.at))
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,6 +54,23 @@ class ClaimKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
+class LostLimit:
+    """A served key's own limit, which the key that was served next does not have.
+
+    Attributes:
+        key: hash of the key that had the limit.
+        limit: in US dollars.
+        reset: how often the limit reset, None for never.
+        reported_at: when the loss was reported, or None if the report is pending.
+    """
+
+    key: str
+    limit: float
+    reset: LimitReset | None
+    reported_at: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class Claim:
     """The one change in progress: written before anything is done, ended by its outcome.
 
@@ -73,6 +90,7 @@ class Claim:
         workspace: the workspace in which a key is created, None for the default one.
         written_at: when its holder last wrote it, by Vault's clock. None means: in this very
             version of the ledger. An edit by somebody else sets it, so that the claim ages on.
+        lost_limit: the limit that the target loses if the claimed key is served, or None.
     """
 
     kind: ClaimKind
@@ -88,6 +106,7 @@ class Claim:
     value_sha256: str | None = None
     workspace: str | None = None
     written_at: datetime | None = None
+    lost_limit: LostLimit | None = later(None)
 
     def is_based_on(self, version: int, created_time: datetime | None) -> bool:
         """Tell whether a version of the secret is the one that the change is based on."""
@@ -483,6 +502,7 @@ class Ledger:
         warned: the last warning that the target nears its limit, or None.
         byok_warned: the last warning that credits plus BYOK spending exceeded a limit that excludes
             BYOK, or None. Its `spent` is the sum of both.
+        lost_limit: a limit that was recently lost because a key without one is served, or None.
         failure: the last failure, or None after a success.
         announced: hash of the last served key for which the hooks ran, "" if there was none, None
             if there were no hooks.
@@ -515,6 +535,7 @@ class Ledger:
     unexplained: tuple[str, ...] = later(())
     installation: str = later("")
     byok_warned: Warned | None = later(None)
+    lost_limit: LostLimit | None = later(None)
 
     def spent_by_deleted(self, back: Container[str]) -> Spending | None:
         """Return what deleted keys had spent, without those that came back and count by themselves."""

@@ -34,7 +34,7 @@ from rotator.core.target import Target
 from rotator.engine.changing.attach import guard
 from rotator.engine.changing.attempt import Attempt, ChangeFailed
 from rotator.engine.changing.hooks import announce
-from rotator.engine.changing.limits import set_limit, warn, warn_byok
+from rotator.engine.changing.limits import report_lost_limit, set_limit, warn, warn_byok
 from rotator.engine.changing.paused import switch_off, withdraw
 from rotator.engine.changing.remove import delete, disable, enable
 from rotator.engine.changing.rotate import roll_back, rotate
@@ -73,6 +73,8 @@ def _carry_out(attempt: Attempt, change: Change) -> None:
             warn(attempt, edit)
         case Record(edits.WarnByok() as edit):
             warn_byok(attempt, edit)
+        case Record(edits.ReportLostLimit() as edit):
+            report_lost_limit(attempt, edit)
         case Record(edits.Guarded() as edit):
             guard(attempt, edit)
         case Record(edits.KeyDisabled() as edit):  # maybe only while it was asked for

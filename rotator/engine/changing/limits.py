@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from rotator.core.memory.edits import Warn, WarnByok
+from rotator.core.life.lost_limit import describe_lost_limit
+from rotator.core.memory.edits import ReportLostLimit, Warn, WarnByok
 from rotator.core.reasons import Reason
 from rotator.core.seen.changes import SetLimit
 from rotator.engine.changing.attempt import Attempt, ChangeFailed, obtain_place
 from rotator.engine.context import log
-from rotator.engine.records.audit import append, audited
+from rotator.engine.records.audit import append, audited, note_attention
 from rotator.errors import Refused, ServiceError
 from rotator.events import KeyLimitSet, Phase, Result, TargetByokSpending, TargetSpending
 
@@ -127,3 +128,19 @@ def warn_byok(attempt: Attempt, edit: WarnByok) -> None:
         limit_reset=warned.reset,
     )
     append(attempt.context, event)
+
+
+def report_lost_limit(attempt: Attempt, edit: ReportLostLimit) -> None:
+    """Record and report that the served key lacks the limit of an earlier key.
+
+    Raises:
+        ChangeFailed, ServiceError: the ledger could not be written.
+        AuditUnavailable: the audit event could not be written.
+    """
+    ledger, name = attempt.snapshot.ledger, attempt.snapshot.target.name
+    assert ledger.lost_limit is not None  # the plan found both
+    assert ledger.served is not None
+    attempt.write(edit)
+    text = describe_lost_limit(ledger.lost_limit, ledger.served)
+    log.warning("target %s: %s", name, text)
+    note_attention(attempt.context, name, text, key=ledger.served.hash)

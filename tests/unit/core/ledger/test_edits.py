@@ -26,6 +26,7 @@ from tests.unit.core.builders import (
     OTHER_NONCE,
     OTHER_PATH,
     PATH,
+    TERMS,
     WRITTEN,
     A,
     B,
@@ -77,6 +78,9 @@ ALL: tuple[Edit, ...] = (
     edits.OldKeyWanted(B),
     edits.Warn(Warned(75, 15.5, 20.0, "monthly", NOW)),
     edits.WarnByok(Warned(100, 640.0, 5.0, "monthly", NOW)),
+    edits.TermsSeen(A, TERMS),
+    edits.ReportLostLimit(NOW),
+    edits.FORGET_LOST_LIMIT,
     edits.RELEASE,
     edits.RetireByHand(frozenset({A, B, C})),
     edits.Adopt(A, NOW),
@@ -170,7 +174,8 @@ def test_a_grace_begun_afresh_forgets_since_when_the_spending_stood_still() -> N
     afresh = retiring(B, since=NOW)
     assert edits.Promote(served(C, published_at=NOW)).apply(book).retiring == (afresh,)
     seen = edits.FollowValue(served(), None, Reason.VALUE_MOVED, NOW, frozenset({B}))
-    assert seen.apply(ledger(retiring=(quiet,))).retiring == (afresh,)
+    restarted = retiring(B, since=NOW, first_since=quiet.since)
+    assert seen.apply(ledger(retiring=(quiet,))).retiring == (restarted,)
 
 
 def test_a_promotion_over_a_foreign_value_ends_its_being_foreign() -> None:

@@ -601,7 +601,7 @@ def test_a_born_late_key_is_judged_only_after_a_read_of_the_secret() -> None:
 
 def test_a_born_late_key_that_is_served_leaves_the_abandoned_nonces() -> None:
     book = ledger(abandoned=(OTHER_NONCE, NONCE))
-    observed = snapshot(book, secret=seen(4, B), listing=listing(NEW))
+    observed = snapshot(book, secret=seen(4, B), listing=listing(NEW, issued(A)))
     chosen = plan(observed)
     assert isinstance(the_edit(chosen, FollowValue), FollowValue)
     follows = after(observed, chosen)

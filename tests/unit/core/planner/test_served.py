@@ -149,7 +149,7 @@ def test_a_ledger_that_cannot_be_used_makes_its_target_stand_still(trouble: Reas
 def test_an_older_ledger_put_back_by_hand_is_brought_up_to_the_secret() -> None:
     """The ledger says B, restored from an old backup; the secret serves A, which it never knew."""
     old = ledger(served=served(B, secret_version=2, secret_created_time=WRITTEN - DAY))
-    observed = snapshot(old, secret=seen(3, A), looks=looks(issued(A)))
+    observed = snapshot(old, secret=seen(3, A), looks=looks(issued(A), issued(B)))
     book = after(observed, plan(observed))
     assert book.served is not None
     assert book.served.hash == A
@@ -432,7 +432,7 @@ def test_a_key_disabled_by_us_is_not_enabled_where_the_secret_moved_away_from_it
 
 def test_an_unknown_key_of_the_account_pasted_over_the_served_one_is_followed() -> None:
     by_hand = issued(C, name="by hand", created_at=NOW - 400 * DAY)
-    observed = snapshot(secret=seen(4, C), looks=looks(by_hand))
+    observed = snapshot(secret=seen(4, C), looks=looks(by_hand, issued(A)))
     chosen = plan(observed)
     book = after(observed, chosen)
     assert book.served is not None
@@ -448,7 +448,7 @@ def test_a_served_key_of_ours_that_the_ledger_never_made_shows_that_an_older_one
 ) -> None:
     """So other keys may have spent some of a limit for life, and nobody knows how much."""
     key = issued(C, name=name)
-    observed = snapshot(ledger(whole_life=True), secret=seen(4, C), looks=looks(key))
+    observed = snapshot(ledger(whole_life=True), secret=seen(4, C), looks=looks(key, issued(A)))
     book = after(observed, plan(observed))
     assert book.served is not None
     assert (book.served.hash, book.whole_life) == (C, whole)
