@@ -102,6 +102,12 @@ def _report_or_forget(snapshot: Snapshot) -> Plan | None:
         return Plan(Reason.LIMIT_DIFFERS, Record(edits.FORGET_LOST_LIMIT))
     if lost.reported_at is not None or served is None:
         return None
+    # The loss may rest on remembered terms, and either limit may have changed in the console since.
+    previous = snapshot.look(lost.key)
+    if previous is None or snapshot.look(served.hash) is None:
+        return Plan(Reason.LIMIT_DIFFERS, needs=(NeedLook(lost.key), NeedLook(served.hash)))
+    if previous.key is not None and previous.key.limits_known and previous.key.limit is None:
+        return Plan(Reason.LIMIT_DIFFERS, Record(edits.FORGET_LOST_LIMIT))
     return Plan(Reason.LIMIT_DIFFERS, Record(edits.ReportLostLimit(snapshot.late_now)))
 
 

@@ -92,6 +92,17 @@ def test_an_old_key_without_a_limit_that_is_put_back_is_reported():
     assert len(reports(lab)) == 1
 
 
+def test_a_limit_that_was_removed_just_before_an_old_key_is_put_back_is_not_reported():
+    lab = started(limit=None)
+    before = lab.vault.current(PATH)
+    paste(lab, 5.0)
+    lab.run()
+    set_in_console(lab, None)
+    lab.vault.put(PATH, before)
+    lab.run()
+    assert reports(lab) == []
+
+
 @pytest.mark.parametrize("crash", [False, True])
 def test_a_new_first_key_after_all_old_ones_were_deleted_is_reported(crash):
     lab = started()
