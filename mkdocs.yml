@@ -24,6 +24,7 @@ nav:
       - Exit codes and --json: json.md
       - Metrics: metrics.md
       - The audit trail: audit.md
+      - Size limits: limits.md
   - How it works:
       - A rotation: rotation.md
       - What rotator promises: reliability.md
