@@ -9,8 +9,6 @@ from typing import Any, NoReturn
 from rotator.adapters.audit import StreamAuditTrail
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
-from rotator.adapters.vault import VaultClient, VaultSettings
-from rotator.adapters.vault.login import TokenLogin
 from rotator.core.seen.snapshot import Identity, Settings
 from rotator.engine.context import Context
 from rotator.engine.gate import Gate
@@ -25,10 +23,6 @@ _WRITES_PER_MINUTE = 60
 
 def issuer_with(key: Secret, base_url: str) -> OpenRouterIssuer:
     return OpenRouterIssuer(OpenRouterSettings(base_url=base_url), lambda: key, SystemClock())
-
-
-def vault_with(token: Secret, settings: VaultSettings) -> VaultClient:
-    return VaultClient(settings, TokenLogin(lambda: token), SystemClock())
 
 
 class _NoVault:

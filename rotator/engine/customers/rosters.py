@@ -365,7 +365,10 @@ def _unseen(
     for version in range(read.version, before.seen, -1):
         if len(lists) > _MOST_UNSEEN:
             return []
-        each = context.secrets.read(path, version) if lists else read
+        try:
+            each = context.secrets.read(path, version) if lists else read
+        except TooLarge:  # like a pruned version; otherwise it would block the group for good
+            return []
         if each.fields is None:
             return []
         lists.insert(0, fields_of(each))

@@ -296,7 +296,7 @@ def test_a_target_that_could_not_be_read_at_first_gets_a_new_key_in_the_end(stan
     stand.put(found)
     stand.call("run", "--once")
     path = "*/apps/billing-api"
-    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, api="vault", path=path, status=503))
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, api="vault", path=path, status=500))
     ran = leaked(stand, found, "--yes")
     assert "billing-api could not be read, and may use it." in ran.stdout
     assert ran.returncode == 0, ran.stderr
