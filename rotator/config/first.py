@@ -134,22 +134,33 @@ def _target(target: FirstTarget) -> Iterator[str]:
 
 
 def _found_limit(key: IssuedKey, *, of_group: bool) -> Iterator[str]:
-    """Yield a key's limit as comments. As a setting, it would revert an emergency limit from the console."""
-    whose, amount = "One customer's key" if of_group else "Its key", str(key.limit)
+    """Yield a key's limit as comments. As a setting, it would revert an emergency limit from the console.
+
+    The periodic limit of a recovered group is the exception: it came from the lost configuration, and
+    without it every new customer would get an unlimited key.
+    """
+    is_remainder = key.limit_reset is None and parse_marker(key.name) is not None
+    # A successor gets only what its predecessors have left, and the key does not show the total.
+    amount = "TOTAL" if is_remainder else str(key.limit)
+    byok = ", include_byok_in_limit = true" * key.include_byok_in_limit
+    setting = (
+        f"key = {{ limit = {amount}, limit_reset = {_quoted(key.limit_reset or NEVER)}{byok} }}"
+    )
+    if of_group and key.limit_reset is not None:
+        yield setting
+        return
+    whose = "One customer's key" if of_group else "Its key"
     found = f"{whose} has this limit at OpenRouter."
-    if key.limit_reset is None and parse_marker(key.name) is not None:
-        # A successor gets only what its predecessors have left, and the key does not show the total.
-        amount = "TOTAL"
+    if is_remainder:
         found = (
             f"{whose} has a lifetime limit, which may be only what earlier keys left unspent. "
             "Replace TOTAL with the full lifetime limit in US dollars."
         )
     effect = "A configured limit overrides the console and survives rotations."
-    yield from _comment(
-        f"{found} {effect}" + " Without it, new customers have no limit." * of_group
-    )
-    byok = ", include_byok_in_limit = true" * key.include_byok_in_limit
-    yield f"# key = {{ limit = {amount}, limit_reset = {_quoted(key.limit_reset or NEVER)}{byok} }}"
+    if of_group:
+        effect += " Without it, new customers have no limit."
+    yield from _comment(f"{found} {effect}")
+    yield f"# {setting}"
 
 
 def _comment(sentence: str) -> list[str]:

@@ -237,7 +237,7 @@ def _tell_what_next(
     count += f" and {counted(groups, 'group')} of customers" if groups else ""
     say(f"Wrote {file} with {count}. Nothing was changed in Vault or at OpenRouter.")
     for group in first.targets:
-        if group.members and not group.unlimited:
+        if group.members and not group.unlimited and group.key and group.key.limit_reset is None:
             warn(
                 f"new customers of the group {group.name} get no spending limit until you set `key` in its "
                 "[[group]] table: do that before `rotator run`"

@@ -55,13 +55,7 @@ def test_a_new_configuration_continues_with_all_customers_as_they_are(newcomer: 
     result = newcomer.call()
     assert result.exit_code == 0, result.output
     assert "with 1 target and 1 group of customers" in " ".join(result.output.split())
-    assert "new customers of the group clients get no spending limit until" in " ".join(
-        result.stderr.split()
-    )
     (group,) = load(newcomer.file).groups
-    assert group.key.limit is None
-    suggested = 'key = { limit = 5.0, limit_reset = "monthly" }'
-    newcomer.file.write_text(newcomer.file.read_text().replace(f"# {suggested}", suggested))
     assert group.members == ("secret/clients", "secret/more")
     assert group.secret == "secret/keys/{member}/llm"
     told = newcomer.rotator("run", "--once").output
@@ -85,3 +79,17 @@ def test_customers_whose_table_is_missing_are_named(newcomer: Newcomer) -> None:
         told = newcomer.rotator(word)
         assert told.exit_code == 0
         assert "No [[group]] of this file is for clients/acme, clients/beta" in told.output
+
+
+def test_a_recovered_group_with_a_lifetime_limit_gets_a_comment_and_a_warning(newcomer):
+    bearer = f"Bearer {newcomer.sandbox.management_key}"
+    for key in newcomer.sandbox.account.all_keys():
+        if "/clients/" in key["name"]:
+            newcomer.sandbox.account.update_key(bearer, key["hash"], {"limit_reset": None})
+    newcomer.file.unlink()
+    result = newcomer.call()
+    assert "new customers of the group clients get no spending limit" in " ".join(
+        result.stderr.split()
+    )
+    assert load(newcomer.file).groups[0].key.limit is None
+    assert "# key = { limit = TOTAL" in newcomer.file.read_text()
