@@ -17,6 +17,7 @@ from rotator.engine.customers import rosters
 from rotator.engine.observing.secrets import SecretWatch
 from rotator.engine.records import reports
 from rotator.engine.records.documents import write_documents_again
+from rotator.engine.records.ledger_changes import is_outdated, read_ledger_changes
 from rotator.errors import ServiceError
 
 _log = logging.getLogger(__name__)
@@ -41,12 +42,26 @@ class SecretsJob(Job):
         self._reconciler = reconciler
         self._watch = SecretWatch()
 
+    def _queue_changed_ledgers(self, context: Context) -> None:
+        """Reconcile the targets whose ledgers a command changed, such as by a hold."""
+        if self._state.stop.wait(1 / CALLS_A_SECOND):
+            return
+        try:
+            changes = read_ledger_changes(context)
+        except ServiceError as error:
+            _log.info("failed to read the index of changed ledgers, will retry: %s", error)
+            return
+        for snapshot in self._state.table.snapshots(changes):
+            if is_outdated(snapshot, changes):
+                self._reconciler.queue(snapshot.target.name)
+
     def _look(self) -> None:
         """Ask for as many secrets as there is time for; the next run goes on with the others."""
         state, context = self._state, self._state.context
         if context is None or not state.may_act():
             return
         keep_documents(context, state.config.groups)
+        self._queue_changed_ledgers(context)
         by_path: dict[str, list[str]] = defaultdict(list)
         for target in state.table.targets():
             by_path[target.secret.path].append(target.name)

@@ -27,6 +27,7 @@ from rotator.core.target import Target
 from rotator.core.words import day_of
 from rotator.engine.commands import Command, Outcome, UnknownKey, Verdict
 from rotator.engine.context import Context
+from rotator.engine.records.ledger_changes import record_ledger_changes
 from rotator.errors import AuditUnavailable, ServiceError
 from rotator.wiring import Services
 
@@ -41,6 +42,9 @@ GOOD = frozenset(
     }
 )
 """How a command ends for a target if there is nothing left to do for it."""
+
+_CHANGE_ONLY_THE_LEDGER = frozenset({"hold", "release", "adopt"})
+"""Commands whose effect a daemon sees in neither the secret nor the key listing."""
 
 
 def command_each(
@@ -99,7 +103,18 @@ def command_each(
             outcomes = in_threads(config.daemon.workers, one, targets)
         except UnknownKey as error:
             raise click.UsageError(str(error)) from None
+        if name in _CHANGE_ONLY_THE_LEDGER:
+            _notify_daemons(context, outcomes)
         return outcomes, code_of(outcomes, refused=context.gate.refused() is not None)
+
+
+def _notify_daemons(context: Context, outcomes: Iterable[Outcome]) -> None:
+    """Let running daemons show the change. A failed command may have changed the ledger too."""
+    names = [outcome.name for outcome in outcomes if outcome.verdict is not Verdict.UNCHANGED]
+    try:
+        record_ledger_changes(context, names)
+    except (ServiceError, AuditUnavailable) as error:
+        warn(f"the status page and the metrics may be outdated until the next resync: {error}")
 
 
 def command_one(

@@ -9,6 +9,10 @@ from datetime import datetime, timedelta
 
 from rotator.adapters.clock import SystemClock
 from rotator.daemon.loop import Daemon
+from rotator.web.metrics import Metrics
+from rotator.web.overview import Overviews
+from rotator.web.page import Page
+from rotator.web.recorder import AuditRecorder
 from rotator.wiring import connect
 from tests.support.stand import Stand, eventually
 
@@ -42,6 +46,13 @@ def running(stand: Stand, clock: SystemClock | None = None) -> Iterator[Daemon]:
             eventually(lambda: not daemon.state.progress.now(), "no job is left", 2)
         daemon.close()
         services.close()
+
+
+def web_views(daemon: Daemon) -> tuple[Page, Metrics]:
+    """Return the daemon's status page and metrics, without the cache of an earlier request."""
+    state = daemon.state
+    recorder, overviews = AuditRecorder(state.context.audit, state.clock), Overviews(state)
+    return Page(state, recorder, overviews), Metrics(state, recorder, overviews)
 
 
 def settled(daemon: Daemon, *names: str) -> None:
