@@ -23,6 +23,7 @@ from rotator.events import (
     Result,
     StepSettled,
     TargetAttention,
+    TargetByokSpending,
     TargetSpending,
 )
 
@@ -79,6 +80,7 @@ _TOLD = {
     OperatorCommand.name,
     TargetAttention.name,
     TargetSpending.name,
+    TargetByokSpending.name,
     AccountCredit.name,
 }
 
@@ -198,6 +200,9 @@ def _told(record: Record) -> Entry | None:
     elif name == TargetSpending.name:
         what = What.SPENDING
         sentence = f"has spent {record.get('share')} % of its limit, {_limit(record)}"
+    elif name == TargetByokSpending.name:
+        what = What.SPENDING
+        sentence = f"has exceeded its limit of {_limit(record)} through BYOK, which the limit does not count"
     else:
         ended = not isinstance(left := record.get("credit"), int | float) or left <= 0
         sentence = f"the account's credit {'has ended' if ended else 'ends soon'}"

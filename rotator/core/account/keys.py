@@ -149,6 +149,15 @@ class IssuedKey:
     external_user: str | None = None
     label: str = ""
 
+    @property
+    def has_nothing_left(self) -> bool:
+        """Whether OpenRouter rejects the key's requests because its limit is reached."""
+        return (
+            self.limit is not None
+            and self.limit_remaining is not None
+            and self.limit_remaining <= 0
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class KeyLimit:

@@ -47,6 +47,7 @@ from rotator.core.life.served import (
 )
 from rotator.core.memory import edits
 from rotator.core.memory.ledger import ClaimKind
+from rotator.core.money.byok import plan_byok_warning
 from rotator.core.money.limits import looks_for_new_key, plan_limits
 from rotator.core.money.near_limit import limit_is_spent, plan_warning
 from rotator.core.reasons import EMERGENCIES, FOR_ITS_AGE, Reason
@@ -134,8 +135,8 @@ def _plan(snapshot: Snapshot) -> Plan:
         return first
     if snapshot.claim is not None:
         return _settle_claim(snapshot)
-    asked = (follow_path, follow_value, _answers, remember_fields, _adopt_orphans, plan_warning)
-    for ask in (*asked, plan_paused):
+    asked = (follow_path, follow_value, _answers, remember_fields, _adopt_orphans)
+    for ask in (*asked, plan_warning, plan_byok_warning, plan_paused):
         if answer := ask(snapshot):
             return _failure_over(snapshot, answer) if ask is plan_paused else answer
     if answer := plan_limits(snapshot) or plan_announcement(snapshot):

@@ -13,8 +13,10 @@ from rotator.core.account.keys import KeyLimit, cause_of_death
 from rotator.core.life.removal import findings_about
 from rotator.core.life.rotation import due, overdue
 from rotator.core.memory.ledger import Claim, Failure, Hold, Ledger, RetiringKey, ServedKey
-from rotator.core.money.limits import budget_of
-from rotator.core.reasons import TONES, Reason, State, Tone
+from rotator.core.money.byok import byok_exceeds_limit
+from rotator.core.money.limits import budget_of, served_key_budget
+from rotator.core.money.near_limit import limit_is_spent
+from rotator.core.reasons import REJECTING, TONES, Reason, State, Tone
 from rotator.core.rules.checks import key_served_twice, value_is_foreign
 from rotator.core.rules.stages import CurrentStage, Stage, durations, stage_by_all
 from rotator.core.rules.wish import wish
@@ -25,6 +27,9 @@ from rotator.core.words import moment
 
 NO_FAILURE = frozenset({Reason.CONFLICT, Reason.STOPPING, Reason.CLAIMED})
 """Why a target may be left for later without anything having failed."""
+
+_NEARLY_ALL = 0.9
+"""Share of `every`. A key that was created a little after its slot still counts as lasting the period."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +62,7 @@ class TargetView:
         hold: what holds it, or None.
         claim: the change in progress, or one that was interrupted, or None.
         claim_ends: from when on, by Vault's clock, any process may finish that change.
-        limit: what the target may spend, None if its configuration does not say.
+        limit: what the target may spend: the configured limit, or else the served key's own.
         safe: what consumers are served meanwhile, in one sentence, as far as that is known.
         failure: what fails, or None.
         findings: what a person should see.
@@ -95,6 +100,21 @@ class TargetView:
     def troubles(self) -> tuple[Finding, ...]:
         """Those findings for which somebody has to act."""
         return tuple(each for each in self.findings if each.attention)
+
+    @property
+    def rejections(self) -> tuple[Finding, ...]:
+        """Why applications' requests are rejected. The state may name another, graver finding."""
+        return tuple(finding for finding in self.findings if finding.state in REJECTING)
+
+    @property
+    def is_due_early(self) -> bool:
+        """Whether the next rotation comes before `every` has passed, to spread customers' rotations."""
+        policy, served = self.target.policy, self.served
+        if self.due_why is not Reason.EVERY or not policy.spread or policy.every is None:
+            return False
+        if served is None or self.next_due is None:
+            return False
+        return self.next_due - served.due_from < policy.every * _NEARLY_ALL
 
     @property
     def tone(self) -> Tone:
@@ -164,6 +184,10 @@ def _facts(snapshot: Snapshot, plan: Plan, retiring: tuple[RetiringView, ...]) -
     if not any(each.state is State.REFUSED for each in plan.findings):
         yield from _served_key_is_refused(snapshot)
         yield from _key_was_removed(snapshot)
+    paused = snapshot.ledger.paused if snapshot.stored.ledger is not None else None
+    if paused is not None and not any(found.reason is paused.why for found in plan.findings):
+        yield Finding(paused.why)
+    yield from filter(None, (limit_is_spent(snapshot), byok_exceeds_limit(snapshot)))
     yield from overdue(snapshot)
     for each in retiring:
         yield from findings_about(snapshot, each.key, each.place.why)
@@ -212,6 +236,7 @@ def _limit(snapshot: Snapshot) -> KeyLimit | None:
         return None
     look = snapshot.look(served.hash)
     budget = budget_of(snapshot, look.key if look is not None else served.terms)
+    budget = budget or served_key_budget(snapshot)
     return budget.limit if budget is not None else None
 
 

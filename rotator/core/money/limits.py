@@ -11,13 +11,15 @@ spend twice its limit. This rule has a bound, and needs few changes:
 A limit that is never reset is for life. Then a new key gets only what is left of it.
 
 Keys that release 1 served keep the limits that they have, and count for nothing here.
+
+If no limit is configured, the served key's own limit is reported (`effective_budget`), but rotator
+neither changes that limit nor disables a key for it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from datetime import datetime
 from math import fsum, inf
 
 from rotator.core.account.keys import SETTLING, IssuedKey, KeyLimit, attainable, window_start
@@ -36,11 +38,13 @@ class Budget:
         limit: what the target may spend.
         spent: by hash, what each key spent; None if OpenRouter does not say.
         deleted: what deleted keys spent; None if that is unknown.
+        uncounted_byok: BYOK spending in the same period that the limit does not count.
     """
 
     limit: KeyLimit
     spent: Mapping[str, float | None]
     deleted: float | None = 0.0
+    uncounted_byok: float = 0.0
 
     @property
     def whole(self) -> float:
@@ -58,6 +62,10 @@ class Budget:
 
     def is_spent(self) -> bool:
         return self.total >= self.whole
+
+    def is_exceeded_with_byok(self) -> bool:
+        """Return whether BYOK spending that the limit does not count takes the total past it."""
+        return self.uncounted_byok > 0 and self.total + self.uncounted_byok > self.whole
 
     def of_new_key(self) -> KeyLimit:
         """Return the limit of a key that is made now. If nothing is left it is 0, and not null."""
@@ -91,6 +99,10 @@ def counted(limit: KeyLimit, spent: Spending | IssuedKey) -> float | None:
     return None if own is None or byok is None else own + byok
 
 
+def _uncounted_byok(limit: KeyLimit, spent: Spending) -> float:
+    return 0.0 if limit.include_byok else spent.byok.within(limit.reset) or 0.0
+
+
 def budget_of(snapshot: Snapshot, like: IssuedKey | KeyTerms | None) -> Budget | None:
     """Return a target's budget, or None if its configuration sets no limit.
 
@@ -107,11 +119,16 @@ def budget_of(snapshot: Snapshot, like: IssuedKey | KeyTerms | None) -> Budget |
         return counted(limit, seen) if seen.seen_at >= reliable_from else 0.0
 
     keys = ((each, spent_by(snapshot, each)) for each in ledger.known_keys() if not each.limit_kept)
-    spent = {each.hash: since_reset(seen) for each, seen in keys if seen is not None}
-    if limit.reset is None and not ledger.whole_life:
-        return Budget(limit, spent, None)
+    readings = {key.hash: seen for key, seen in keys if seen is not None}
+    spent = {key_hash: since_reset(seen) for key_hash, seen in readings.items()}
     gone = ledger.spent_by_deleted(back=spent)
-    return Budget(limit, spent, since_reset(gone) if gone is not None else 0.0)
+    current = (
+        seen for seen in (*readings.values(), gone) if seen and seen.seen_at >= reliable_from
+    )
+    byok = fsum(_uncounted_byok(limit, seen) for seen in current)
+    if limit.reset is None and not ledger.whole_life:
+        return Budget(limit, spent, None, byok)
+    return Budget(limit, spent, since_reset(gone) if gone is not None else 0.0, byok)
 
 
 def looks_for_new_key(snapshot: Snapshot, old: IssuedKey | None) -> tuple[NeedLook, ...]:
@@ -173,13 +190,41 @@ def budget_in_force(snapshot: Snapshot) -> Budget | None:
     return budget_of(snapshot, look.key if look is not None else None)
 
 
-def budget_of_its_own(key: IssuedKey, seen_at: datetime, now: datetime) -> Budget | None:
-    """Return what a key may spend that keeps its limit, or None if it has none."""
-    if key.limit is None:
+def observed_served_key(snapshot: Snapshot) -> IssuedKey | None:
+    """Return the served key as OpenRouter showed it, or None if it was not looked up or is gone."""
+    look = snapshot.look(snapshot.served.hash) if snapshot.served is not None else None
+    return look.key if look is not None else None
+
+
+def served_key_budget(snapshot: Snapshot) -> Budget | None:
+    """Return the limit that the served key has at OpenRouter, and what that key has spent of it."""
+    key, now = observed_served_key(snapshot), snapshot.safe_now
+    if snapshot.served is None or key is None or key.limit is None or not key.limits_known:
         return None
     limit = KeyLimit(key.limit, key.limit_reset, key.include_byok_in_limit)
-    spent = Spending(seen_at, key.credits, key.byok).current(now)
-    return Budget(limit, {key.hash: counted(limit, spent)})
+    reading = spent_by(snapshot, snapshot.served)
+    assert reading is not None  # the key was observed
+    if reading.seen_at < window_start(limit.reset, now) + SETTLING:
+        return Budget(limit, {key.hash: 0.0})  # the figures may be those of the previous period
+    spent = counted(limit, reading)
+    if key.has_nothing_left:
+        spent = max(spent or 0.0, key.limit)
+    return Budget(limit, {key.hash: spent}, uncounted_byok=_uncounted_byok(limit, reading))
+
+
+def has_configured_limit(snapshot: Snapshot) -> bool:
+    """Return whether the configuration, rather than the served key itself, decides the limit."""
+    keeps_own_limit = snapshot.served is not None and snapshot.served.limit_kept
+    return snapshot.target.key.limit is not None and not keeps_own_limit
+
+
+def effective_budget(snapshot: Snapshot) -> Budget | None:
+    """Return the budget to report: the configured one, or else that of the served key."""
+    if not snapshot.target.configured or snapshot.stored.ledger is None:
+        return None
+    if has_configured_limit(snapshot):
+        return budget_in_force(snapshot)
+    return served_key_budget(snapshot)
 
 
 def is_over_limit(snapshot: Snapshot) -> bool:

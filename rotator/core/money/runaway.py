@@ -29,21 +29,24 @@ def _days_before(reset: LimitReset, at: datetime) -> int:
     return (window_start("daily", at) - window_start(reset, at)).days
 
 
-def runaways(books: Books, last_month: Period | None) -> dict[str, str]:
+def runaways(books: Books, last_month: Period | None, *, only_byok: bool = False) -> dict[str, str]:
     """Return what targets spent today that never spent that much, by name.
 
     Usual is the most of what a day cost this week, this month and last month, as far as that is known.
+
+    Args:
+        only_byok: count only BYOK spending, because a limit bounds the rest.
     """
     found: dict[str, str] = {}
     week, month = _days_before("weekly", books.at), _days_before("monthly", books.at)
     for name in books.targets:
         seen = books.of(name)
-        spent = seen.credits + seen.byok
+        spent = seen.byok if only_byok else seen.credits + seen.byok
         today = spent.daily or 0.0
         before = [((spent.weekly or 0.0) - today, week), ((spent.monthly or 0.0) - today, month)]
         if last_month is not None:
             last = last_month.targets.get(name, Amount())
-            before.append((last.credits + last.byok, _MONTH))
+            before.append((last.byok if only_byok else last.credits + last.byok, _MONTH))
         usual = max((amount / days for amount, days in before if days), default=inf)
         if today >= _LEAST and today > _TIMES * usual:
             found[name] = f"has spent {money(today)} today, and about {money(usual)} a day before"

@@ -11,6 +11,7 @@ from rotator.core.account.keys import window_start
 from rotator.core.money.credit import Credit, per_day
 from rotator.core.money.runaway import needs_last_month, runaways
 from rotator.core.money.spending import name_of
+from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.records.audit import append, note_attention
 from rotator.engine.records.reports import open_books, read_period
@@ -54,10 +55,10 @@ def look_at_credit(context: Context) -> Credit | None:
 
 
 def runaways_now(context: Context) -> dict[str, str]:
-    """Return by target that it spends far more than before, if its settings name no limit.
+    """Return by target that it spends far more than before, if no configured limit bounds that spending.
 
     Raises:
-        ServiceError: Vault did not answer.
+        ServiceError: Vault or OpenRouter did not answer.
     """
     books, last_month = open_books(context), None
     if books is None or books.at < window_start("daily", context.clock.now()):
@@ -65,12 +66,27 @@ def runaways_now(context: Context) -> dict[str, str]:
     if needs_last_month(books.at):
         name = name_of("monthly", window_start("monthly", books.at) - timedelta(days=1))
         last_month = read_period(context.ledgers, name)
-    found = runaways(books, last_month)
-    return {
-        each.name: f"{found[each.name]}. It has no `limit`: give it one, or stop the program"
-        for each in context.fleet.targets(found)
-        if each.key.limit in (None, inf)
-    }
+    of_all, of_byok = runaways(books, last_month), runaways(books, last_month, only_byok=True)
+    found: dict[str, str] = {}
+    for target in context.fleet.targets({*of_all, *of_byok}):
+        name, has_limit = target.name, target.key.limit not in (None, inf)
+        if not has_limit and name in of_all:
+            found[name] = f"{of_all[name]}. It has no `limit`: give it one, or stop the program"
+        elif has_limit and name in of_byok and not _limit_counts_byok(context, target):
+            found[name] = (
+                f"{of_byok[name]}, through BYOK. Its limit does not count BYOK: set "
+                "`include_byok_in_limit = true`, or stop the program"
+            )
+    return found
+
+
+def _limit_counts_byok(context: Context, target: Target) -> bool:
+    """Return the configured `include_byok_in_limit`, or else that of the served key."""
+    if target.key.include_byok_in_limit is not None:
+        return target.key.include_byok_in_limit
+    served = context.fleet.served_key(target.name)
+    key = context.issuer.get(served) if served is not None else None
+    return key is not None and key.include_byok_in_limit
 
 
 def look_for_runaways(context: Context) -> dict[str, str]:

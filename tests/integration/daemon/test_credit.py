@@ -88,6 +88,30 @@ def test_people_hear_of_a_runaway_program_only_if_no_limit_stops_it() -> None:
         assert told == [*wild.values()], "`history` has it, once"
 
 
+@pytest.mark.parametrize(
+    ("configured", "on_key", "byok", "is_reported"),
+    [
+        (None, False, 80.0, True),
+        (False, True, 80.0, True),
+        (None, True, 80.0, False),
+        (True, False, 80.0, False),
+        (None, False, 5.0, False),
+    ],
+)
+def test_byok_spending_that_a_limit_does_not_count_can_run_away(
+    configured, on_key, byok, is_reported
+):
+    lab = Lab((target(key=KeySettings(limit=90.0, include_byok_in_limit=on_key)),))
+    lab.run()
+    lab.targets = (target(key=KeySettings(limit=90.0, include_byok_in_limit=configured)),)
+    at = lab.clock.now() + timedelta(days=10)
+    spent = Spending(at, Spent(80.0, 80.0, 80.0, 80.0), Spent(byok, byok, byok, byok))
+    lab.context.fleet.books = Books(at, {"app": spent})
+    found = look_for_runaways(lab.context)
+    assert [*found] == (["app"] if is_reported else [])
+    assert all("`include_byok_in_limit = true`" in text for text in found.values())
+
+
 def test_status_names_a_runaway_program_without_a_message(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:

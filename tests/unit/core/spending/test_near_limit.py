@@ -100,7 +100,6 @@ def test_a_key_that_keeps_its_own_limit_is_warned_of_by_that(
     book = ledger(served=served(limit_kept=True), deleted_spending=gone)
     found = warned(15.0, book, key=issued(A, limit=own, limit_reset="monthly"))
     assert (found.share if found is not None else None) == share
-    assert warned(100.0, book, key=issued(A, limit=own), limit=None) is None
 
 
 @pytest.mark.parametrize("limit", [None, float("inf"), 0.0])

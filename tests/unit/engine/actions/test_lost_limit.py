@@ -9,11 +9,12 @@ from math import inf
 import pytest
 
 from rotator.core.account.keys import KeyLimit, NewKey
-from rotator.core.life.lost_limit import REMEMBERED_FOR, lost_limit_notifications
+from rotator.core.life.lost_limit import REMEMBERED_FOR
 from rotator.core.memory.codec import encode_ledger
 from rotator.core.reasons import State
 from rotator.core.seen.demand import Demand
 from rotator.core.target import Access, KeySettings
+from rotator.daemon.notifications import looks_at
 from rotator.events import TargetAttention
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
@@ -53,7 +54,7 @@ def reports(lab):
 
 
 def notifications(lab):
-    return lost_limit_notifications(lab.run().snapshot)
+    return dict(looks_at({"app": lab.run()}, None, {}))["app"].troubles
 
 
 def test_a_pasted_key_without_a_limit_is_reported_once_and_changes_nothing(caplog):

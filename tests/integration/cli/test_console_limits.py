@@ -1,0 +1,135 @@
+"""A limit counts whoever set it, and spending that no limit bounds is reported."""
+
+from __future__ import annotations
+
+import pytest
+
+from rotator.core.account.keys import SETTLING
+from tests.integration.daemon.test_members import GROUP, key_of, patch
+
+
+@pytest.fixture(autouse=True)
+def reliable_figures(monkeypatch):
+    """rotator ignores spending figures in the first minutes of a period, in which a test may run."""
+    monkeypatch.setattr("rotator.core.money.limits.SETTLING", 0 * SETTLING)
+
+
+def set_limit(stand, key, **limit):
+    stand.sandbox.account.update_key(f"Bearer {stand.sandbox.management_key}", key, limit)
+
+
+def adopt_key(stand, **limit):
+    stand.put(stand.make_key())
+    set_limit(stand, stand.served(), **limit)
+    assert stand.call("run", "--once").exit_code == 0
+    return stand.served()
+
+
+def state(stand):
+    return stand.document("status")["targets"][0]["state"]
+
+
+def events(stand, name):
+    return [event for event in stand.events() if event["event"] == name]
+
+
+def test_a_console_limit_is_reported_like_a_configured_one_and_left_unchanged(stand):
+    key = adopt_key(stand, limit=10, limit_reset="monthly")
+    stand.sandbox.account.spend(key, 9.5)
+    for _ in range(2):
+        stand.call("run", "--once")
+    assert [event["share"] for event in events(stand, "target.spending")] == [90]
+    (row,) = stand.document("spend", "--over", "80")["spending"]
+    assert (row["allowance"]["spent"], row["allowance"]["limit"]) == (9.5, 10)
+    assert state(stand) == "ok"
+
+    stand.sandbox.account.spend(key, 0.5)
+    assert state(stand) == "over_limit"  # before any run has recorded it
+    before = stand.issued()
+    assert stand.call("run", "--once").exit_code == 0
+    assert stand.issued() == before
+    details = " ".join(stand.call("status", "billing-api").stdout.split())
+    assert "$10.00 limit reached. Requests are rejected until 1 " in details
+    assert "(set on the key at OpenRouter)" in details
+    check = stand.call("check")
+    assert check.exit_code == 0
+    assert "warn  served keys: billing-api: The target has spent its limit" in check.stdout
+
+
+def test_over_limit_disable_does_not_disable_a_key_for_its_console_limit(stand):
+    stand.path.write_text(stand.path.read_text() + 'key = { over_limit = "disable" }\n')
+    key = adopt_key(stand, limit=1)
+    stand.sandbox.account.spend(key, 2)
+    stand.call("run", "--once")
+    assert (state(stand), stand.issued()[key]["disabled"]) == ("over_limit", False)
+
+
+@pytest.mark.parametrize("change", ["raise", "remove", "rotate"])
+def test_a_second_exhaustion_in_one_period_is_warned_about_again(stand, change):
+    key = adopt_key(stand, limit=10, limit_reset="monthly")
+    stand.sandbox.account.spend(key, 10)
+    stand.call("run", "--once")
+    if change == "rotate":
+        assert stand.call("rotate", "billing-api").exit_code == 0
+    else:
+        set_limit(stand, key, limit=100 if change == "raise" else None)
+    assert state(stand) == "ok"
+    stand.call("run", "--once")
+    assert stand.sandbox.vault.read("rotator/targets/billing-api")["data"].get("warned") is None
+
+    set_limit(stand, stand.served(), limit=10)
+    stand.sandbox.account.spend(stand.served(), 10)
+    stand.call("run", "--once")
+    assert [event["share"] for event in events(stand, "target.spending")] == [100, 100]
+
+
+def test_the_successor_of_an_exhausted_lifetime_limit_is_over_its_limit(stand):
+    stand.sandbox.account.spend(adopt_key(stand, limit=5), 5)
+    assert stand.call("rotate", "billing-api").exit_code == 0
+    assert (stand.issued()[stand.served()]["limit"], state(stand)) == (0, "over_limit")
+
+
+def test_customers_at_their_limit_are_named_when_there_are_too_many_for_rows(stand, monkeypatch):
+    stand.write([], more=GROUP)
+    patch(stand, acme={}, other={})
+    stand.call("run", "--once")
+    stand.sandbox.account.spend(key_of(stand, "acme")["hash"], 20)
+    monkeypatch.setattr("rotator.cli.show.overview.FEW_CUSTOMERS", 1)
+    assert "customers/acme: The target has spent its limit" in stand.call("status").stdout
+    assert "one target with a working key; 1 off until" in stand.call("check").stdout
+
+
+def test_byok_spending_past_a_limit_is_warned_about_once_and_stays_visible(stand):
+    stand.write([], more=GROUP)
+    patch(stand, acme={})
+    stand.call("run", "--once")
+    key = key_of(stand, "acme")["hash"]
+    stand.sandbox.account.spend(key, 4, byok=16)
+    stand.call("run", "--once")
+    assert not events(stand, "target.byok_spending")  # the limit is reached, not exceeded
+    for _ in range(2):
+        stand.sandbox.account.spend(key, 0, byok=1)
+        stand.call("run", "--once")
+    (event,) = events(stand, "target.byok_spending")
+    assert (event["target"], event["spent"], event["limit"]) == ("customers/acme", 21, 20)
+    for command in ("status", "check"):
+        result = stand.call(command)
+        assert (result.exit_code, "include_byok_in_limit" in result.stdout) == (0, True)
+    (row,) = stand.document("spend")["spending"]
+    assert (row["spent"], row["byok"], row["allowance"]["spent"]) == (4, 18, 4)
+    assert "through BYOK" in " ".join(stand.call("history", "customers/acme").stdout.split())
+
+    stand.write(
+        [], more=GROUP.replace("limit = 20.0", "limit = 20.0, include_byok_in_limit = true")
+    )
+    stand.call("run", "--once")
+    assert "byok_warned" not in stand.sandbox.vault.read("rotator/targets/customers/acme")["data"]
+    assert stand.document("status")["targets"][0]["state"] == "over_limit"
+
+
+@pytest.mark.parametrize("limit", [{"limit": None}, {"limit": 5, "include_byok_in_limit": True}])
+def test_byok_spending_needs_no_warning_without_a_limit_that_excludes_it(stand, limit):
+    stand.sandbox.account.spend(adopt_key(stand, **limit), 0, byok=15)
+    stand.call("run", "--once")
+    assert not events(stand, "target.byok_spending")
+    assert "include_byok_in_limit" not in stand.call("status").stdout
