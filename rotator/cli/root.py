@@ -58,7 +58,7 @@ GROUPS = {
         "audit": ("check.audit", "Verify the files of an audit trail."),
     },
     "Act on keys": {
-        "leaked": ("act.leaked", "Say whose a leaked key is, and stop it."),
+        "leaked": ("act.leaked", "Identify leaked keys, replace them and disable them."),
         "rotate": ("act.rotate", "Replace keys now; return when the new key is served."),
         "rollback": ("act.operator", "Serve the previous key again."),
         "retire": ("act.operator", "Disable old keys now, used or not."),

@@ -44,10 +44,14 @@ class Spenders:
 
 def spenders(uses: Mapping[str, Use]) -> Spenders | None:
     """Return what targets spend, or None if nobody spent anything this month."""
-    spending = {name: use for name, use in uses.items() if use.month or use.counted}
+    spending = {
+        name: use for name, use in uses.items() if use.month or use.counted or use.uncounted_byok
+    }
     if not spending:
         return None
-    top = nlargest(MOST, spending.items(), key=lambda each: (each[1].month, each[0]))
+    top = nlargest(
+        MOST, spending.items(), key=lambda each: (each[1].month + each[1].uncounted_byok, each[0])
+    )
     near = sum(use.share >= _NEAR for use in uses.values())
     total = money(sum(use.month for use in uses.values()))
     text = f"{total} this month by {targets(len(spending))}."
@@ -64,4 +68,6 @@ def _spender(name: str, use: Use) -> Spender:
     text = f"{money(use.counted)} of {money(use.limit)} {_WINDOWS[use.reset]}"
     if use.reset != "monthly":
         text = f"{money(use.month)} this month, {text}"
+    if use.uncounted_byok:
+        text += f", and {money(use.uncounted_byok)} through BYOK, which the limit does not count"
     return Spender(name, tone, round(100 * min(1.0, use.share), 2), text)

@@ -77,7 +77,10 @@ def application_checks(
         hint = "set delete_version_after to 0s for that secret or its engine"
         yield Result(_NAME, True, detail, hint, warning=True)
     working = sum(1 for row in seen.rows if _has_key(row))
-    counts = Counter(row.state for row in seen.rows if row.state in _DECLARED)
+    yield from _limit_warnings(seen.rows)
+    counts = Counter(state for row in seen.rows if (state := _declared_state(row)) is not None)
+    counts += Counter({State.OVER_LIMIT: len(seen.at_limit)})
+    working -= len(seen.at_limit)
     for group in seen.groups:
         if not any(row.target.name.startswith(f"{group.name}/") for row in seen.rows):
             working += group.counts[Access.ACTIVE] - len(group.without_key) - group.coming[0]
@@ -85,7 +88,7 @@ def application_checks(
     declared = "".join(f"; {count} {_DECLARED[state]}" for state, count in counts.items())
     if not working and not troubles and not counts:
         yield Result(_NAME, True, f"none yet: see `rotator plan`{declared}")
-    elif not any(not each.ok for each in troubles):
+    elif counts or all(result.ok for result in troubles):
         yield Result(_NAME, True, f"{targets(working)} with a working key{declared}")
     yield from changed_by_upgrade(seen)
 
@@ -108,8 +111,25 @@ def _belong_to_others(seen: Overview) -> bool:
 
 
 def _has_key(row: Row) -> bool:
-    healthy = row.state not in (State.REFUSED, State.FOREIGN, *_DECLARED)
+    healthy = row.state is not State.FOREIGN and not row.seen.rejections
     return row.seen.served is not None and healthy
+
+
+def _declared_state(row: Row) -> State | None:
+    """Return the suspension, end or limit for which requests are rejected, even under a graver state."""
+    states = {finding.state for finding in row.seen.rejections}
+    return next((state for state in _DECLARED if state in states), None)
+
+
+def _limit_warnings(rows: Iterable[Row]) -> Iterator[Result]:
+    """Warn about limits that are reached or bypassed. For a customer, reaching the limit is routine."""
+    for row in rows:
+        name = row.target.name
+        for finding in row.seen.findings:
+            is_reached = finding.state is State.OVER_LIMIT and "/" not in name
+            if is_reached or finding.reason is Reason.BYOK_OVER_LIMIT:
+                detail = f"{name}: {finding.reason.meaning}"
+                yield Result(_NAME, True, detail, finding.detail, warning=True)
 
 
 def _trouble(row: Row) -> Result | None:
@@ -169,13 +189,14 @@ def _named(
     context: Context, rows: Collection[Row], may_get_raise: Collection[str]
 ) -> Iterator[Result]:
     """Say of each target that a person asks about what it can spend, or who declared that it cannot."""
-    on = [row.target for row in rows if _has_key(row) or row.state is State.OVER_LIMIT]
+    on = [row.target for row in rows if _has_key(row) or _declared_state(row) is State.OVER_LIMIT]
     uses = {each.target.name: use_of(each) for each in look_at(context, on)} if on else {}
     for row in rows:
         name, use = row.target.name, uses.get(row.target.name)
         group, _, member = name.partition("/")
-        is_off = row.state in (State.SUSPENDED, State.ENDED)
-        access = Access(row.state) if is_off else row.target.access
+        declared = _declared_state(row)
+        is_off = declared in (State.SUSPENDED, State.ENDED)
+        access = Access(str(declared)) if is_off else row.target.access
         if access is not Access.ACTIVE:
             detail = f"{name} is {access}, so all its keys are off"
             resume = f"`rotator member resume {name}` enables them"
@@ -193,6 +214,8 @@ def _named(
             if use.limit == 0:
                 detail = f"{name} may spend nothing: its limit is $0"
             hint = "raise its `limit` in the configuration"
+            if row.target.key.limit is None:
+                hint = "raise the key's limit at OpenRouter, or set `limit` in the configuration"
             if group in may_get_raise:
                 hint = f"`rotator member set {name} --limit USD --until DAY` lets it spend more"
             yield Result(_NAME, True, detail, hint, warning=True)

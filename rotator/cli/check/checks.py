@@ -236,6 +236,9 @@ def _customers(services: Services) -> Iterator[Result]:
         for note in found.notes():
             detail = f"{found.group.name}: {note.what}".removeprefix("customers: ")
             yield Result("customers", True, detail, note.to_do, warning=True)
+        for warning in found.ignored_stop_warnings():
+            detail = f"{found.group.name}: {warning}".removeprefix("customers: ")
+            yield Result("customers", True, detail, warning=True)
     for group in services.config.groups:
         members = services.groups.roster(group).members
         if more := [name for name in members if group.exceeds(members[name])]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -105,6 +105,7 @@ class Overview:
         credit: what is left of the account's credit, or None if it bought none or could not be asked.
         guardrails: why it is not known what keys are attached to, or None.
         runaways: by target, that it spends far more than before.
+        at_limit: customers without a row whose keys have nothing left to spend.
     """
 
     rows: list[Row]
@@ -121,6 +122,7 @@ class Overview:
     credit: Credit | None = None
     guardrails: str | None = None
     runaways: Mapping[str, str] = field(default_factory=dict)
+    at_limit: tuple[str, ...] = ()
 
     def pause_ends(self) -> datetime | None:
         """Return when targets go on that OpenRouter asked to wait (HTTP 429), or None."""
@@ -299,8 +301,27 @@ def observed(
     if names or everything:
         return seen
     own = {target.name for target in config.targets}
-    rows = [r for r in seen.rows if r.target.name in own or r.state not in _AS_IT_SHOULD_BE]
+    rows = [row for row in seen.rows if row.target.name in own or _is_noteworthy(row)]
     return replace(seen, rows=rows)
+
+
+def _is_noteworthy(row: Row) -> bool:
+    """Return whether a customer gets a row instead of only being counted."""
+    exceeds_limit = any(found.reason is Reason.BYOK_OVER_LIMIT for found in row.seen.findings)
+    return exceeds_limit or row.state not in _AS_IT_SHOULD_BE
+
+
+def _customers_at_limit(
+    account: Account, targets: Iterable[Target], now: datetime
+) -> Iterator[str]:
+    """Yield the active customers whose newest working key has nothing left, by the listing alone."""
+    for target in targets:
+        keys = (account.keys[key_hash] for key_hash in account.marked.get(target.name, ()))
+        working = [key for key in keys if cause_of_death(key, now) is None]
+        if working and target.access is Access.ACTIVE:
+            newest = max(working, key=lambda key: key.created_at or now)
+            if newest.has_nothing_left:
+                yield target.name
 
 
 def overview(
@@ -339,6 +360,8 @@ def overview(
         working = frozenset(row.target.name for row in rows if row.state is not State.NEW)
     elif seen.account is not None:
         working = with_working_key(seen.account, seen.now)
+        at_limit = _customers_at_limit(seen.account, services.groups.targets(), seen.now)
+        seen = replace(seen, at_limit=tuple(at_limit))
         active = (each for each in services.groups.targets() if each.access is Access.ACTIVE)
         silent = {each.name: each for each in active if each.name not in working}
         # A person suspended them, or their key was another group's.

@@ -111,6 +111,8 @@ def status(session: Session, *, names: tuple[str, ...], as_json: bool, everythin
             if seen.rows or not seen.groups:
                 _status_table(seen.rows, seen.now, everything=everything)
             print_groups(seen.groups)
+            if seen.at_limit:
+                say(f"{few(seen.at_limit, 5)}: {Reason.LIMIT_SPENT.meaning}")
             if config.warnings:
                 advice = counted(len(config.warnings), "piece")
                 say(f"{advice} of advice about the configuration: `rotator check --offline`")
@@ -180,11 +182,9 @@ def _status_table(found: list[Row], now: datetime, *, everything: bool) -> None:
 
 
 def _old_keys(seen: TargetView) -> str:
-    """Return how many old keys there are, and the earliest of their stages."""
-    if not seen.retiring:
-        return "-"
-    stages = [each.place.stage for each in seen.retiring]
-    return f"{len(stages)} {min(stages, key=list(Stage).index)}"
+    """Return how many old keys are in each stage, such as ``1 grace, 1 quarantine``."""
+    counts = Counter(key.place.stage for key in seen.retiring)
+    return ", ".join(f"{counts[stage]} {stage}" for stage in Stage if counts[stage]) or "-"
 
 
 def _shown(found: list[Row], *, everything: bool) -> list[Row]:
@@ -312,7 +312,8 @@ def what_of(row: Row) -> str:
     if chosen.wake_at is not None and seen.next_due is not None and seen.next_due <= chosen.wake_at:
         until_then = "; keep the key until then" if row.is_new else ""
         at = local(seen.next_due, seen.target.policy.timezone)
-        return f"rotate at {at} ({seen.due_why}){until_then}"
+        early = ", early to spread rotations" if seen.is_due_early else ""
+        return f"rotate at {at} ({seen.due_why}){early}{until_then}"
     if chosen.wake_at is None:
         stop = next((each for each in chosen.findings if each.attention), None)
         why = next((each.reason for each in chosen.findings), chosen.reason)

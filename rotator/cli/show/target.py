@@ -21,6 +21,11 @@ from rotator.core.target import NO_END, KeySettings
 from rotator.core.times.durations import format_duration
 from rotator.core.words import day_of, in_future, in_past, limited, local, moment, money, span
 
+_SPREAD = (
+    "That is earlier than `every`, because each customer has a fixed slot in the period, so that "
+    "rotations are spread out. Later keys last a whole period."
+)
+
 
 def print_details(
     seen: TargetView, now: datetime, lately: Iterable[Entry] = (), member: Member | None = None
@@ -60,7 +65,8 @@ def _lines(seen: TargetView, now: datetime) -> Iterator[tuple[str, str]]:
     if seen.hold is not None:
         yield "next", "on hold"
     elif seen.next_due is not None and seen.due_why is not None:
-        yield "next", f"{_when(seen, seen.next_due, now)}. {seen.due_why.meaning}"
+        why = _SPREAD if seen.is_due_early else seen.due_why.meaning
+        yield "next", f"{_when(seen, seen.next_due, now)}. {why}"
     for entry in seen.retiring:
         yield "retiring", _retiring(seen, entry, now)
     for key in seen.ledger.unexplained if seen.ledger is not None else ():
@@ -82,6 +88,8 @@ def _limit(seen: TargetView, served: ServedKey) -> Iterator[tuple[str, str]]:
     limit = seen.limit
     if served.limit_kept:
         yield "limit", "the key keeps its own until the next rotation"
+    elif limit is not None and limit.amount is not None and seen.target.key.limit is None:
+        yield "limit", f"{limited(limit.amount, limit.reset)} (set on the key at OpenRouter)"
     elif limit is not None and limit.amount is not None:
         own = limit.reset is not None and seen.target.key.limit_reset is None
         told = " (the key came with this period; set `limit_reset` for another)" if own else ""

@@ -8,6 +8,7 @@ from functools import partial
 
 from rotator.adapters.logs.lines import log_context
 from rotator.core.reasons import Reason
+from rotator.core.reasons import State as TargetState
 from rotator.core.seen.demand import Demand
 from rotator.core.seen.failures import Cause, next_failure
 from rotator.core.target import Access, Target
@@ -15,11 +16,13 @@ from rotator.daemon.work.schedule import Schedule
 from rotator.daemon.work.state import State
 from rotator.daemon.work.workers import Workers
 from rotator.engine.observing.account import Account
-from rotator.engine.observing.watch import observe_with
+from rotator.engine.observing.watch import observe_with, observe_with_served_key
 from rotator.engine.reconcile import Report, reconcile
 from rotator.errors import RotatorError
 
 _log = logging.getLogger("rotator.daemon.reconciler")
+
+_SHOWN_BY_OPENROUTER = frozenset({TargetState.REFUSED, TargetState.OVER_LIMIT})
 
 
 class Reconciler:
@@ -110,12 +113,22 @@ class Reconciler:
             account = self._state.listing  # else the next look would take the key for a living one
 
         def work() -> Report:
-            observation = observe_with(context, target, demand, account) if account else None
+            observation = None
+            if account is not None:
+                observation = observe_with(context, target, demand, account)
+            elif self._was_rejected(name):
+                observation = observe_with_served_key(context, target, demand)
             return reconcile(
                 context, target, demand=demand, observation=observation, earlier=earlier
             )
 
         self._remembering(target, demand, work)
+
+    def _was_rejected(self, name: str) -> bool:
+        """Return whether the last pass found a rejection that only OpenRouter shows, not the ledger."""
+        report = self._state.table.report(name)
+        rejections = report.seen.rejections if report is not None else ()
+        return any(finding.state in _SHOWN_BY_OPENROUTER for finding in rejections)
 
     def _remembering(
         self, target: Target, demand: Demand | None, work: Callable[[], Report]

@@ -121,6 +121,12 @@ class Table:
                 if each.report is not None and each.target.configured
             }
 
+    def report(self, name: str) -> Report | None:
+        """Return the last report of one target, or None."""
+        with self._lock:
+            entry = self._entries.get(name)
+            return entry.report if entry is not None else None
+
     def snapshots(self, names: Iterable[str] | None = None) -> list[Snapshot]:
         """Return what the last looks at some configured targets saw, or at all of them."""
         with self._lock:

@@ -20,7 +20,7 @@ from rotator.core.seen.snapshot import Snapshot
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.observing.account import Account, list_account
-from rotator.engine.observing.observe import Observation, observe, with_others
+from rotator.engine.observing.observe import Observation, look, observe, with_others
 from rotator.engine.records.reports import open_books
 from rotator.errors import Refused, ServiceError
 
@@ -177,4 +177,20 @@ def observe_with(
         return None
     observation.take_listing(account, fresh=False)
     observation.snapshot = with_others(context, observation.snapshot)
+    return observation
+
+
+def observe_with_served_key(
+    context: Context, target: Target, demand: Demand | None
+) -> Observation | None:
+    """Observe a target and look up its served key, which a pass otherwise assumes to work.
+
+    Returns None if that fails: `reconcile` then observes the target without the lookup.
+    """
+    try:
+        observation = observe(context, target, demand=demand)
+        if (served := observation.snapshot.served) is not None:
+            look(context, observation, served.hash)
+    except ServiceError:
+        return None
     return observation

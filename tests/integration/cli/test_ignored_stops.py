@@ -21,6 +21,8 @@ def test_status_reports_the_field_without_its_value_and_keeps_its_exit_code(stan
     assert PRIVATE not in status.output
     (note,) = stand.document("status")["groups"][0]["notes"]
     assert note in " ".join(status.stdout.split())
+    check = stand.call("check")
+    assert (check.exit_code, "seems to stop access for acme" in check.stdout) == (0, True)
     assert stand.call("member", "suspend", "customers/acme").exit_code == 0
     assert stand.document("status")["groups"][0]["notes"] == []
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -146,3 +147,25 @@ def test_a_run_names_the_old_key_that_it_could_not_disable(stand: Stand) -> None
     stand.call("rotate", "billing-api")
     told = f"billing-api: the old key {old[:12]} still works"
     eventually(lambda: told in stand.call("run", "--once").stdout, "it is named")
+
+
+def test_old_keys_are_counted_by_stage(stand):
+    stand.call("run", "--once")
+    leaked = stand.served()
+    for _ in range(2):
+        stand.call("rotate", "billing-api")
+    assert stand.call("retire", "billing-api", leaked).exit_code == 0
+    assert "1 grace, 1 quarantine" in stand.call("status").stdout
+
+
+def test_a_rotation_that_is_early_for_spreading_is_not_explained_by_the_age_of_the_key():
+    policy = replace(target().policy, every=30 * DAY, spread=True)
+
+    def explanation(due_from):
+        seen = snapshot(ledger(served=served(due_from=due_from)), target=target(policy=policy))
+        shown = view(seen, plan(seen))
+        return shown.next_due, dict(_lines(shown, NOW))["next"]
+
+    slot, _ = explanation(NOW)
+    assert "fixed slot" in explanation(slot - 2 * DAY)[1]
+    assert "replaces keys at this age" in explanation(slot + timedelta(seconds=5))[1]

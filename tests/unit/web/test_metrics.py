@@ -60,7 +60,11 @@ def test_every_metric_of_ours_is_there_from_the_first_scrape(clock: FakeClock) -
     found = scrape(sample, clock, AuditRecorder(Sink(), clock))
     there = {line.name for line in found}
     missing = {each.name for each in DESCRIBED} - there
-    assert missing == {"rotator_target_attention", "rotator_group_members"}
+    assert missing == {
+        "rotator_target_attention",
+        "rotator_target_rejected",
+        "rotator_group_members",
+    }
     assert value(found, "rotator_target_next_due_timestamp_seconds", target=name_of(0)) == 0
     for step in STEPS:
         assert value(found, "rotator_steps_total", step=step, result="done") == 0

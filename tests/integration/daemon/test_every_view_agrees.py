@@ -1,0 +1,245 @@
+"""Property: whenever an application's request is rejected, every view names the reason.
+
+Each seed generates a fleet whose targets have random settings and histories. The sandbox decides which
+requests are rejected and why, without using rotator's code. The views are compared with that before a
+daemon has repaired anything, after its resync, and after a pass without a key listing.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import html
+import json
+import random
+import re
+from collections import Counter
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from rotator.core.reasons import Reason
+from sandbox.openrouter import ApiError
+from tests.integration.daemon.harness import resynced, running, web_views
+from tests.integration.daemon.test_members import GROUP, patch
+from tests.support.stand import FIELD, eventually
+from tests.support.tiers import FULL
+
+REASONS = {
+    "limit": {"limit_spent", "over_limit"},
+    "disabled": {"disabled", "disabled_by_hand", "suspended", "ended", "over_limit"},
+    "deleted": {"gone", "suspended", "ended"},
+    "expired": {"expired", "access_over", "suspended", "ended"},
+    "no key": {"secret_deleted", "withdrawn", "suspended", "ended", "over_limit"},
+}
+"""For each cause that the sandbox knows, the reasons that name it or the decision behind it."""
+
+DECLARED = {
+    "suspended": "suspended",
+    "ended": "ended",
+    "over_limit": "off until their limits reset",
+    "limit_spent": "off until their limits reset",
+}
+"""Reasons that fail no command, and the words in which `check` counts them."""
+
+CONFIGURED_LIMITS = (
+    "",
+    "",
+    'key = { limit = 10.0, limit_reset = "monthly" }',
+    'key = { limit = 10.0, limit_reset = "never" }',
+    'key = { limit = 10.0, limit_reset = "monthly", over_limit = "disable" }',
+    "key = { limit = 0.0 }",
+)
+CONSOLE_LIMITS = (
+    {"limit": None},
+    {"limit": 10, "limit_reset": "monthly"},
+    {"limit": 10, "limit_reset": None},
+    {"limit": 1, "limit_reset": "monthly", "include_byok_in_limit": True},
+    {"limit": 0},
+)
+
+
+class Fleet:
+    def __init__(self, stand, seed):
+        self.stand, self.random = stand, random.Random(seed)
+        self.account, self.vault = stand.sandbox.account, stand.sandbox.vault
+        self.bearer = f"Bearer {stand.sandbox.management_key}"
+        self.account.completion_cost = 0.0
+        self.paths = {f"app-{n:02}": f"apps/app-{n:02}" for n in range(10)}
+        tables = GROUP
+        for name, path in self.paths.items():
+            body = {"name": name, **self.random.choice(CONSOLE_LIMITS)}
+            self.vault.write(path, {FIELD: self.account.create_key(self.bearer, body)["key"]})
+            tables += f'[[target]]\nname = "{name}"\nsecret = "secret/{path}"\n'
+            tables += self.random.choice(CONFIGURED_LIMITS) + "\n"
+        customers = [f"shop-{n}" for n in range(4)]
+        patch(stand, **dict.fromkeys(customers))
+        self.paths |= {f"customers/{name}": f"keys/{name}" for name in customers}
+        stand.write([], more=tables)
+        assert stand.call("run", "--once").exit_code == 0
+
+    def value(self, name):
+        path = self.paths[name]
+        latest = self.vault.secrets[path][max(self.vault.secrets[path])]
+        return None if latest.deleted(self.stand.times()) else latest.data.get(FIELD)
+
+    def key(self, name):
+        value = self.value(name)
+        return self.stand.issued()[hashlib.sha256(value.encode()).hexdigest()] if value else None
+
+    def disturb(self, times):
+        for name in self.random.choices(list(self.paths), k=times):
+            key = self.key(name)
+            if key is not None and not key["deleted"]:
+                self._disturb(name, key["hash"])
+
+    def _disturb(self, name, key):
+        events = [
+            "spend",
+            "spend",
+            "byok",
+            "console",
+            "disable",
+            "delete",
+            "expire",
+            "secret",
+            "hold",
+        ]
+        events += ["suspended", "ended"] * 2 if "/" in name else ["rotate"]
+        match event := self.random.choice(events):
+            case "spend":
+                self.account.spend(key, self.random.choice((6.0, 25.0)))
+            case "byok":
+                self.account.spend(key, 0.0, byok=25.0)
+            case "console":
+                self.account.update_key(self.bearer, key, self.random.choice(CONSOLE_LIMITS))
+            case "disable":
+                self.account.set_disabled(key, disabled=True)
+            case "delete":
+                self.account.set_deleted(key)
+            case "expire":
+                self.account._key(key).expires_at = datetime.now(UTC) - timedelta(hours=1)
+            case "secret":
+                self.vault.delete(self.paths[name])
+            case "hold":
+                self.stand.call("hold", name, "--why", "test")
+            case "rotate":
+                self.stand.call("rotate", name, "--timeout", "1s")
+            case _:
+                patch(self.stand, **{name.partition("/")[2]: {"state": event}})
+
+    def causes(self, name):
+        """Return why the application's request is rejected; nothing if it succeeds."""
+        key = self.key(name)
+        if key is None:
+            return {"no key"}
+        try:
+            self.account.complete(f"Bearer {self.value(name)}", {})
+        except ApiError as error:
+            if error.status == 403:
+                return {"limit"}
+            flags = {cause for cause in ("disabled", "deleted") if key[cause]}
+            return flags | ({"expired"} if key["expires_at"] else set())
+        return set()
+
+    def expected(self):
+        """Return, for each rejected target, the reasons of which every view must name one."""
+        causes = {name: self.causes(name) for name in self.paths}
+        return {
+            name: {reason for cause in found for reason in REASONS[cause]}
+            for name, found in causes.items()
+            if found
+        }
+
+
+def check_commands(fleet):
+    """Compare `status` and `check` with the sandbox, and return the reasons that `status` names."""
+    stand, expected = fleet.stand, fleet.expected()
+    status = stand.call("status", "--all", "--json")
+    rows = {row["name"]: row for row in json.loads(status.stdout)["targets"]}
+    named = {name: {found["reason"] for found in row["findings"]} for name, row in rows.items()}
+    check = stand.call("check")
+    for name, reasons in expected.items():
+        assert named[name] & reasons, (name, reasons, rows[name])
+        assert rows[name]["state"] != "ok"
+        if undeclared := (named[name] & reasons) - DECLARED.keys():
+            assert status.exit_code != 0, (name, undeclared)
+            assert re.search(rf"^FAIL .*{name}: ", check.stdout, re.MULTILINE), (name, check.stdout)
+        else:
+            words = [DECLARED[reason] for reason in named[name] & reasons]
+            assert any(word in check.stdout for word in words), (name, check.stdout)
+    if counted := re.search(r"(\d+) targets? with a working key", check.stdout):
+        assert int(counted[1]) <= len(fleet.paths) - len(expected), check.stdout
+    return named
+
+
+def describe(fleet, daemon, name):
+    report = daemon.state.table.reports()[name]
+    return f"{name}: {fleet.causes(name)}\n{fleet.key(name)}\n{report.plan}\n{report.target.key}"
+
+
+def check_web(fleet, daemon):
+    page, metrics = web_views(daemon)
+    text = metrics.text().decode()
+    samples = [s for family in text_string_to_metric_families(text) for s in family.samples]
+    series = [s.labels for s in samples if s.name == "rotator_target_rejected"]
+    totals = Counter(
+        {s.labels["reason"]: s.value for s in samples if s.name == "rotator_targets_rejected"}
+    )
+    expected = fleet.expected()
+    for name, reasons in expected.items():
+        shown = html.unescape(page.html({"q": name}).decode())
+        assert any(Reason(reason).meaning in shown for reason in reasons), describe(
+            fleet, daemon, name
+        )
+        assert any(totals[reason] for reason in reasons), (name, reasons)
+        if "/" not in name:
+            assert {labels["reason"] for labels in series if labels["target"] == name} & reasons
+    assert {labels["target"] for labels in series} == {name for name in expected if "/" not in name}
+    assert totals.total() >= len(expected)
+
+
+def wait_until_idle(daemon, since):
+    def is_idle():
+        reports = daemon.state.table.reports().values()
+        finished = all(report.at >= since and report.plan.is_whole for report in reports)
+        return finished and not daemon.is_changing()
+
+    eventually(is_idle, "the daemon has reconciled every target")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(60 if FULL else 3))
+def test_every_view_names_the_reason_for_a_rejected_request(stand, seed):
+    fleet = Fleet(stand, seed)
+    fleet.disturb(10)
+    check_commands(fleet)
+    stand.call("run", "--once")
+    fleet.disturb(8)
+    check_commands(fleet)
+    assert fleet.expected(), "the generated history rejects no request"
+    started = datetime.now(UTC)
+    with running(stand) as daemon:
+        resynced(daemon)
+        wait_until_idle(daemon, started)
+        check_web(fleet, daemon)
+        check_commands(fleet)
+        started = datetime.now(UTC)
+        daemon._reconciler.queue_due(everything=True)
+        wait_until_idle(daemon, started)
+        check_web(fleet, daemon)
+
+
+def test_every_view_names_exhausted_credits(stand):
+    stand.call("run", "--once")
+    stand.sandbox.account.spend(stand.served(), stand.sandbox.account.total_credits)
+    with pytest.raises(ApiError, match="Insufficient credits"):
+        stand.sandbox.account.complete(f"Bearer {stand.value()}", {})
+    for command in ("status", "check"):
+        result = stand.call(command)
+        assert (result.exit_code, "credit has ended" in result.stdout) == (3, True)
+    with running(stand) as daemon:
+        eventually(lambda: daemon.state.credit, "the daemon has read the credits")
+        page, metrics = web_views(daemon)
+        assert "credit has ended" in page.html({}).decode()
+        assert "rotator_account_credit_ended 1.0" in metrics.text().decode()
