@@ -1,0 +1,31 @@
+"""A simulated OpenRouter account, and its API.
+
+The behavior follows https://openrouter.ai/docs and the official Python SDK. Where they are silent,
+the account does what is harder for its user, except for the assumptions listed in `Deviations`.
+
+To change the account, set the attributes that `AccountState` documents.
+"""
+
+from sandbox.openrouter.account import OpenRouterAccount
+from sandbox.openrouter.allowlists import LISTS
+from sandbox.openrouter.app import openrouter_app
+from sandbox.openrouter.deviations import Deviations
+from sandbox.openrouter.errors import ApiError
+from sandbox.openrouter.keys import PAGE
+from sandbox.openrouter.policies import POLICY_ASSIGNMENTS, POLICY_PATHS
+from sandbox.openrouter.rate_limits import PREFIX
+from sandbox.openrouter.records import Budget, key_hash
+
+__all__ = [
+    "LISTS",
+    "PAGE",
+    "POLICY_ASSIGNMENTS",
+    "POLICY_PATHS",
+    "PREFIX",
+    "ApiError",
+    "Budget",
+    "Deviations",
+    "OpenRouterAccount",
+    "key_hash",
+    "openrouter_app",
+]

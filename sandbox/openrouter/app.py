@@ -1,0 +1,117 @@
+"""The HTTP routes of the simulated API."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+
+from sandbox.openrouter.account import OpenRouterAccount
+from sandbox.openrouter.allowlists import LISTS
+from sandbox.openrouter.errors import ApiError
+from sandbox.openrouter.policies import POLICY_ASSIGNMENTS, POLICY_PATHS
+from sandbox.openrouter.rate_limits import PREFIX
+
+_ASSIGNMENTS = "/guardrails/{id}/assignments/keys"
+_POLICY_ASSIGNMENT = f"{POLICY_ASSIGNMENTS}/{{hash}}"
+_TAKES_QUERY = {
+    *("/keys", "/workspaces", "/guardrails", "/guardrails/assignments/keys", _ASSIGNMENTS),
+    *LISTS,
+    *(path + suffix for path in POLICY_PATHS.values() for suffix in ("", "/{id}")),
+    _POLICY_ASSIGNMENT,
+}
+
+
+def openrouter_app(account: OpenRouterAccount) -> Starlette:
+    """Return the ASGI application that serves an account."""
+
+    def route(
+        method: str, path: str, call: Callable[..., dict[str, Any]], *, status: int = 200
+    ) -> Route:
+        async def endpoint(request: Request) -> Response:
+            arguments: list[Any] = [request.headers.get("authorization")]
+            arguments += request.path_params.values()
+            if method in {"POST", "PATCH", "PUT"}:
+                arguments.append(_json_object(await request.body()))
+            elif path in _TAKES_QUERY:
+                arguments.append(dict(request.query_params))
+            return JSONResponse(
+                _extended(call(*arguments), account.unknown_response_fields), status
+            )
+
+        return Route(PREFIX + path, endpoint, methods=[method])
+
+    async def refused(_: Request, error: Exception) -> Response:
+        assert isinstance(error, ApiError)
+        if account.deviations.errors_without_code:
+            return JSONResponse({"message": error.message}, error.status, error.headers)
+        return error.answer()
+
+    async def unknown(request: Request, error: Exception) -> Response:
+        status = getattr(error, "status_code", 404)
+        message = f"{request.method} {request.url.path} is not part of the sandbox"
+        return ApiError(status, message).answer()
+
+    return Starlette(
+        routes=[
+            route("GET", "/keys", account.list_keys),
+            route("POST", "/keys", account.create_key, status=201),
+            route("GET", "/keys/{hash}", account.get_key),
+            route("PATCH", "/keys/{hash}", account.update_key),
+            route("DELETE", "/keys/{hash}", account.delete_key),
+            route("GET", "/key", account.current_key),
+            route("GET", "/credits", account.credits),
+            route("GET", "/workspaces", account.list_workspaces),
+            route("GET", "/guardrails", account.list_guardrails),
+            route("GET", "/guardrails/assignments/keys", account.list_assignments),
+            route("GET", _ASSIGNMENTS, account.list_assignments),
+            route("POST", _ASSIGNMENTS, account.assign),
+            route("POST", f"{_ASSIGNMENTS}/remove", account.unassign),
+            route("GET", _POLICY_ASSIGNMENT, account.get_policy_assignment),
+            route("PUT", _POLICY_ASSIGNMENT, account.change_policy_assignment),
+            *(
+                route("GET", path, partial(account.list_policies, policy_type))
+                for policy_type, path in POLICY_PATHS.items()
+            ),
+            *(
+                route("GET", f"{path}/{{id}}", partial(account.get_policy, policy_type))
+                for policy_type, path in POLICY_PATHS.items()
+            ),
+            *(route("GET", path, partial(account.list_lists, path)) for path in LISTS),
+            *(route("GET", f"{path}/{{id}}", partial(account.get_list, path)) for path in LISTS),
+            *(
+                route("PATCH", f"{path}/{{id}}", partial(account.change_list, path))
+                for path in LISTS
+            ),
+            route("POST", "/chat/completions", account.complete),
+        ],
+        exception_handlers={ApiError: refused, 404: unknown, 405: unknown},
+    )
+
+
+def _extended(response: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any]:
+    """Return a response with additional fields at its top level and in the objects of `data`."""
+    if not fields:
+        return response
+    match response.get("data"):
+        case dict(data):
+            return response | fields | {"data": data | fields}
+        case list(rows):
+            return response | fields | {"data": [row | fields for row in rows]}
+    return response | fields
+
+
+def _json_object(raw: bytes) -> dict[str, Any]:
+    try:
+        body = json.loads(raw)
+    except ValueError:
+        body = None
+    if not isinstance(body, dict):
+        raise ApiError(400, "Invalid request parameters: the body must be a JSON object")
+    return body

@@ -1,0 +1,124 @@
+"""Request bodies and query strings that the simulated API accepts."""
+
+from __future__ import annotations
+
+import uuid
+from typing import Annotated, Any, TypeVar
+
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError
+
+from sandbox.openrouter.errors import ApiError
+from sandbox.openrouter.records import PolicyType
+from sandbox.openrouter.windows import Reset
+
+
+class _Sent(BaseModel):
+    model_config = ConfigDict(strict=True)
+
+
+Text = Annotated[str, Field(min_length=1)]
+Name = Annotated[str, Field(min_length=1, max_length=256)]
+Limit = Annotated[float, Field(ge=0, lt=1_000_000)]
+Identity = Annotated[uuid.UUID, Field(strict=False)]
+
+
+class External(_Sent):
+    user: Text
+    api_key: Annotated[str, Field(min_length=32)] | None = None
+
+
+class Tag(_Sent):
+    key: Annotated[str, Field(pattern=r"^[A-Za-z0-9 _./-]{1,32}$")]
+    value: Annotated[str, Field(pattern=r"^[A-Za-z0-9 _./:-]{1,64}$")] | None = None
+
+
+def _distinct(tags: list[Tag]) -> list[Tag]:
+    if len({tag.key.lower() for tag in tags}) < len(tags):
+        raise ValueError("each tag key may appear at most once")
+    return tags
+
+
+Tags = Annotated[list[Tag], Field(max_length=5), AfterValidator(_distinct)]
+
+
+class NewKey(_Sent):
+    name: Name
+    limit: Limit | None = None
+    limit_reset: Reset | None = None
+    include_byok_in_limit: bool = False
+    # Other time zones are refused by the real API too.
+    expires_at: (
+        Annotated[str, Field(pattern=r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z$")] | None
+    ) = None
+    creator_user_id: Text | None = None
+    workspace_id: Identity | None = None
+    external: External | None = None
+    tags: Tags = []
+
+
+class KeyChange(_Sent):
+    name: Name = ""
+    disabled: bool = False
+    limit: Limit | None = None
+    limit_reset: Reset | None = None
+    include_byok_in_limit: bool = False
+    workspace_id: Identity | None = None
+    tags: Tags = []
+
+
+class PolicyState(_Sent):
+    policy_ids: list[Text]
+    workspace_default_policy_ids: list[Text]
+    opted_out: bool
+
+
+class PolicyChange(_Sent):
+    policy_type: PolicyType
+    policy_id: Text
+    assigned: bool
+    expected_assignment: PolicyState
+    workspace_id: Identity | None = None
+
+
+class Assignment(_Sent):
+    key_hashes: Annotated[list[Text], Field(min_length=1)]
+
+
+Hashes = Annotated[
+    list[Annotated[str, Field(pattern="^[a-f0-9]{64}$")]], Field(min_length=1, max_length=100)
+]
+
+
+class ListChange(_Sent):
+    allowed_api_key_hashes: Hashes | None = None
+    api_key_hashes: Hashes | None = None
+
+
+class Listing(BaseModel):
+    offset: int = Field(0, ge=0)
+    limit: int = Field(50, ge=1, le=100)
+    include_disabled: bool = False
+    include_expired: bool = False
+    workspace_id: uuid.UUID | None = None
+
+
+class KeyListing(Listing):
+    tag: Text | None = None
+    creator_user_id: Text | None = None
+
+
+class PolicyQuery(BaseModel):
+    policy_type: PolicyType
+    workspace_id: uuid.UUID | None = None
+
+
+Sent = TypeVar("Sent", bound=BaseModel)
+
+
+def parse(model: type[Sent], sent: Any) -> Sent:
+    try:
+        return model.model_validate(sent)
+    except ValidationError as error:
+        first = error.errors()[0]
+        where = ".".join(map(str, first["loc"]))
+        raise ApiError(400, f"Invalid request parameters: {where}: {first['msg']}") from None

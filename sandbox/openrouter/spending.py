@@ -1,0 +1,141 @@
+"""Completions, and the budgets, policies and credits that restrict them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, get_args
+
+from sandbox.openrouter.errors import ApiError
+from sandbox.openrouter.records import Budget, BudgetScope, Key, first_to_refuse
+from sandbox.openrouter.state import AccountState
+
+_BLOCKED = {
+    "workspace_default_member": ("openrouter_guardrail_budget", "Member budget limit exceeded"),
+    "workspace_default_key": ("openrouter_guardrail_budget", "API key budget limit exceeded"),
+    "member": ("openrouter_guardrail_budget", "Member budget limit exceeded"),
+    "api_key": ("openrouter_guardrail_budget", "API key budget limit exceeded"),
+    "workspace": ("openrouter_workspace_budget", "Workspace budget limit exceeded"),
+    "key_limit": ("openrouter_key_limit", "Key limit exceeded"),
+}
+"""What a refused call is told, by the scope of the spent budget."""
+
+
+class SpendingEndpoints(AccountState):
+    def spend(self, hash_: str, usd: float, *, byok: float = 0.0) -> None:
+        """Count spending of a key without a call."""
+        with self._lock:
+            self._keys[hash_].spend(usd, byok, self.now())
+            self._record_use(self._keys[hash_])
+
+    def settle(self, hash_: str, usd: float) -> None:
+        """Count the cost of an earlier call: spending grows, and `last_used_at` stays."""
+        with self._lock:
+            self._keys[hash_].spend(usd, 0.0, self.now())
+
+    def current_key(self, authorization: str | None) -> dict[str, Any]:
+        """GET /key: the caller's own key."""
+        with self._lock:
+            key = self._authenticate(authorization)
+            if key.management and self.deviations.key_lookup_refuses_management_keys:
+                raise ApiError(401, "User not found.")
+            if not key.management and self.deviations.key_lookup_refuses_ordinary_keys:
+                raise ApiError(403, "Requests from this IP address are not allowed")
+            if self.deviations.key_lookup_counts_as_use:
+                self._record_use(key)
+            return {"data": key.as_own(self.now(), self._budgets(key))}
+
+    def credits(self, authorization: str | None) -> dict[str, Any]:
+        """GET /credits: what the account bought and used, in USD."""
+        with self._lock:
+            self._require_management(authorization)
+            self._require_sight(None)
+            bought = 0.0 if self.deviations.billed_by_invoice else self.total_credits
+            return {"data": {"total_credits": bought, "total_usage": self._used()}}
+
+    def complete(self, authorization: str | None, body: Mapping[str, Any]) -> dict[str, Any]:
+        """POST /chat/completions: spend the cost of one call.
+
+        A spent limit is a 403, as callers report, although one page of the documentation says 402.
+        """
+        with self._lock:
+            key, now = self._authenticate(authorization), self.now()
+            if key.management:
+                raise ApiError(403, "Management keys cannot be used for inference")
+            model = str(body.get("model", "sandbox/echo"))
+            self._require_model(key, model)
+            budget = first_to_refuse(self._budgets(key))
+            if budget is not None and budget["remaining_usd"] <= 0:
+                source, refusal = _BLOCKED[budget["scope"]]
+                told = ("scope", "limit_usd", "spend_usd", "resets_at")
+                metadata = {"limit_source": source, **{name: budget[name] for name in told}}
+                window = budget["reset_interval"] or "total"
+                raise ApiError(403, f"{refusal} ({window} limit)", metadata)
+            if self._used() >= self.total_credits and not self.deviations.billed_by_invoice:
+                raise ApiError(402, "Insufficient credits", {"limit_source": "openrouter_credits"})
+            free = model.endswith(":free")
+            key.spend(0.0 if free else self.completion_cost, 0.0, now)
+            if not (free and self.deviations.last_used_at_ignores_free_calls):
+                self._record_use(key)
+            message = {"role": "assistant", "content": "This is the sandbox."}
+            return {
+                "id": "gen-sandbox",
+                "object": "chat.completion",
+                "created": int(now.timestamp()),
+                "system_fingerprint": None,
+                "model": model,
+                "choices": [{"index": 0, "finish_reason": "stop", "message": message}],
+                "usage": {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2},
+            }
+
+    def _record_use(self, key: Key) -> None:
+        if self.deviations.last_used_at_frozen:
+            return
+        if self.deviations.last_used_at_lag_seconds:
+            key.unreported_uses.append(self.now())
+        else:
+            key.last_used_at = self.now()
+            key.unreported_uses.clear()
+
+    def _require_model(self, key: Key, model: str) -> None:
+        assigned, inherited = self._policies_for(key, "model_availability")
+        for policy in assigned + inherited:
+            allowed = policy.config.get("allowed_models")
+            if allowed is not None and model not in allowed:
+                raise ApiError(403, "This model is not allowed by a guardrail policy")
+
+    def _budgets(self, key: Key) -> list[dict[str, Any]]:
+        """Return the budgets that apply to a key, in the order in which they are checked."""
+        owners = {key.hash, key.workspace_id, key.creator_user_id}
+        budgets = [budget for budget in self.budgets if budget.of in owners]
+        budgets += self._policy_budgets(key)
+        if key.limit is not None and not (key.limit == 0 and self.deviations.zero_limit_unlimited):
+            own = (key.limit, key.limit_reset, key.include_byok_in_limit)
+            budgets.append(Budget("key_limit", key.hash, *own))
+        budgets.sort(key=lambda budget: get_args(BudgetScope).index(budget.scope))
+        return [budget.as_shown(self._spent(budget, key), self.now()) for budget in budgets]
+
+    def _policy_budgets(self, key: Key) -> list[Budget]:
+        assigned, inherited = self._policies_for(key, "budget")
+        return [
+            Budget(
+                "api_key" if assigned else "workspace_default_key",
+                key.hash if assigned else key.workspace_id,
+                policy.config["limit_usd"],
+                policy.config["reset_interval"],
+                policy.config["include_byok_in_budgets"],
+                policy.id,
+            )
+            for policy in assigned + inherited
+            if policy.config["limit_usd"] is not None
+        ]
+
+    def _spent(self, budget: Budget, key: Key) -> float:
+        """Return the spending that a budget counts when this key makes a call."""
+        keys, creator, now = [key], key.creator_user_id, self.now()
+        if budget.scope == "workspace":
+            keys = [other for other in self._keys.values() if other.workspace_id == budget.of]
+        elif budget.scope in {"member", "workspace_default_member"} and creator is not None:
+            keys = [other for other in self._keys.values() if other.creator_user_id == creator]
+        return sum(
+            other.counted(budget.reset_interval, now, byok=budget.include_byok) for other in keys
+        )

@@ -1,0 +1,180 @@
+"""The state of a simulated account, and the lookups and access checks that endpoints share."""
+
+from __future__ import annotations
+
+import random
+import secrets
+import threading
+import uuid
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Any
+
+from sandbox.openrouter.deviations import Deviations
+from sandbox.openrouter.errors import ApiError
+from sandbox.openrouter.records import Budget, Key, Policy, PolicyType, key_hash
+
+
+class AccountState:
+    """Base class of the endpoint groups. Its private methods expect the lock to be held."""
+
+    def __init__(self, *, now: Callable[[], datetime], rng: random.Random | None = None) -> None:
+        self.now = now
+        """The account's clock. Replace it, and it is ahead of the others or behind them."""
+        self.changes_per_day: int | None = None
+        """How many calls may create, change or delete keys until midnight UTC."""
+        self.calls_per_minute: dict[str, int] = {}
+        """How many calls an IP address may send in a minute, by endpoint, such as `GET /keys`.
+
+        `PATCH /keys/{hash}` stands for `DELETE` as well.
+        """
+        self.max_lifetime: timedelta | None = None
+        """Calls are refused if their key lives on for longer than this, or has no end."""
+        self.budgets: list[Budget] = []
+        self.withheld: set[str] = set()
+        """What management keys have no right to: `/guardrails`, a path below it, or a path of `LISTS`."""
+        self.only_workspace: str | None = None
+        """The workspace to which management keys are scoped; None for the whole organization."""
+        self.read_only = False
+        """Whether management keys may change no key."""
+        self.total_credits = 1000.0
+        """What was bought, in USD."""
+        self.completion_cost = 0.000_01
+        """What a completion costs, in USD. A `:free` model costs nothing."""
+        self.propagation_seconds: float = 0
+        """How long a disabled or deleted key is still accepted, as the responses report."""
+        self.policies_available = True
+        """Whether the organization has guardrail policies. Without them, their paths return 404."""
+        self.rate_limit_policies_available = False
+        """Whether the organization has `rate_limit` policies. Without them, that type gets 403."""
+        self.unknown_key_fields: dict[str, Any] = {}
+        """Additional fields of every key in the management API, with their default values."""
+        self.unknown_response_fields: dict[str, Any] = {}
+        """Additional fields of every successful HTTP response, and of the objects in its `data`."""
+        self.deviations = Deviations()
+        self.default_workspace: str | None = None
+        self._bytes: Callable[[int], bytes] = secrets.token_bytes if rng is None else rng.randbytes
+        self._lock = threading.RLock()
+        self._keys: dict[str, Key] = {}
+        self._keys_by_digest: dict[str, Key] = {}
+        self._key_listings = 0
+        self._policies: dict[str, Policy] = {}
+        self._guardrails: dict[str, dict[str, Any]] = {}
+        self._assignments: dict[str, dict[str, Any]] = {}
+        self._lists: dict[str, dict[str, dict[str, Any]]] = {}
+        self._calls: Counter[tuple[datetime, str]] = Counter()
+        self._workspaces: dict[str, dict[str, Any]] = {}
+
+    def _new_id(self) -> str:
+        return str(uuid.UUID(bytes=self._bytes(16), version=4))
+
+    def _after(self, seconds: float) -> datetime | None:
+        """Return when a delay ends. No delay is None, which stays true if the clock is set back."""
+        return self.now() + timedelta(seconds=seconds) if seconds else None
+
+    def _add(self, plaintext: str, name: str, workspace: str) -> Key:
+        head, _, rest = plaintext.rpartition("-")
+        label = f"{head}-{rest[:3]}...{rest[-3:]}"
+        key = Key(key_hash(plaintext), label, name, workspace, self.now())
+        self._keys_by_digest[key.hash] = key
+        if self.deviations.opaque_hashes:
+            key.hash = self._bytes(32).hex()
+        self._keys[key.hash] = key
+        return key
+
+    def _key(self, hash_: str) -> Key:
+        key = self._keys.get(hash_)
+        if key is None or not key.visible(self.now()):
+            raise ApiError(404, "Resource not found")
+        if self.deviations.other_workspace_key_not_found and not self._sees(key.workspace_id):
+            raise ApiError(404, "Resource not found")
+        self._require_sight(key.workspace_id)
+        return key
+
+    def _live(self, hashes: list[str]) -> list[str]:
+        """Return the hashes that name a key which the management key can find."""
+        keys, now = (self._keys.get(hash_) for hash_ in dict.fromkeys(hashes)), self.now()
+        return [
+            key.hash for key in keys if key and key.visible(now) and self._sees(key.workspace_id)
+        ]
+
+    def _policies_for(self, key: Key, policy_type: PolicyType) -> tuple[list[Policy], list[Policy]]:
+        """Return a key's assigned policies of one type, and the default policies that it inherits."""
+        policies = self._workspace_policies(key.workspace_id, policy_type)
+        assigned = [policy for policy in policies if key.hash in policy.assigned]
+        if assigned:
+            return assigned, []
+        return [], [
+            policy for policy in policies if policy.is_default and key.hash not in policy.opted_out
+        ]
+
+    def _workspace_policies(self, workspace: str, policy_type: PolicyType) -> list[Policy]:
+        return [
+            policy
+            for policy in self._policies.values()
+            if (policy.workspace_id, policy.type) == (workspace, policy_type)
+        ]
+
+    def _assign_policy(self, policy: Policy, hash_: str) -> None:
+        """Replace a key's policy of this type, or its opt-out: a key has at most one of them."""
+        for other in self._workspace_policies(policy.workspace_id, policy.type):
+            other.assigned.discard(hash_)
+            other.opted_out.discard(hash_)
+        policy.assigned.add(hash_)
+
+    def _authenticate(self, authorization: str | None) -> Key:
+        scheme, _, plaintext = (authorization or "").partition(" ")
+        if scheme.lower() != "bearer" or not plaintext:
+            raise ApiError(401, "Missing Authentication header")
+        key = self._keys_by_digest.get(key_hash(plaintext))
+        if key is None or not key.works(self.now()):
+            raise ApiError(401, "User not found.")
+        if self._lives_too_long(key):
+            raise ApiError(403, "This API key exceeds the maximum lifetime that the account allows")
+        return key
+
+    def _lives_too_long(self, key: Key) -> bool:
+        if self.max_lifetime is None or key.management:
+            return False
+        return key.expires_at is None or key.expires_at > self.now() + self.max_lifetime
+
+    def _manages(self, authorization: str | None) -> bool:
+        with suppress(ApiError):
+            return self._authenticate(authorization).management
+        return False
+
+    def _require_management(self, authorization: str | None, *, writes: bool = False) -> None:
+        if not self._authenticate(authorization).management:
+            raise ApiError(403, "Only management keys can perform this operation")
+        if writes and self.read_only:
+            raise ApiError(403, "This management key may only read")
+
+    def _sees(self, workspace: str | None) -> bool:
+        return self.only_workspace in {None, workspace}
+
+    def _require_sight(self, workspace: str | None) -> None:
+        """Refuse what is not of the only workspace. None is what belongs to the whole account."""
+        if not self._sees(workspace):
+            raise ApiError(403, "This management key has no access to that")
+
+    def _require_right(self, authorization: str | None, path: str) -> None:
+        self._require_management(authorization)
+        if path.startswith(tuple(self.withheld)):
+            raise ApiError(403, f"This management key has no permission for {path}")
+
+    def _workspace(self, identity: uuid.UUID | None, *, missing: int) -> str:
+        if identity is None and self.only_workspace is not None:
+            return self.only_workspace
+        if identity is None:
+            if self.default_workspace is None:
+                raise ApiError(400, "There is no default workspace: name one by workspace_id")
+            return self.default_workspace
+        if str(identity) not in self._workspaces:
+            raise ApiError(missing, "Workspace not found")
+        self._require_sight(str(identity))
+        return str(identity)
+
+    def _used(self) -> float:
+        return sum(key.usage(None, self.now())[0] for key in self._keys.values())

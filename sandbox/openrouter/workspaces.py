@@ -1,0 +1,59 @@
+"""The workspaces of a simulated account."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from sandbox.openrouter.errors import USER
+from sandbox.openrouter.requests import Listing, parse
+from sandbox.openrouter.state import AccountState
+from sandbox.openrouter.windows import render_time
+
+
+class WorkspaceEndpoints(AccountState):
+    def add_workspace(self, name: str, slug: str) -> str:
+        """Make a workspace and return its id."""
+        with self._lock:
+            identity = self._new_id()
+            self._workspaces[identity] = {
+                "id": identity,
+                "name": name,
+                "slug": slug,
+                "description": None,
+                "created_at": render_time(self.now()),
+                "created_by": USER,
+                "updated_at": None,
+                "default_guardrail_id": self._new_id(),
+                "default_text_model": None,
+                "default_image_model": None,
+                "default_provider_sort": None,
+                "io_logging_api_key_ids": None,
+                "io_logging_sampling_rate": 1,
+                "is_data_discount_logging_enabled": False,
+                "is_observability_broadcast_enabled": False,
+                "is_observability_io_logging_enabled": False,
+            }
+            return identity
+
+    def log_selected_keys(self, workspace: str) -> None:
+        """Select in the console of which keys a workspace logs input and output."""
+        with self._lock:
+            self._workspaces[workspace]["io_logging_api_key_ids"] = [1]
+
+    def delete_workspace(self, identity: str) -> None:
+        """Delete a workspace in the console, if need be the default one."""
+        with self._lock:
+            del self._workspaces[identity]
+            if identity == self.default_workspace:
+                self.default_workspace = None
+
+    def list_workspaces(
+        self, authorization: str | None, query: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """GET /workspaces: a page of the account's workspaces, oldest first."""
+        with self._lock:
+            self._require_management(authorization)
+            self._require_sight(None)
+            asked, rows = parse(Listing, query), list(self._workspaces.values())
+            return {"data": rows[asked.offset :][: asked.limit], "total_count": len(rows)}
