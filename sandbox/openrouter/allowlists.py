@@ -112,8 +112,18 @@ class AllowlistEndpoints(AccountState):
             row = self.get_list(path, authorization, identity)["data"]
             changes = parse(ListChange, body).model_dump(exclude_unset=True)
             hashes = changes.get(LISTS[path]) or []
-            if len(self._live(hashes)) < len(hashes):
+            if sum(self._listable(hash_, path, row) for hash_ in set(hashes)) < len(hashes):
                 raise ApiError(400, "Some API keys do not belong to this account")
             changes = {name: each for name, each in changes.items() if name in row}
             self._lists[path][identity] = row | changes | {"updated_at": render_time(self.now())}
             return self.get_list(path, authorization, identity)
+
+    def _listable(self, hash_: str, path: str, row: Mapping[str, Any]) -> bool:
+        key = self._keys.get(hash_)
+        if key is None or not key.visible(self.now()):
+            return False
+        # A listed key may stay after a move, but a BYOK credential takes no new key from elsewhere.
+        if hash_ in (row[LISTS[path]] or ()):
+            return True
+        pinned_elsewhere = path == "/byok" and row["workspace_id"] not in {None, key.workspace_id}
+        return self._sees(key.workspace_id) and not pinned_elsewhere

@@ -103,7 +103,7 @@ class Deviations:
 
     # An error body has `error.code` equal to the status. For rate limits, see `calls_per_minute`.
     errors_without_code: bool = False
-    """Error bodies are `{"message": ...}`."""
+    """The endpoints' error bodies are `{"message": ...}`. Rate limits and faults keep theirs."""
 
     # Usage windows reset at midnight UTC.
     usage_reset_lag_seconds: float = 0
