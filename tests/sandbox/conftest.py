@@ -6,9 +6,12 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from openrouter import OpenRouter
 
 from sandbox.server import Sandbox
+from tests.sandbox.caller import Caller
 from tests.sandbox.published import Published
+from tests.sandbox.sdk import client
 
 
 class StillClock:
@@ -40,3 +43,15 @@ def sandbox(clock: StillClock) -> Iterator[Sandbox]:
 def published(sandbox: Sandbox) -> Published:
     """Every answer of the sandbox, judged by the published document."""
     return Published(sandbox)
+
+
+@pytest.fixture
+def sdk(sandbox: Sandbox) -> Iterator[OpenRouter]:
+    """The official SDK with the sandbox's management key."""
+    with client(sandbox) as opened:
+        yield opened
+
+
+@pytest.fixture
+def caller(clock: StillClock) -> Caller:
+    return Caller(clock)

@@ -2,53 +2,14 @@
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
 
-from sandbox.openrouter import ApiError, Budget, OpenRouterAccount
+from sandbox.openrouter import ApiError, Budget
+from tests.sandbox.caller import Caller, refusal
 from tests.sandbox.conftest import StillClock
-
-
-class Caller:
-    """An account with a management key, and the words to use it briefly."""
-
-    def __init__(self, clock: StillClock) -> None:
-        self.account = OpenRouterAccount(now=clock, rng=random.Random(7))
-        self.management = f"Bearer {self.account.add_management_key()}"
-
-    def create(self, **fields: Any) -> tuple[str, dict[str, Any]]:
-        """Return the `Authorization` of a new key, and its object."""
-        answer = self.account.create_key(self.management, {"name": "a key", **fields})
-        return f"Bearer {answer['key']}", answer["data"]
-
-    def look(self, key: dict[str, Any]) -> dict[str, Any]:
-        found: dict[str, Any] = self.account.get_key(self.management, key["hash"])["data"]
-        return found
-
-    def update(self, key: dict[str, Any], **fields: Any) -> dict[str, Any]:
-        found: dict[str, Any] = self.account.update_key(self.management, key["hash"], fields)
-        return found["data"]  # type: ignore[no-any-return]
-
-    def names(self, **query: Any) -> list[str]:
-        return [row["name"] for row in self.account.list_keys(self.management, query)["data"]]
-
-    def complete(self, authorization: str) -> None:
-        self.account.complete(authorization, {})
-
-
-@pytest.fixture
-def caller(clock: StillClock) -> Caller:
-    return Caller(clock)
-
-
-def refusal(act: Callable[[], object]) -> int:
-    with pytest.raises(ApiError) as caught:
-        act()
-    return caught.value.status
 
 
 def test_the_plaintext_is_in_no_later_answer_and_nowhere_in_the_account(caller: Caller) -> None:
@@ -272,3 +233,26 @@ def test_the_user_of_a_partner_is_given_once_and_shown_ever_after(caller: Caller
     _, key = caller.create(external={"user": "u1", "api_key": "k" * 32})
     assert refusal(lambda: caller.update(key, external={"user": "u2"})) == 400
     assert caller.look(key)["external_user"] == "u1"
+
+
+def test_a_free_model_costs_nothing_and_counts_as_a_use(caller: Caller) -> None:
+    authorization, key = caller.create(limit=0.01)
+    caller.account.complete(authorization, {"model": "sandbox/echo:free"})
+    assert caller.look(key)["usage"] == 0
+    assert caller.look(key)["last_used_at"] is not None
+
+
+def test_late_settlement_adds_spending_without_a_use(caller: Caller) -> None:
+    _, key = caller.create()
+    caller.account.settle(key["hash"], 2)
+    assert (caller.look(key)["usage"], caller.look(key)["last_used_at"]) == (2, None)
+
+
+def test_a_member_budget_counts_all_keys_of_that_member(caller: Caller) -> None:
+    caller.account.budgets.append(Budget("member", "user_1", 5))
+    _, spender = caller.create(creator_user_id="user_1")
+    sibling, _ = caller.create(creator_user_id="user_1")
+    unrelated, _ = caller.create(creator_user_id="user_2")
+    caller.account.spend(spender["hash"], 5)
+    assert refusal(lambda: caller.complete(sibling)) == 403
+    caller.complete(unrelated)

@@ -2,31 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import UTC, datetime
 
 import pytest
-from openrouter import OpenRouter, errors
+from openrouter import OpenRouter, errors, operations
 
+from sandbox.faults import Fault, FaultKind
 from sandbox.openrouter import LISTS, Budget
+from sandbox.openrouter.requests import KeyChange, NewKey
 from sandbox.server import Sandbox
 from tests.sandbox.conftest import StillClock
 from tests.sandbox.published import Published
+from tests.sandbox.sdk import client, listed_keys
 
 # The SDK warns of deprecated fields while it reads an answer that holds them.
 pytestmark = pytest.mark.filterwarnings("ignore:.*DEPRECATED:DeprecationWarning")
-
-
-def client(sandbox: Sandbox, key: str | None = None) -> OpenRouter:
-    return OpenRouter(
-        api_key=key or sandbox.management_key, server_url=sandbox.openrouter_url, retry_config=None
-    )
-
-
-@pytest.fixture
-def sdk(sandbox: Sandbox) -> Iterator[OpenRouter]:
-    with client(sandbox) as opened:
-        yield opened
 
 
 def test_the_sdk_creates_reads_changes_and_deletes_a_key(sdk: OpenRouter) -> None:
@@ -59,13 +49,13 @@ def test_the_sdk_lists_and_pages(sdk: OpenRouter, sandbox: Sandbox) -> None:
     workspace = sandbox.account.add_workspace("Production", "production")
     for number in range(102):
         sdk.api_keys.create(name=f"key {number}", workspace_id=workspace)
-    newest = sdk.api_keys.list(workspace_id=workspace).data
+    newest = listed_keys(sdk, workspace_id=workspace)
     sdk.api_keys.update(hash=newest[0].hash, disabled=True)
-    rest = sdk.api_keys.list(workspace_id=workspace, offset=100, include_disabled=True).data
+    rest = listed_keys(sdk, workspace_id=workspace, offset=100, include_disabled=True)
 
     assert (len(newest), newest[0].name) == (100, "key 101")
     assert [key.name for key in rest] == ["key 1", "key 0"]
-    assert sdk.api_keys.list(include_expired=True).data == []
+    assert listed_keys(sdk, include_expired=True) == []
     listed = sdk.workspaces.list()
     assert listed is not None
     assert [row.slug for row in listed.result.data] == ["default", "production"]
@@ -170,6 +160,139 @@ def test_the_sdk_gets_the_errors_it_knows(sdk: OpenRouter, sandbox: Sandbox) -> 
     with pytest.raises(errors.TooManyRequestsResponseError) as caught:
         sdk.api_keys.create(name="y")
     assert caught.value.headers["x-ratelimit-remaining"] == "0"
+
+
+def test_keys_have_exactly_the_fields_that_the_sdk_knows(sandbox: Sandbox) -> None:
+    account, management = sandbox.account, f"Bearer {sandbox.management_key}"
+    created = account.create_key(management, {"name": "a"})
+    hash_ = created["data"]["hash"]
+    own = account.current_key(f"Bearer {created['key']}")["data"]
+    disabled = account.update_key(management, hash_, {"disabled": True})
+    for fields, model in (
+        (NewKey.model_fields, operations.CreateKeysRequestBody),
+        (KeyChange.model_fields, operations.UpdateKeysRequestBody),
+        (created, operations.CreateKeysResponse),
+        (created["data"], operations.CreateKeysData),
+        (created["data"], operations.ListData),
+        (own, operations.GetCurrentKeyData),
+        (disabled, operations.UpdateKeysResponse),
+        (account.delete_key(management, hash_), operations.DeleteKeysResponse),
+    ):
+        expected = {field.alias or name for name, field in model.model_fields.items()}
+        assert set(fields) == expected, model.__name__
+
+
+def test_the_sdk_sets_replaces_and_filters_by_tags(sdk: OpenRouter) -> None:
+    tags = [{"key": "Team", "value": "Billing:EU"}, {"key": "prod"}]
+    tagged = sdk.api_keys.create(name="tagged", tags=tags, creator_user_id="user_1").data
+    assert sdk.api_keys.create(name="plain").data.tags == []
+    assert [(tag.key, tag.value) for tag in tagged.tags] == [("Team", "Billing:EU"), ("prod", None)]
+
+    for query in ({"tag": "team"}, {"tag": "team:billing:eu"}, {"creator_user_id": "user_1"}):
+        assert [key.name for key in listed_keys(sdk, **query)] == ["tagged"]
+    assert listed_keys(sdk, tag="team:billing") == []
+    assert len(sdk.api_keys.update(hash=tagged.hash, name="renamed").data.tags) == 2
+    assert sdk.api_keys.update(hash=tagged.hash, tags=[]).data.tags == []
+    for names in ("abcdef", "aA", ["a:b"], ["a" * 33]):
+        with pytest.raises(errors.BadRequestResponseError, match="tags"):
+            sdk.api_keys.create(name="x", tags=[{"key": name} for name in names])
+
+
+def test_a_revoked_key_is_accepted_for_the_reported_propagation_time(
+    sdk: OpenRouter, sandbox: Sandbox, clock: StillClock
+) -> None:
+    account = sandbox.account
+    account.propagation_seconds = 60
+    disabled, deleted = (sdk.api_keys.create(name=name) for name in ("disabled", "deleted"))
+    hash_ = disabled.data.hash
+    assert sdk.api_keys.update(hash=hash_, limit=1).propagation_seconds is None
+    assert sdk.api_keys.update(hash=hash_, disabled=True).propagation_seconds == 60
+    assert sdk.api_keys.delete(hash=deleted.data.hash).propagation_seconds == 60
+
+    clock.advance(seconds=59)
+    assert sdk.api_keys.update(hash=hash_, disabled=True).propagation_seconds is None
+    for key in (disabled, deleted):
+        account.complete(f"Bearer {key.key}", {})
+    clock.advance(seconds=1)
+    assert not account.works(deleted.data.hash)
+    sdk.api_keys.delete(hash=hash_)  # This must not start another propagation time.
+    with client(sandbox, disabled.key) as app, pytest.raises(errors.UnauthorizedResponseError):
+        app.api_keys.get_current_key_metadata()
+
+
+def test_a_workspace_scoped_management_key_reaches_only_its_workspace(
+    sdk: OpenRouter, sandbox: Sandbox
+) -> None:
+    account = sandbox.account
+    workspace = account.add_workspace("Production", "production")
+    foreign = sdk.api_keys.create(name="foreign").data.hash
+    foreign_guardrail, foreign_byok = account.add_guardrail(foreign), account.add_list("/byok")
+    account.only_workspace = workspace
+    own = sdk.api_keys.create(name="own").data
+    guardrail = account.add_guardrail(workspace=workspace)
+
+    assert own.workspace_id == workspace
+    for change in (sdk.guardrails.bulk_assign_keys, sdk.guardrails.bulk_unassign_keys):
+        for unknown in ("0" * 64, foreign):
+            with pytest.raises(errors.BadRequestResponseError):
+                change(id=guardrail, key_hashes=[own.hash, unknown])
+        with pytest.raises(errors.NotFoundResponseError):
+            change(id=foreign_guardrail, key_hashes=[own.hash])
+    assert account.guardrail_of(own.hash) is None
+    sdk.guardrails.bulk_assign_keys(id=guardrail, key_hashes=[own.hash])
+    assert [row.key_hash for row in sdk.guardrails.list_key_assignments().result.data] == [own.hash]
+    with pytest.raises(errors.ForbiddenResponseError):
+        sdk.guardrails.list_key_assignments(workspace_id=account.default_workspace)
+    with pytest.raises(errors.NotFoundResponseError):
+        sdk.byok.get(id=foreign_byok)
+
+
+def test_a_byok_credential_keeps_a_moved_key_but_takes_no_key_from_another_workspace(
+    sdk: OpenRouter, sandbox: Sandbox
+) -> None:
+    elsewhere = sandbox.account.add_workspace("Production", "production")
+    moved = sdk.api_keys.create(name="moved").data.hash
+    foreign = sdk.api_keys.create(name="foreign", workspace_id=elsewhere).data.hash
+    credential = sandbox.account.add_list("/byok", moved)
+    sdk.api_keys.update(hash=moved, workspace_id=elsewhere)
+
+    sdk.byok.update(id=credential, allowed_api_key_hashes=[moved])
+    with pytest.raises(errors.BadRequestResponseError):
+        sdk.byok.update(id=credential, allowed_api_key_hashes=[moved, foreign])
+
+
+def test_the_sdk_reads_a_destination_that_filters_by_key_name(
+    sdk: OpenRouter, sandbox: Sandbox
+) -> None:
+    sandbox.account.add_name_filtered_destination("equals", "billing")
+    (destination,) = sdk.observability.list().result.data
+    (rule,) = destination.filter_rules.groups[0].rules
+    assert (rule.field, rule.operator, rule.value) == ("api_key_name", "equals", "billing")
+
+
+def test_unknown_fields_appear_in_responses_and_cannot_be_written(
+    sdk: OpenRouter, published: Published
+) -> None:
+    account = published.sandbox.account
+    account.unknown_key_fields, account.unknown_response_fields = {"region": None}, {"trace": 1}
+    pinned = sdk.api_keys.create(name="pinned").data.hash
+    account.set_unknown_setting(pinned, "region", "eu")
+    created = published.call("POST", "/keys", {"name": "copy", "region": "eu"})
+    listing = published.call("GET", "/keys")
+
+    assert (created["trace"], created["data"]["trace"], listing["trace"]) == (1, 1, 1)
+    assert [(key["region"], key["trace"]) for key in listing["data"]] == [(None, 1), ("eu", 1)]
+
+
+def test_faults_inject_a_firewall_page_and_a_conflict(sdk: OpenRouter, sandbox: Sandbox) -> None:
+    hash_ = sdk.api_keys.create(name="a").data.hash
+    sandbox.faults.add(Fault(kind=FaultKind.HTML, status=403))
+    sandbox.faults.add(Fault(kind=FaultKind.ERROR, status=409))
+    with pytest.raises(errors.OpenRouterDefaultError, match="<html>") as blocked:
+        sdk.api_keys.update(hash=hash_, limit=1)
+    with pytest.raises(errors.ConflictResponseError):
+        sdk.api_keys.update(hash=hash_, limit=1)
+    assert blocked.value.status_code == 403
 
 
 def test_every_answer_is_one_that_the_published_document_describes(

@@ -1,0 +1,199 @@
+"""Each switch of `Deviations` makes one assumption about OpenRouter false."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import fields
+from typing import Any
+
+import httpx
+import pytest
+
+from sandbox.openrouter import ApiError, Deviations, key_hash
+from sandbox.server import Sandbox
+from tests.sandbox.caller import Caller, refusal
+from tests.sandbox.conftest import StillClock
+
+Probe = Callable[[Caller, StillClock], Any]
+"""Observes one behavior of a new account."""
+
+
+def status(call: Callable[..., object], *arguments: Any, **keywords: Any) -> int:
+    try:
+        call(*arguments, **keywords)
+    except ApiError as error:
+        return error.status
+    return 200
+
+
+def created(field: str, **sent: Any) -> Probe:
+    """Observe a field of a key that was created with these settings."""
+    return lambda caller, _: caller.look(caller.create(**sent)[1]).get(field, "missing")
+
+
+def creation_status(**sent: Any) -> Probe:
+    return lambda caller, _: status(caller.create, **sent)
+
+
+def patched_limit(**sent: Any) -> Probe:
+    return lambda caller, _: caller.update(caller.create(limit=5)[1], **sent)["limit"]
+
+
+def before_and_after_a_minute(clock: StillClock, observe: Callable[[], Any]) -> list[Any]:
+    before = observe()
+    clock.advance(minutes=1)
+    return [before, observe()]
+
+
+def use_is_shown(model: str) -> Probe:
+    def probe(caller: Caller, clock: StillClock) -> list[bool]:
+        authorization, key = caller.create()
+        caller.account.complete(authorization, {"model": model})
+        return before_and_after_a_minute(clock, lambda: bool(caller.look(key)["last_used_at"]))
+
+    return probe
+
+
+def lookup_is_a_use(caller: Caller, _: StillClock) -> bool:
+    authorization, key = caller.create()
+    caller.account.current_key(authorization)
+    return caller.look(key)["last_used_at"] is not None
+
+
+def call_with_zero_limit(caller: Caller, _: StillClock) -> int:
+    return status(caller.complete, caller.create(limit=0)[0])
+
+
+def ordinary_lookup(caller: Caller, _: StillClock) -> int:
+    return status(caller.account.current_key, caller.create()[0])
+
+
+def management_lookup(caller: Caller, _: StillClock) -> int:
+    return status(caller.account.current_key, caller.management)
+
+
+def calls_after(*disabled: bool) -> Probe:
+    def probe(caller: Caller, clock: StillClock) -> list[int]:
+        authorization, key = caller.create()
+        for value in disabled:
+            response = caller.account.update_key(
+                caller.management, key["hash"], {"disabled": value}
+            )
+            assert not response.get("propagation_seconds")
+        return before_and_after_a_minute(clock, lambda: status(caller.complete, authorization))
+
+    return probe
+
+
+def credits_and_call(caller: Caller, _: StillClock) -> tuple[float, int]:
+    bought = caller.account.credits(caller.management)["data"]["total_credits"]
+    caller.account.total_credits = 0
+    return bought, status(caller.complete, caller.create()[0])
+
+
+def new_key_is_read_listed_and_assigned(caller: Caller, clock: StillClock) -> list[Any]:
+    (_, key), guardrail = caller.create(), caller.account.add_guardrail()
+
+    def observe() -> tuple[int, int, int]:
+        response = caller.account.assign(
+            caller.management, guardrail, {"key_hashes": [key["hash"]]}
+        )
+        return status(caller.look, key), len(caller.names()), response["assigned_count"]
+
+    return before_and_after_a_minute(clock, observe)
+
+
+def listed_account_wide_byok(caller: Caller, _: StillClock) -> int:
+    caller.account.add_list("/byok", workspace_id=None)
+    return len(caller.account.list_lists("/byok", caller.management, {})["data"])
+
+
+def read_of_another_workspace(caller: Caller, _: StillClock) -> int:
+    key = caller.create()[1]
+    caller.account.only_workspace = caller.account.add_workspace("Other", "other")
+    return refusal(lambda: caller.look(key))
+
+
+def hash_is_sha256(caller: Caller, _: StillClock) -> bool:
+    authorization, key = caller.create()
+    caller.complete(authorization)
+    return bool(caller.look(key)["hash"] == key_hash(authorization.removeprefix("Bearer ")))
+
+
+def two_listings(caller: Caller, _: StillClock) -> list[str]:
+    for name in "abc":
+        caller.create(name=name)
+    return ["".join(caller.names()), "".join(caller.names())]
+
+
+def read_only_change_of_unknown_key(caller: Caller, _: StillClock) -> int:
+    caller.account.read_only = True
+    return refusal(lambda: caller.update({"hash": "0" * 64}, disabled=True))
+
+
+def daily_usage_at_midnight(caller: Caller, clock: StillClock) -> list[float]:
+    key = caller.create()[1]
+    caller.account.spend(key["hash"], 3)
+    clock.advance(hours=12)
+    return before_and_after_a_minute(clock, lambda: caller.look(key)["usage_daily"])
+
+
+# Switch: its value, a probe, and what the probe observes without and with the switch.
+CASES: dict[str, tuple[Any, Probe, Any, Any]] = {
+    "last_used_at_frozen": (True, use_is_shown("a/b"), [True, True], [False, False]),
+    "last_used_at_lag_seconds": (60, use_is_shown("a/b"), [True, True], [False, True]),
+    "last_used_at_ignores_free_calls": (True, use_is_shown("a:free"), [True, True], [False, False]),
+    "last_used_at_missing": (True, created("last_used_at"), None, "missing"),
+    "key_lookup_counts_as_use": (True, lookup_is_a_use, False, True),
+    "limit_rounded_up_to_decimals": (2, created("limit", limit=7.691), 7.691, 7.7),
+    "zero_limit_refused": (True, creation_status(limit=0), 200, 400),
+    "zero_limit_stored_as_null": (True, patched_limit(limit=0), 0, None),
+    "zero_limit_unlimited": (True, call_with_zero_limit, 403, 200),
+    "key_lookup_refuses_ordinary_keys": (True, ordinary_lookup, 200, 403),
+    "key_lookup_refuses_management_keys": (True, management_lookup, 200, 401),
+    "creator_refused": (True, creation_status(creator_user_id="u"), 200, 400),
+    "creator_ignored": (True, created("creator_user_id", creator_user_id="u"), "u", None),
+    "creator_hidden": (True, created("creator_user_id", creator_user_id="u"), "u", None),
+    "unreported_propagation_seconds": (60, calls_after(True), [401, 401], [200, 401]),
+    "enable_lag_seconds": (60, calls_after(True, False), [200, 200], [401, 200]),
+    "billed_by_invoice": (True, credits_and_call, (1000, 402), (0, 200)),
+    "new_key_read_lag_seconds": (
+        60,
+        new_key_is_read_listed_and_assigned,
+        [(200, 1, 1), (200, 1, 1)],
+        [(404, 0, 0), (200, 1, 1)],
+    ),
+    "new_key_auth_lag_seconds": (60, calls_after(), [200, 200], [401, 200]),
+    "account_wide_byok_unlisted": (True, listed_account_wide_byok, 1, 0),
+    "other_workspace_key_not_found": (True, read_of_another_workspace, 403, 404),
+    "opaque_hashes": (True, hash_is_sha256, True, False),
+    "short_page_size": (2, two_listings, ["cba", "cba"], ["cb", "cb"]),
+    "unstable_listing_order": (True, two_listings, ["cba", "cba"], ["abc", "cba"]),
+    "name_truncated_to": (2, created("name", name="abc"), "abc", "ab"),
+    "name_punctuation_replaced": (True, created("name", name="a/@+"), "a/@+", "a___"),
+    "patch_clears_omitted_fields": (True, patched_limit(disabled=True), 5, None),
+    "patch_ignores_null": (True, patched_limit(limit=None), None, 5),
+    "existence_checked_before_permission": (True, read_only_change_of_unknown_key, 403, 404),
+    "usage_reset_lag_seconds": (60, daily_usage_at_midnight, [0, 0], [3, 0]),
+}
+
+
+@pytest.mark.parametrize("switch", CASES)
+@pytest.mark.parametrize("is_on", [False, True])
+def test_a_switch_changes_what_a_client_observes(
+    caller: Caller, clock: StillClock, switch: str, is_on: bool
+) -> None:
+    value, probe, assumed, deviating = CASES[switch]
+    if is_on:
+        setattr(caller.account.deviations, switch, value)
+    assert probe(caller, clock) == (deviating if is_on else assumed)
+
+
+def test_errors_can_lack_their_code(sandbox: Sandbox) -> None:
+    sandbox.account.deviations.errors_without_code = True
+    response = httpx.get(f"{sandbox.openrouter_url}/key", trust_env=False)
+    assert (response.status_code, list(response.json())) == (401, ["message"])
+
+
+def test_every_switch_is_tested() -> None:
+    assert {*CASES, "errors_without_code"} == {field.name for field in fields(Deviations)}
