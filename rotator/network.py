@@ -7,14 +7,17 @@ leaves an adapter, and none is quoted.
 from __future__ import annotations
 
 import io
+import ipaddress
 import os
 import re
 import select
 import socket
 import ssl
+import threading
 import time
 from base64 import b64encode
 from collections.abc import Iterable
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
@@ -57,48 +60,57 @@ _HASHED_NAME = re.compile(r"[0-9a-f]{8}\.\d+")
 """The name under which OpenSSL looks for a certificate in a directory."""
 
 
+class _ResolutionTimeoutError(socket.gaierror):
+    """A `gaierror`, so that every client treats it as a failure before anything was sent."""
+
+
 def connect(
     address: tuple[str, int],
     timeout: Any = None,
     source_address: tuple[str, int] | None = None,
     socket_options: Iterable[tuple[int, int, Any]] | None = None,
+    *,
+    all_errors: bool = False,
 ) -> socket.socket:
-    """Connect to the address of a name that answers first. The time-out is for all together.
+    """Connect to the address of a name that responds first.
+
+    The timeout covers name resolution and all addresses together.
 
     Raises:
-        OSError: none answers.
+        OSError: the name cannot be resolved, or no address accepts the connection.
+        ExceptionGroup: with `all_errors`, each failure to connect, as in `socket.create_connection`.
     """
     seconds = timeout if isinstance(timeout, int | float) else socket.getdefaulttimeout()
     until = _now() + (inf if seconds is None else seconds)
-    try:
-        left = socket.getaddrinfo(address[0].strip("[]"), address[1], type=socket.SOCK_STREAM)
-    except UnicodeError:  # a part of the name is empty or too long
-        raise socket.gaierror(socket.EAI_NONAME, "not a host name") from None
+    left = _resolve(address[0].strip("[]"), address[1], seconds)
     rank = {host: position for position, host in enumerate(TRY_LAST.get())}
     left.sort(key=lambda entry: rank.get(str(entry[4][0]), -1))
     tried: list[socket.socket] = []
-    failure = OSError("the name has no address")
+    failures: list[OSError] = []
     try:
         while left or tried:
             if left:
                 try:
                     tried.append(_begin(left.pop(0), source_address))
                 except OSError as error:  # such as no way out for IPv6
-                    failure = error
+                    failures.append(error)
                     continue
             if (rest := until - _now()) <= 0:
-                raise TimeoutError
+                failures.append(TimeoutError())
+                break
             for one in _answered(tried, min(rest, HEAD_START) if left else rest):
                 tried.remove(one)
                 if code := one.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                     one.close()
-                    failure = OSError(code, os.strerror(code))
+                    failures.append(OSError(code, os.strerror(code)))
                     continue
                 for option in socket_options or ():
                     one.setsockopt(*option)
                 one.settimeout(seconds)
                 return one
-        raise failure
+        if not failures:
+            raise OSError("the name has no address")
+        raise ExceptionGroup("cannot connect", failures) if all_errors else failures[-1]
     finally:
         for one in tried:
             one.close()
@@ -107,6 +119,39 @@ def connect(
 # No client has a setting for this. httpx, hooks and mail use the first, hvac and apprise the second.
 socket.create_connection = connect  # type: ignore[assignment]
 urllib3.util.connection.create_connection = connect
+
+
+def _resolve(host: str, port: int, seconds: float | None) -> list[Any]:
+    """Resolve a host name within a timeout, which `getaddrinfo` itself does not offer."""
+    addresses: Future[list[Any]] = Future()
+
+    def look_up() -> None:
+        try:
+            addresses.set_result(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+        except UnicodeError:  # a part of the name is empty or too long
+            addresses.set_exception(socket.gaierror(socket.EAI_NONAME, "not a host name"))
+        except Exception as error:  # noqa: BLE001 - raised again in the calling thread
+            addresses.set_exception(error)
+
+    if seconds is None or _is_ip_address(host):
+        look_up()
+    else:
+        # A lookup cannot be cancelled. As a daemon thread, an abandoned one does not delay the exit.
+        try:
+            threading.Thread(target=look_up, name="resolver", daemon=True).start()
+        except RuntimeError:  # thread limit or shutdown: a lookup without a timeout beats none
+            look_up()
+    if not wait([addresses], seconds).done:
+        raise _ResolutionTimeoutError(socket.EAI_AGAIN, "DNS lookup timed out")
+    return addresses.result()
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def _begin(found: Any, source_address: tuple[str, int] | None) -> socket.socket:
@@ -246,6 +291,15 @@ def is_http(url: str) -> bool:
         return False
 
 
+def host_and_port(url: str) -> tuple[str, int]:
+    """Return the host of an HTTP or HTTPS URL, and its port or the scheme's default port.
+
+    Without a port, `http.client` would take the last group of an IPv6 address for it.
+    """
+    parts = urlsplit(url)
+    return parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
+
+
 def origin(url: str | None) -> str:
     """Return scheme, host and port of an address, and never its user, path or query."""
     try:
@@ -277,6 +331,9 @@ def why(error: BaseException, seconds: float, where: str, table: str = "") -> st
                 to_do += f", or set {table}.ca_cert" if table else ""
             elif cause.verify_code in _OTHER_NAME and table == "vault":
                 to_do = "correct that address, or set vault.tls_server_name to the name in the certificate"
+        elif isinstance(cause, _ResolutionTimeoutError):
+            told = f"{where}: DNS lookup timed out after {seconds:.3g} s"
+            to_do = "check that this machine can reach its DNS servers"
         elif isinstance(cause, socket.gaierror):
             told = f"{where}: the host name cannot be resolved"
         elif isinstance(cause, ssl.SSLError) and cause.reason:

@@ -15,12 +15,13 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from shutil import which
-from urllib.parse import urlsplit
+from string import punctuation
+from urllib.parse import quote, urlsplit
 
 from rotator import __version__
 from rotator.core.target import NOTIFY, HookEvent
 from rotator.errors import ConfigurationError, Transient
-from rotator.network import TimedResponse, clean, tls_context, why
+from rotator.network import TimedResponse, clean, host_and_port, tls_context, why
 from rotator.ports import Clock
 from rotator.secret import Secret
 
@@ -167,19 +168,19 @@ class Hook:
             OSError, HTTPException: there was no answer within the time-out, however slowly it came.
         """
         parts, ends = urlsplit(url), self.clock.monotonic() + self.timeout
-        assert parts.hostname is not None  # the configuration was checked
-        connection = HTTPConnection(parts.hostname, parts.port, self.timeout)
+        host, port = host_and_port(url)
+        connection = HTTPConnection(host, port, self.timeout)
         if parts.scheme == "https":
             context = tls_context(None)
-            connection = HTTPSConnection(
-                parts.hostname, parts.port, timeout=self.timeout, context=context
-            )
+            connection = HTTPSConnection(host, port, timeout=self.timeout, context=context)
         connection.response_class = TimedResponse
         with closing(connection):
             connection.connect()
             connection.sock.settimeout(max(0.001, ends - self.clock.monotonic()))
             query = f"?{parts.query}" if parts.query else ""
-            connection.request("POST", f"{parts.path or '/'}{query}", body, dict(headers))
+            # http.client rejects spaces and non-ASCII characters. Existing escapes stay as they are.
+            target = quote(f"{parts.path or '/'}{query}", safe=punctuation)
+            connection.request("POST", target, body, dict(headers))
             return connection.getresponse().status
 
 

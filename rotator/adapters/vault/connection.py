@@ -32,7 +32,7 @@ from rotator.adapters.vault.errors import (
     unclear,
 )
 from rotator.errors import ConfigurationError, ServiceError
-from rotator.network import TRY_LAST, TimedResponse, WayOut, why
+from rotator.network import TRY_LAST, TimedResponse, WayOut, host_and_port, why
 from rotator.patience import Patience
 from rotator.ports import Clock
 from rotator.secret import Secret
@@ -215,7 +215,7 @@ class Connection:
 
     def _open(self) -> _Session:
         self._way, parts = _way(self._settings), urlsplit(self._settings.address)
-        host, port = parts.hostname or "", parts.port
+        host, port = host_and_port(self._settings.address)
         name = self._settings.tls_server_name
         pool: urllib3.HTTPConnectionPool = _HttpPool(host, port, maxsize=self._threads)
         if self._way.proxy is not None:

@@ -21,6 +21,7 @@ from rotator.adapters.hooks import SIGNATURE, ConfiguredHooks, Hook
 from rotator.core.target import HookEvent
 from rotator.errors import ConfigurationError, Transient
 from rotator.secret import Secret
+from tests.support.loopback import Loopback, head, read_message
 
 CLOCK = SystemClock()
 FACTS = {"event": "published", "target": "billing", "key": "ab" * 32}
@@ -120,6 +121,29 @@ def test_an_odd_answer_is_a_failure_and_its_address_stays_secret(answer: bytes, 
         server.shutdown()
     assert "password" not in str(caught.value)
     assert "127.0.0.1" in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("path", "sent"),
+    [
+        ("/schlüssel", "/schl%C3%BCssel"),
+        ("/new key/", "/new%20key/"),
+        ("/a%2Fb/c:d@e;f=[g]", "/a%2Fb/c:d@e;f=[g]"),
+    ],
+)
+def test_a_path_is_percent_encoded_only_where_http_requires_it(path: str, sent: str) -> None:
+    targets = []
+
+    class Receiver(Loopback):
+        def serve(self, connection) -> None:
+            with connection:
+                targets.append(read_message(connection).target)
+                connection.sendall(head(204, {}))
+
+    with Receiver() as server:
+        url = f"http://{server.host_and_port}{path}"
+        Hook(HookEvent.PUBLISHED, ("*",), 30, url, clock=CLOCK).run(FACTS)
+    assert targets == [sent]
 
 
 def test_an_answer_that_comes_byte_by_byte_has_one_deadline() -> None:

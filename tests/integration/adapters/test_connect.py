@@ -1,0 +1,96 @@
+"""Opening a connection: name resolution, default ports, and the standard library's arguments."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from datetime import timedelta
+
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.hooks import Hook
+from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
+from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
+from rotator.adapters.vault.login import TokenLogin
+from rotator.core.account.keys import NewKey
+from rotator.core.target import HookEvent
+from rotator.errors import Transient
+from rotator.network import connect
+from rotator.secret import Secret, SecretFields
+
+CLOCK = SystemClock()
+TIMEOUT = timedelta(seconds=0.2)
+
+
+def call_hook(url: str) -> None:
+    Hook(HookEvent.PUBLISHED, ("*",), TIMEOUT.total_seconds(), url, clock=CLOCK).run({})
+
+
+def create_key(url: str) -> None:
+    settings = OpenRouterSettings(url, timeout=TIMEOUT)
+    with closing(OpenRouterIssuer(settings, lambda: Secret("key"), CLOCK)) as issuer:
+        issuer.create(NewKey(name="a"))
+
+
+def write_secret(url: str) -> None:
+    settings = VaultSettings(url, timeout=TIMEOUT)
+    with closing(VaultClient(settings, TokenLogin(lambda: Secret("token")), CLOCK)) as client:
+        client.learn("secret")
+        VaultSecretStore(client).write("secret/a", SecretFields({"k": "v"}), 0)
+
+
+CLIENTS = [call_hook, create_key, write_secret]
+
+
+@pytest.fixture
+def hanging_resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    released = threading.Event()
+
+    def hang(*_: object, **__: object) -> None:
+        released.wait(5)
+        raise socket.gaierror(socket.EAI_AGAIN, "the resolver gave up by itself")
+
+    monkeypatch.setattr(socket, "getaddrinfo", hang)
+    yield
+    released.set()
+
+
+@pytest.mark.usefixtures("hanging_resolver")
+@pytest.mark.parametrize("call", CLIENTS)
+def test_a_hanging_resolver_times_out_and_the_request_counts_as_not_sent(call: Callable) -> None:
+    with pytest.raises(Transient, match=r"DNS lookup timed out after 0\.2 s"):
+        call("http://service.test")
+
+
+@pytest.mark.parametrize("call", CLIENTS)
+@pytest.mark.parametrize(
+    ("url", "port"), [("http://[::1]", 80), ("https://[::1]", 443), ("http://[::1]:81", 81)]
+)
+def test_an_ipv6_address_is_not_split_into_host_and_port(
+    monkeypatch: pytest.MonkeyPatch, call: Callable, url: str, port: int
+) -> None:
+    looked_up = set()
+
+    def record(host: str, service: int, **_: object) -> None:
+        looked_up.add((host, service))
+        raise socket.gaierror(socket.EAI_NONAME, "this test connects nowhere")
+
+    monkeypatch.setattr(socket, "getaddrinfo", record)
+    with pytest.raises(Transient):
+        call(url)
+    assert looked_up == {("::1", port)}
+
+
+def test_all_errors_reports_the_failure_of_every_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        address = (socket.AF_INET, socket.SOCK_STREAM, 0, "", refusing.getsockname())
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [address, address])
+        with pytest.raises(ExceptionGroup) as caught:
+            socket.create_connection(("service.test", 1), 5, all_errors=True)
+        assert [type(error) for error in caught.value.exceptions] == [ConnectionRefusedError] * 2
+        with pytest.raises(ConnectionRefusedError):
+            connect(("service.test", 1), 5, all_errors=False)
