@@ -11,7 +11,7 @@ import logging
 import ssl
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from http.cookiejar import CookieJar, DefaultCookiePolicy
 from typing import Any
 
@@ -45,8 +45,13 @@ _BEFORE_SENDING = (
     httpx.ProxyError,
     httpx.UnsupportedProtocol,
     httpx.InvalidURL,
+    httpcore.ConnectError,
+    httpcore.ConnectTimeout,
+    httpcore.PoolTimeout,
+    httpcore.ProxyError,
+    httpcore.UnsupportedProtocol,
 )
-"""What httpx raises before the first byte of a call is sent. All else may come after it."""
+"""What the libraries raise before the first byte of a call is sent. All else may come after it."""
 
 
 class OpenRouterClient:
@@ -55,7 +60,7 @@ class OpenRouterClient:
     def __init__(self, base_url: str, way: WayOut, transport: httpx.BaseTransport | None) -> None:
         self._base, self._where = base_url.rstrip("/"), way.where
         self._client = httpx.Client(
-            transport=transport or _transport(way),
+            transport=transport or _Transport(way),
             trust_env=False,
             cookies=CookieJar(DefaultCookiePolicy(allowed_domains=())),
             headers={
@@ -123,20 +128,53 @@ def _integer(digits: str) -> int | float:
     return int(digits) if len(digits) < 400 else float(digits)
 
 
-def _transport(way: WayOut) -> httpx.HTTPTransport:
-    proxy = None
-    if way.proxy is not None:
-        # A proxy that is itself reached by TLS is judged as OpenRouter is.
-        tls = way.tls if way.proxy.startswith("https://") else None
-        proxy = httpx.Proxy(way.proxy, ssl_context=tls, headers=way.headers)
-    transport = httpx.HTTPTransport(
-        verify=way.tls,
-        trust_env=False,
-        limits=httpx.Limits(max_keepalive_connections=None, keepalive_expiry=KEPT_OPEN),
-        proxy=proxy,
-    )
-    transport._pool._network_backend = _Backend()  # noqa: SLF001 - httpx has no setting for it
-    return transport
+class _Transport(httpx.BaseTransport):
+    """Sends requests through `_Backend`, for which httpx's own transport has no parameter."""
+
+    def __init__(self, way: WayOut) -> None:
+        proxy = None
+        if way.proxy is not None:
+            # A proxy that is itself reached by TLS is verified as OpenRouter is.
+            tls = way.tls if way.proxy.startswith("https://") else None
+            url = _httpcore_url(httpx.URL(way.proxy))
+            proxy = httpcore.Proxy(url, headers=[*way.headers.items()], ssl_context=tls)
+        self._pool = httpcore.ConnectionPool(
+            ssl_context=way.tls,
+            proxy=proxy,
+            max_connections=None,
+            keepalive_expiry=KEPT_OPEN,
+            network_backend=_Backend(),
+        )
+
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        response = self._pool.handle_request(
+            httpcore.Request(
+                request.method,
+                _httpcore_url(request.url),
+                headers=request.headers.raw,
+                content=request.read(),
+                extensions=request.extensions,
+            )
+        )
+        return httpx.Response(response.status, headers=response.headers, stream=_Body(response))
+
+    def close(self) -> None:
+        self._pool.close()
+
+
+class _Body(httpx.SyncByteStream):
+    def __init__(self, response: httpcore.Response) -> None:
+        self._response = response
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self._response.iter_stream()
+
+    def close(self) -> None:
+        self._response.close()
+
+
+def _httpcore_url(url: httpx.URL) -> httpcore.URL:
+    return httpcore.URL(scheme=url.scheme, host=url.raw_host, port=url.port, target=url.raw_path)
 
 
 # --- one time-out for the whole call -------------------------------------------------------------

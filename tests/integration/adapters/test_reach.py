@@ -22,10 +22,10 @@ from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
 from rotator.core.account.keys import NewKey
 from rotator.core.target import HookEvent
-from rotator.errors import ConfigurationError, Transient
+from rotator.errors import ConfigurationError, OutcomeUnknown, Transient
 from rotator.network import connect
 from rotator.secret import Secret, SecretFields
-from tests.support.loopback import CERTIFICATE, Loopback, head, read_message
+from tests.support.loopback import CERTIFICATE, Loopback, drip, head, read_message
 
 CLOCK = SystemClock()
 SILENT, AWAKE = "127.0.0.2", "127.0.0.1"
@@ -258,6 +258,30 @@ def test_a_new_password_of_a_proxy_is_used_at_once(safe: HTTPServer, service: st
         ask()
         issuer.close()
         client.close()
+
+
+@pytest.mark.parametrize("change", [create, write])
+def test_through_a_proxy_a_dripping_response_times_out_and_the_outcome_is_unknown(
+    change: Callable[[str, str | None], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both effects need rotator's own connection classes, which the libraries must also use in a tunnel."""
+    monkeypatch.setenv("SSL_CERT_FILE", str(CERTIFICATE))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(CERTIFICATE)
+
+    class Dripping(Loopback):
+        def serve(self, connection: socket.socket) -> None:
+            with suppress(OSError), context.wrap_socket(connection, server_side=True) as tls:
+                read_message(tls)
+                drip(b"HTTP/1.1 200 OK\r\nX: ", b"x")(self, tls)
+
+    with Dripping() as server:
+        host, _, port = server.host_and_port.partition(":")
+        with (
+            Proxy((host, int(port))) as proxy,
+            pytest.raises(OutcomeUnknown, match="did not answer within"),
+        ):
+            change(f"https://{server.host_and_port}", f"http://me:p%40ss@{proxy.host_and_port}")
 
 
 def ask_openrouter(url: str, proxy: str) -> None:
