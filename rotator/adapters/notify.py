@@ -9,8 +9,12 @@ from __future__ import annotations
 import logging
 import re
 import sys
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import cache
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -28,27 +32,46 @@ _REFUSED = "This receiver refused the whole message: `rotator status` shows what
 """Is sent instead, so that a message that is refused for what it says does not hold up the next ones."""
 
 
-@contextmanager
-def _reaching(told: list[str], *, tries: bool) -> Iterator[None]:
-    """Let apprise trust whom other services trust, and note why its requests fail.
+@dataclass(frozen=True, slots=True)
+class _Delivery:
+    """One attempt to reach one destination.
 
-    It has no setting for either, and makes a session of requests for each message. With `tries`,
-    the first page of the same server is asked for instead.
+    Attributes:
+        probe: request the server's root page instead of sending the message.
+        causes: collects why the attempt failed, without secrets.
     """
-    import requests.sessions
-    from requests.adapters import HTTPAdapter
 
-    class Adapter(HTTPAdapter):
-        def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:
-            super().cert_verify(conn, url, verify, cert)  # type: ignore[no-untyped-call]
+    url: Secret
+    probe: bool
+    causes: list[str] = field(default_factory=list)
+
+
+_delivery: ContextVar[_Delivery | None] = ContextVar("delivery", default=None)
+"""The HTTP adapter and apprise's logger are shared by all threads, and find their delivery here."""
+
+
+@cache
+def _adapter_class() -> Any:
+    """Return an HTTP adapter that trusts the system's certificate authorities and records failures."""
+    import requests
+
+    class Adapter(requests.adapters.HTTPAdapter):
+        def build_connection_pool_key_attributes(
+            self, request: Any, verify: Any, cert: Any = None
+        ) -> Any:
+            host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
             # Only without `verify=no` and REQUESTS_CA_BUNDLE.
-            if verify is True and conn.scheme == "https":
-                conn.conn_kw["ssl_context"] = tls_context(None)
+            if verify is True and host["scheme"] == "https":
+                return host, {**pool, "ssl_context": tls_context(None)}
+            return host, pool
 
         def send(self, request: Any, *args: Any, **kwargs: Any) -> requests.Response:
+            delivery = _delivery.get()
+            if delivery is None:
+                return super().send(request, *args, **kwargs)
             place = urlsplit(request.url)
             where = place.hostname or ""  # the rest is often a password
-            if tries:
+            if delivery.probe:
                 request = requests.Request("HEAD", f"{place.scheme}://{place.netloc}/").prepare()
             try:
                 answer = super().send(request, *args, **kwargs)
@@ -58,34 +81,91 @@ def _reaching(told: list[str], *, tries: bool) -> Iterator[None]:
                 first: BaseException = error  # urllib3 puts wrappers without a cause around it
                 while first.__context__ is not None:
                     first = first.__context__
-                told.append(why(first, seconds, where).replace("\n", "; "))
+                delivery.causes.append(why(first, seconds, where).replace("\n", "; "))
                 raise
-            if not answer.ok and not tries:
+            if not answer.ok and not delivery.probe:
                 wrong = "; correct its URL in `notify.to`" if answer.status_code < 500 else ""
-                told.append(f"{where} answers {answer.status_code}{wrong}")
+                delivery.causes.append(f"{where} answers {answer.status_code}{wrong}")
             return answer
 
-    usual, requests.sessions.HTTPAdapter = requests.sessions.HTTPAdapter, Adapter
-    try:
-        yield
-    finally:
-        requests.sessions.HTTPAdapter = usual
+    return Adapter
 
 
-class _Heard(logging.Handler):
-    """Notes what apprise says of a failure, without any word of the receiver's URL."""
+class _AdapterOverride:
+    """Makes new sessions of requests use `_adapter_class` while any delivery is in progress.
 
-    def __init__(self, told: list[str], url: Secret) -> None:
-        super().__init__()
-        self._told, self._url = told, url
+    apprise creates a session for each message and has no setting for its adapter. Deliveries are
+    counted rather than serialized, so that a slow destination does not block other threads.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._deliveries = 0
+
+    def __enter__(self) -> None:
+        self._count(+1)
+
+    def __exit__(self, *_: object) -> None:
+        self._count(-1)
+
+    def _count(self, change: int) -> None:
+        import requests
+
+        with self._lock:
+            self._deliveries += change
+            adapter = _adapter_class() if self._deliveries else requests.adapters.HTTPAdapter
+            requests.sessions.HTTPAdapter = adapter
+
+
+class _CauseHandler(logging.Handler):
+    """Records what apprise logs about a failure, without any word of the destination's URL."""
 
     def emit(self, record: logging.LogRecord) -> None:
+        delivery = _delivery.get()
+        if delivery is None or delivery.probe:  # a probe's response says nothing about messages
+            return
         # Words such as "mailto" and "from" are no secrets.
-        hidden = unquote(re.sub(r"^\w+:|[?&][^=&]*=", " ", self._url.reveal())).lower()
+        hidden = unquote(re.sub(r"^\w+:|[?&][^=&]*=", " ", delivery.url.reveal())).lower()
         said = record.getMessage()
         if "://" not in said:
             said = re.sub(r"\w{4,}", lambda it: MASK if it[0].lower() in hidden else it[0], said)
-            self._told.append(clean(said))
+            delivery.causes.append(clean(said))
+
+
+_ADAPTER_OVERRIDE = _AdapterOverride()
+_CAUSE_HANDLER = _CauseHandler(logging.WARNING)
+
+
+@contextmanager
+def _delivering(url: Secret, *, probe: bool = False) -> Iterator[list[str]]:
+    """Route apprise's requests and log messages in this block to one delivery. Yield its causes."""
+    log = logging.getLogger("apprise")
+    # No other handler may see apprise's messages, because they can contain the URL.
+    log.handlers, log.propagate = [_CAUSE_HANDLER], False
+    log.setLevel(logging.WARNING)
+    delivery = _Delivery(url, probe)
+    token = _delivery.set(delivery)
+    try:
+        with _ADAPTER_OVERRIDE:
+            yield delivery.causes
+    finally:
+        _delivery.reset(token)
+
+
+def _load(url: Secret) -> tuple[Any, list[str]]:
+    """Return apprise for one destination, or None and the causes if the URL is invalid."""
+    import apprise
+
+    # apprise 1 would lose `_delivery` in its thread pool.
+    receiver = apprise.Apprise(asset=apprise.AppriseAsset(async_mode=False))
+    with _delivering(url) as causes:
+        if not receiver.add(url.reveal()):
+            return None, causes
+    for service in receiver:
+        if service.overflow_mode == apprise.OverflowMode.UPSTREAM:  # Discord refuses it
+            modes, short = apprise.OverflowMode, service.body_maxlen <= _PAGER
+            service.overflow_mode = modes.TRUNCATE if short else modes.SPLIT
+    return receiver, causes
 
 
 class Notifier:
@@ -105,13 +185,19 @@ class Notifier:
             Transient: no receiver took it.
         """
         missed, number = [], 0
-        for number, (receiver, causes) in enumerate(self._receiving(), 1):
-            if receiver is None or not any(
-                receiver.notify(body=body, title=title, body_format="text")
-                for body in ((text, _REFUSED) if last else (text,))
-            ):
-                told = _NO_URL if receiver is None else "did not take the message"
-                missed.append(": ".join((f"receiver {number} {told}", *causes[:1])))
+        for number, url in enumerate(self._urls(), 1):
+            receiver, problems = _load(url)
+            if receiver is None:
+                missed.append(": ".join((f"receiver {number} {_NO_URL}", *problems[:1])))
+                continue
+            with _delivering(url) as causes:
+                delivered = any(
+                    receiver.notify(body=body, title=title, body_format="text")
+                    for body in ((text, _REFUSED) if last else (text,))
+                )
+            if not delivered:
+                failure = f"receiver {number} did not take the message"
+                missed.append(": ".join((failure, *(problems + causes)[:1])))
         if missed and len(missed) == number:
             raise Transient(
                 "notify", "send", f"{', '.join(missed)}\n`rotator notify test` tries again"
@@ -124,39 +210,22 @@ class Notifier:
         Raises:
             Refused: as `send`.
         """
-        for number, (receiver, causes) in enumerate(self._receiving(tries=True), 1):
+        for number, url in enumerate(self._urls(), 1):
+            receiver, problems = _load(url)
             if receiver is None:
-                yield ": ".join((f"receiver {number} {_NO_URL}", *causes[:1]))
+                yield ": ".join((f"receiver {number} {_NO_URL}", *problems[:1]))
             elif all(hasattr(sys.modules[type(each).__module__], "requests") for each in receiver):
-                receiver.notify(body="-", body_format="text")  # others, such as mail, would send it
+                with _delivering(url, probe=True) as causes:  # others, such as mail, would send it
+                    receiver.notify(body="-", body_format="text")
                 if causes:
                     yield f"receiver {number} cannot be reached: {causes[0]}"
 
-    def _receiving(self, *, tries: bool = False) -> Iterator[tuple[Any, list[str]]]:
-        """Yield apprise for each receiver, or None, and a list that gets what fails."""
+    def _urls(self) -> tuple[Secret, ...]:
         try:
-            import apprise
+            import apprise  # noqa: F401 - only checks that it is installed
         except ImportError:
             raise Refused("notify", "send", f"apprise is missing; {HOW_TO_INSTALL}") from None
         try:
-            receivers = tuple(self._receivers())
+            return tuple(self._receivers())
         except ConfigurationError as error:
             raise Refused("notify", "read the receivers", str(error)) from None
-        for url in receivers:
-            causes: list[str] = []
-            log = logging.getLogger("apprise")
-            log.handlers, log.propagate = [_Heard(causes, url)], False
-            log.setLevel(logging.WARNING)
-            receiver = apprise.Apprise()
-            if not receiver.add(url.reveal()):
-                yield None, causes
-                continue
-            if tries:  # an answer to no message says nothing
-                causes.clear()
-                log.setLevel(logging.CRITICAL)
-            for service in receiver:
-                if service.overflow_mode == apprise.OverflowMode.UPSTREAM:  # Discord refuses it
-                    modes, short = apprise.OverflowMode, service.body_maxlen <= _PAGER
-                    service.overflow_mode = modes.TRUNCATE if short else modes.SPLIT
-            with _reaching(causes, tries=tries):
-                yield receiver, causes
