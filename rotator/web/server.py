@@ -95,7 +95,11 @@ def running(app: App, listener: socket.socket) -> Iterator[None]:
 
 
 def _limited_protocol() -> type[asyncio.Protocol]:
-    """Return uvicorn's HTTP protocol with limits for clients that send nothing, or slowly."""
+    """Return uvicorn's HTTP protocol with limits for clients that send nothing, or slowly.
+
+    uvicorn has no setting for these limits and does not document this class, so `pyproject.toml`
+    allows only versions that `tests/integration/web/test_server.py` has passed with.
+    """
     from uvicorn.protocols.http.h11_impl import H11Protocol
 
     last: deque[asyncio.Transport] = deque(maxlen=MOST)
@@ -106,7 +110,7 @@ def _limited_protocol() -> type[asyncio.Protocol]:
             if len(last) == MOST:
                 last[0].abort()
             last.append(transport)
-            self.loop.call_later(LONGEST, transport.abort)
+            asyncio.get_running_loop().call_later(LONGEST, transport.abort)
 
     return Limited
 
