@@ -8,6 +8,8 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
+import httpx
+
 from sandbox.faults import Fault, FaultKind
 from tests.deployment.systemd.conftest import Home
 from tests.support.servers.vault_server import free_port
@@ -293,6 +295,21 @@ def test_the_service_has_no_rights_and_a_user_of_its_own(home: Home) -> None:
     assert 61184 <= uid <= 65519, "a dynamic user"
     mode = home.machine.run("stat", "-c", "%a %u", "/var/log/rotator/audit.jsonl").stdout
     assert mode.split() == ["600", str(uid)]
+
+
+def test_process_metrics_are_served_although_most_of_proc_is_hidden(home: Home) -> None:
+    port = free_port()
+    config = home.configure(home.names()) + f'[http]\nlisten = "127.0.0.1:{port}"\n'
+    home.machine.write("/etc/rotator/config.toml", config)
+    home.machine.systemctl("start", "rotator.service")
+    hidden = home.machine.run(
+        "test", "!", "-e", f"/proc/{home.main_pid()}/root/proc/stat", check=False
+    )
+    assert hidden.returncode == 0, "ProcSubset=pid is not in effect"
+    metrics = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=60, trust_env=False).text
+    values = dict(re.findall(r"^process_(\w+) (\S+)$", metrics, re.MULTILINE))
+    for name in ("resident_memory_bytes", "cpu_seconds_total", "open_fds", "max_fds"):
+        assert float(values.get(name, 0)) > 0, name
 
 
 def test_logrotate_renames_the_audit_file_and_the_chain_goes_on(home: Home) -> None:

@@ -6,9 +6,11 @@ import re
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+from prometheus_client import ProcessCollector
 
 from rotator import __version__
 from rotator.core.reasons import Reason, State
@@ -88,6 +90,22 @@ def test_no_metric_of_ours_is_undescribed_and_labels_are_as_described(clock: Fak
         if line.name.startswith("process_"):
             continue
         assert set(line.labels) == described[line.name], line
+
+
+def test_process_metrics_match_those_of_the_library(clock: FakeClock) -> None:
+    scraped = scrape(fleet(1), clock)
+    ours = {line.name: line.value for line in scraped if line.name.startswith("process_")}
+    families = ProcessCollector(registry=None).collect()
+    expected = {sample.name: sample.value for family in families for sample in family.samples}
+    expected["process_start_time_seconds"] = value(scraped, "rotator_start_timestamp_seconds")
+    assert ours == pytest.approx(expected, rel=0.1, abs=2)
+
+
+def test_without_proc_only_the_process_metrics_are_missing(
+    clock: FakeClock, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr("rotator.web.process_metrics.PROC_SELF", tmp_path / "missing")
+    assert {line.name.partition("_")[0] for line in scrape(fleet(1), clock)} == {"rotator"}
 
 
 def test_times_are_absolute(clock: FakeClock) -> None:
