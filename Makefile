@@ -19,7 +19,7 @@ VERSION ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv tools demo test test-slow test-deployment test-full examples simulate pairs chaos day prices midnight coverage bench lint docs format lock dist release clean
+.PHONY: help venv tools demo test test-slow test-deployment test-full drift examples simulate pairs chaos day prices midnight coverage bench lint docs format lock dist release clean
 
 help:  ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -70,6 +70,22 @@ test-deployment: tools  ## test the image, Kubernetes, systemd and the status pa
 
 test-full: tools  ## run everything but the deployment tests, with whole tables, chaos and all releases
 	ROTATOR_TEST_FULL=1 $(PYTEST) $(ARGS)
+
+# Its own virtual environment, created again for each run, so that .venv keeps the locked versions.
+DRIFT := build/drift
+DRIFT_TESTS := tests/drift tests/contract tests/sandbox tests/integration/adapters tests/integration/web
+
+drift: BIN := $(DRIFT)/bin
+drift:  ## run the contract, sandbox and adapter tests with the newest SDK and dependencies
+	@echo "==> installing the newest versions that pyproject.toml allows into $(DRIFT)"
+	@$(PYTHON) -m venv --clear $(DRIFT)
+	@$(PIP_INSTALL) --upgrade pip
+	@$(PIP_INSTALL) --no-compile -e ".[notify]" --group drift
+	@$(BIN)/python -m pip freeze --exclude-editable
+	@echo "==> newer versions that an upper bound excludes"
+	@$(BIN)/python -m pip list --outdated --exclude-editable
+	@$(BIN)/python -m tests.support.programs vault jq curl
+	$(PYTEST) -m "not full" $(DRIFT_TESTS) $(ARGS)
 
 examples: tools  ## run each property test with a thousand new Hypothesis examples
 	$(BIN)/python -m pytest -m hypothesis --hypothesis-profile=new -n auto $(ARGS)
