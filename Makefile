@@ -83,7 +83,7 @@ drift:  ## run the contract, sandbox and adapter tests with the newest SDK and d
 	@$(PIP_INSTALL) --no-compile -e ".[notify]" --group drift
 	@$(BIN)/python -m pip freeze --exclude-editable
 	@echo "==> newer versions that an upper bound excludes"
-	@$(BIN)/python -m pip list --outdated --exclude-editable
+	@$(BIN)/python -m pip list --outdated --exclude-editable --exclude setuptools
 	@$(BIN)/python -m tests.support.programs vault jq curl
 	$(PYTEST) -m "not full" $(DRIFT_TESTS) $(ARGS)
 
