@@ -73,7 +73,7 @@ test-full: tools  ## run everything but the deployment tests, with whole tables,
 
 # Its own virtual environment, created again for each run, so that .venv keeps the locked versions.
 DRIFT := build/drift
-DRIFT_TESTS := tests/drift tests/contract tests/sandbox tests/integration/adapters tests/integration/web
+DRIFT_TESTS := tests/contract tests/sandbox tests/integration/adapters tests/integration/web
 
 drift: BIN := $(DRIFT)/bin
 drift:  ## run the contract, sandbox and adapter tests with the newest SDK and dependencies

@@ -3,7 +3,7 @@
 `sdk_surface.json` is the extract that rotator and the sandbox were last checked against. To record
 the SDK that `make drift` installed, run::
 
-    build/drift/bin/python -m tests.drift.sdk_surface
+    build/drift/bin/python -m tests.sandbox.sdk_surface
 """
 
 from __future__ import annotations
