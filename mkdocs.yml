@@ -13,6 +13,7 @@ nav:
       - With systemd or cron: install-systemd.md
       - In a container: install-container.md
       - On Kubernetes: install-kubernetes.md
+  - Test your account: selftest.md
   - If something is wrong: runbook.md
   - Run:
       - Everyday tasks: operations.md

@@ -41,6 +41,7 @@ GROUPS = {
     "Set up and run": {
         "init": ("begin.init", "Find your keys in Vault, and write a first configuration."),
         "check": ("check.check", "Check the set-up, and that applications have keys."),
+        "selftest": ("check.selftest", "Test that OpenRouter behaves as rotator assumes."),
         "vault-policy": (
             "begin.vault_policy",
             "Print the least Vault policy for the configuration.",

@@ -6,6 +6,10 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
+import pytest
+
+from rotator.engine.selftest.calls import Calls
+from sandbox.faults import Fault, FaultKind
 from tests.compatibility.api_snapshot import fields, snapshot
 from tests.compatibility.stored_state import FIXTURES, GROUP, restore
 from tests.support.stand import Stand
@@ -58,6 +62,10 @@ def printed(stand: Stand) -> dict[str, set[str]]:
     del lines[begun + 2 :], lines[3]  # one is gone, one intent is open
     stand.audit.write_text("".join(lines)[:-20])  # the last line is torn
     ask("audit verify", str(stand.audit))
+    stand.sandbox.faults.add(Fault(kind=FaultKind.CUT, method="POST"))  # so that a key may remain
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Calls, "sleep", lambda *_: None)
+        ask("selftest", "--yes")
     return found
 
 

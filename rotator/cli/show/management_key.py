@@ -19,6 +19,7 @@ from rotator.config import References, SecretSource
 from rotator.config.text import safe_url
 from rotator.core.account.keys import MANAGEMENT
 from rotator.errors import Refused, ServiceError, Unauthorised
+from rotator.secret import Secret
 from rotator.wiring.bare import issuer_with
 
 VARIABLE = "OPENROUTER_MANAGEMENT_KEY"
@@ -55,16 +56,21 @@ def key_source(key_file: Path | None) -> SecretSource:
     return SecretSource(file=key_file.absolute()) if key_file else SecretSource(env=VARIABLE)
 
 
+def read_management_key(session: Session, key_file: Path | None) -> Secret:
+    """Set up the logs without a configuration, and read the key from its file or variable."""
+    if key_file is None and VARIABLE not in os.environ:
+        told = f"set {VARIABLE}, or name a file with --key-file"
+        raise click.UsageError(f"there is no management key: {told}")
+    configure_logging(session.log_level or "critical", "auto")
+    return References(os.environ).read(key_source(key_file), "the management key")
+
+
 @contextmanager
 def only_openrouter(
     session: Session, base_url: str, key_file: Path | None
 ) -> Iterator[OpenRouterIssuer]:
     """Open OpenRouter with nothing but a management key, and end the command if that fails."""
-    if key_file is None and VARIABLE not in os.environ:
-        told = f"set {VARIABLE}, or name a file with --key-file"
-        raise click.UsageError(f"there is no management key: {told}")
-    configure_logging(session.log_level or "critical", "auto")
-    key = References(os.environ).read(key_source(key_file), "the management key")
+    key = read_management_key(session, key_file)
     with closing(issuer_with(key, base_url)) as issuer, explained():
         yield issuer
 

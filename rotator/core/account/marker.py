@@ -14,7 +14,7 @@ MEMBER_ID = r"[A-Za-z0-9][A-Za-z0-9_.@+-]{0,127}"
 """What a customer's id may be. One that a marker could not hold would lose its keys."""
 
 _TARGET = rf"{_NAME}(?:/{MEMBER_ID})?"
-_LONGEST = 256
+LONGEST_NAME = 256
 """Characters that OpenRouter takes as the name of a key."""
 
 _MARKER = re.compile(rf"rotator/({_NAME})/([0-9a-f]{{16}})/({_TARGET})/([0-9a-f]{{16}})")
@@ -42,7 +42,7 @@ class Marker:
         If it would be too long, the end of the instance is left out: it is only for people.
         """
         rest = f"/{self.installation}/{self.target}/{self.nonce}"
-        return f"rotator/{self.instance}"[: _LONGEST - len(rest)] + rest
+        return f"rotator/{self.instance}"[: LONGEST_NAME - len(rest)] + rest
 
     def is_of(self, instance: str) -> bool:
         """Tell whether an instance of this name made the key, as far as the key's name shows it."""

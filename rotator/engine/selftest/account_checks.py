@@ -1,0 +1,107 @@
+"""The checks that only read: the management key, errors, the listing and rate limits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from http import HTTPStatus
+
+from rotator.core.selftest import Check, Result
+from rotator.engine.selftest.calls import InconclusiveError
+from rotator.engine.selftest.state import NotApplicableError, Run
+from rotator.engine.selftest.throwaway import NO_SUCH_HASH
+from rotator.secret import Secret
+
+PAGE_SIZE = 100
+_INVALID_KEY = Secret(f"sk-or-v1-{NO_SUCH_HASH}")
+
+
+def management_key_lookup(run: Run) -> Iterator[Result]:
+    """``GET /key`` describes a management key. The listing has shown that this one is valid."""
+    check, response = Check.MANAGEMENT_KEY_LOOKUP, run.calls.read(run.probe.current_key)
+    run.management_key = data = response.data
+    if not data:
+        yield check.failed(f"the key can list keys, but GET /key returned {response.summary}")
+    elif data.get("is_management_key", data.get("is_provisioning_key")) is False:
+        yield check.failed("the key can list keys, but GET /key calls it an ordinary key")
+    else:
+        yield check.passed("GET /key accepts the management key")
+
+
+def error_format(run: Run) -> Iterator[Result]:
+    """An unknown hash gets 404 and an invalid key 401, with the status in ``error.code``."""
+    cases = (
+        ("an unknown hash", HTTPStatus.NOT_FOUND, run.get_key(NO_SUCH_HASH)),
+        ("an invalid key", HTTPStatus.UNAUTHORIZED, run.look_up(_INVALID_KEY)),
+    )
+    problems = [
+        f"{case} got {response.summary}, instead of OpenRouter's {status.value}"
+        for case, status, response in cases
+        if response.status != status or not response.documented_error
+    ]
+    if problems:
+        yield Check.ERROR_FORMAT.failed("; ".join(problems))
+    else:
+        yield Check.ERROR_FORMAT.passed("404 and 401 have the documented format")
+
+
+def listing(run: Run) -> Iterator[Result]:
+    """The listing has a stable order, and only its last page is short.
+
+    Only two pages are read, because a daemon on this machine shares the rate limit for listings.
+    """
+    for _ in range(2):
+        first = run.listed_hashes()
+        if len(first) < 2:
+            raise NotApplicableError("the workspace has fewer than two keys")
+        # As in rotator's own listing, the next page begins with the last key of this one.
+        following, again = run.listed_hashes(len(first) - 1), run.listed_hashes()
+        if [key for key in first if key in again] != [key for key in again if key in first]:
+            yield Check.LISTING_ORDER.failed("two listings had the same keys in different orders")
+            raise NotApplicableError("needs a stable order")
+        if first == again:
+            break
+    else:
+        raise InconclusiveError("another process kept creating or deleting keys during the listing")
+    if following[:1] != first[-1:]:
+        yield Check.LISTING_ORDER.failed("a page did not begin at the requested offset")
+        raise NotApplicableError("needs a stable order")
+    yield Check.LISTING_ORDER.passed(f"two listings of {len(first)} keys had the same order")
+    check = Check.LISTING_PAGE_SIZE
+    if len(first) >= PAGE_SIZE:
+        yield check.passed(f"a full page has {len(first)} keys")
+    elif len(following) > 1:
+        yield check.failed(f"more keys follow a page of only {len(first)}")
+    else:
+        yield check.skipped(
+            f"needs a workspace with {PAGE_SIZE} keys; the listing of its {len(first)} is complete"
+        )
+
+
+def other_workspace_key(run: Run) -> Iterator[Result]:
+    """404 means deleted: an existing key in another workspace gets 200 or 403."""
+    check = Check.OTHER_WORKSPACE_KEY
+    if run.options.other_workspace_key is None:
+        raise NotApplicableError("needs --other-workspace-key HASH")
+    response = run.get_key(run.options.other_workspace_key)
+    if response.status == HTTPStatus.NOT_FOUND:
+        yield check.failed("the key got 404, like a deleted key (verify that the hash is right)")
+    elif response.status == HTTPStatus.FORBIDDEN:
+        yield check.passed("the key got 403, unlike a deleted key")
+    elif not response.ok:
+        raise InconclusiveError(f"the key could not be read: {response.summary}")
+    elif response.data.get("workspace_id") == run.require_primary().stored.get("workspace_id"):
+        yield check.skipped("the key is in the same workspace as the test keys")
+    else:
+        yield check.passed("the management key can read the key in the other workspace")
+
+
+def rate_limits(run: Run) -> Iterator[Result]:
+    """The calls of this run are not rate-limited. The run does not try to reach a limit."""
+    calls = run.calls
+    if calls.rate_limited:
+        yield Check.RATE_LIMITS.failed(f"{calls.rate_limited} of {calls.total} calls got HTTP 429")
+        return
+    run.require_primary()
+    yield Check.RATE_LIMITS.passed(
+        f"none of {calls.total} calls got HTTP 429, at up to {calls.writes_per_minute} writes a minute"
+    )

@@ -1,0 +1,110 @@
+"""Pacing, retries and the write budget of a self-test."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from http import HTTPStatus
+
+from rotator.engine.selftest.probe import Response
+from rotator.errors import Stopping
+from rotator.ports import Clock
+
+MAX_WRITES = 30
+MAX_WRITES_PER_MINUTE = 60
+
+_RETRY_PAUSES = (1.0, 4.0)
+_LONGEST_PAUSE = 60.0
+_NAP = 0.25
+"""Seconds between two looks at whether the process was asked to stop."""
+
+Call = Callable[[], Response]
+
+
+class InconclusiveError(Exception):
+    """An error prevented a check, so that nothing is known about its assumption."""
+
+
+class Calls:
+    """Sends the calls of one run, and records how many were writes or were rate-limited."""
+
+    def __init__(self, clock: Clock, stopping: Callable[[], bool], writes_per_minute: int) -> None:
+        """Begin with the whole budget. The first write is not delayed."""
+        self.clock = clock
+        self.total = 0
+        self.writes = 0
+        self.rate_limited = 0
+        self.rate_limit_headers: dict[str, str] = {}
+        self.writes_per_minute = min(writes_per_minute, MAX_WRITES_PER_MINUTE)
+        self._stopping = stopping
+        self._next_write = clock.monotonic()
+
+    def ignore_interrupts(self) -> None:
+        """Let all further calls and waits finish, because they delete the test keys."""
+        self._stopping = lambda: False
+
+    def read(self, call: Call) -> Response:
+        """Send a read, and retry until the response is conclusive.
+
+        Raises:
+            InconclusiveError: no attempt had a conclusive response.
+            Stopping: the process was asked to stop.
+        """
+        return self.retry(lambda: self.send(call))
+
+    def retry(self, attempt: Call, *, idempotent: bool = True) -> Response:
+        """Repeat an attempt until its response is conclusive; raises as `read`."""
+        response = attempt()
+        for pause in _RETRY_PAUSES:
+            delay = max(pause, response.retry_after or 0.0)
+            repeatable = idempotent or response.had_no_effect
+            if response.conclusive or not repeatable or delay > _LONGEST_PAUSE:
+                break
+            self.sleep(delay)
+            response = attempt()
+        if not response.conclusive:
+            raise InconclusiveError(f"a call to OpenRouter failed: {response.summary}")
+        return response
+
+    def send(self, call: Call) -> Response:
+        """Send a call once."""
+        self.sleep(0)
+        response = call()
+        self.total += 1
+        self.rate_limited += response.status == HTTPStatus.TOO_MANY_REQUESTS
+        self.rate_limit_headers.update(response.rate_limit_headers)
+        return response
+
+    def send_write(self, call: Call, *, reserve: int = 0) -> Response:
+        """Send a write once, at the allowed pace.
+
+        Args:
+            reserve: how many writes must remain afterwards, to delete the test keys.
+
+        Raises:
+            InconclusiveError: the budget has no room for the write.
+        """
+        if self.writes + 1 + reserve > MAX_WRITES:
+            raise InconclusiveError(f"retries have used up the budget of {MAX_WRITES} writes")
+        self.sleep(self._next_write - self.clock.monotonic())
+        self._next_write = self.clock.monotonic() + 60 / self.writes_per_minute
+        self.writes += 1
+        return self.send(call)
+
+    def polls(self, seconds: float, interval: float = 1.0) -> Iterator[float]:
+        """Yield the elapsed time: 0 immediately, then at each interval until `seconds` have passed."""
+        started, elapsed = self.clock.monotonic(), 0.0
+        yield elapsed
+        while elapsed < seconds:
+            self.sleep(interval)
+            elapsed = self.clock.monotonic() - started
+            yield elapsed
+
+    def sleep(self, seconds: float) -> None:
+        """Wait, and raise `Stopping` as soon as the process is asked to stop."""
+        deadline = self.clock.monotonic() + seconds
+        while not self._stopping():
+            remaining = deadline - self.clock.monotonic()
+            if remaining <= 0:
+                return
+            self.clock.sleep(min(remaining, _NAP))
+        raise Stopping("interrupted")

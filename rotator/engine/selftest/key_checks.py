@@ -1,0 +1,308 @@
+"""The checks of what OpenRouter does with a new key and its settings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from http import HTTPStatus
+from itertools import zip_longest
+
+from rotator.core.account.keys import NewKey
+from rotator.core.account.marker import LONGEST_NAME, parse_marker
+from rotator.core.selftest import Check, Result
+from rotator.engine.selftest.account_checks import PAGE_SIZE
+from rotator.engine.selftest.calls import InconclusiveError
+from rotator.engine.selftest.probe import Fields, Response, number
+from rotator.engine.selftest.state import NotApplicableError, Run
+from rotator.engine.selftest.throwaway import (
+    MAX_LIMIT,
+    VISIBILITY_TIMEOUT,
+    InvisibleKeyError,
+    RejectedError,
+    ThrowawayKey,
+)
+
+MAX_CREATORS = 4
+
+_LONG_FRACTIONS = (0.009999999999999998, 0.007999999999999998)
+"""Limits that become higher if they are rounded to any usual number of decimals."""
+
+_SETTINGS = (
+    "name",
+    "disabled",
+    "limit",
+    "limit_reset",
+    "include_byok_in_limit",
+    "expires_at",
+    "workspace_id",
+    "creator_user_id",
+)
+
+
+def first_key(run: Run) -> Iterator[Result]:
+    """A key is created as requested, is named by its SHA-256, and is usable immediately."""
+    probed = run.keys.update_missing_key()
+    try:
+        key = run.keys.create(NewKey("primary", MAX_LIMIT))
+    except RejectedError as error:
+        yield Check.CREATE_KEY.failed(f"POST /keys returned {error.response.summary}")
+        if error.response.status == HTTPStatus.FORBIDDEN:
+            yield _permission_probe(probed, may_create=False)
+        raise NotApplicableError("needs a test key, and none could be created") from None
+    except InvisibleKeyError as error:
+        yield Check.NEW_KEY_VISIBLE.failed(str(error))
+        raise
+    limit, expiry = number(key.created.get("limit")), _instant(key.created.get("expires_at"))
+    if limit != MAX_LIMIT:
+        yield Check.CREATE_KEY.failed(f"a limit of {MAX_LIMIT} came back as {_shown(limit)}")
+    elif expiry != key.requested.expires_at:
+        yield Check.CREATE_KEY.failed(
+            f"the expiry {key.requested.expires_at} came back as {expiry}"
+        )
+    else:
+        run.primary = key
+        yield Check.CREATE_KEY.passed("a key was created with the requested limit and expiry")
+    yield _permission_probe(probed, may_create=True)
+    if key.hash.lower() == key.secret.sha256():
+        yield Check.KEY_HASH.passed("the hash is the SHA-256 of the key")
+    else:
+        yield Check.KEY_HASH.failed("the hash is not the SHA-256 of the key")
+    yield from _first_use(run, key)
+
+
+def _permission_probe(probed: Response, *, may_create: bool) -> Result:
+    denied = probed.status == HTTPStatus.FORBIDDEN and probed.documented_error
+    detail = (
+        f"the management key {'may' if may_create else 'may not'} create keys, "
+        f"and changing an unknown key got HTTP {probed.status}"
+    )
+    check = Check.PERMISSION_PROBE
+    return check.failed(detail) if denied == may_create else check.passed(detail)
+
+
+def _first_use(run: Run, key: ThrowawayKey) -> Iterator[Result]:
+    lookup, lookup_lag = wait_until_accepted(run, key)
+    run.primary_accepted = lookup.ok
+    lags = {"readable": key.read_lag, "accepted": lookup_lag if lookup.ok else 0.0}
+    for elapsed in run.calls.polls(VISIBILITY_TIMEOUT, interval=10.0):
+        hashes = run.listed_hashes()
+        if key.hash in hashes:
+            lags["listed"] = elapsed
+            break
+    delays = [f"{what} after {lag:.0f} s" for what, lag in lags.items() if lag]
+    if delays:
+        yield Check.NEW_KEY_VISIBLE.failed(f"the new key was only {', '.join(delays)}")
+    elif key.hash not in hashes and len(hashes) >= PAGE_SIZE:
+        yield Check.NEW_KEY_VISIBLE.skipped("the new key is readable, but not on the first page")
+    elif key.hash not in hashes:
+        yield Check.NEW_KEY_VISIBLE.failed(f"the new key was not listed after {elapsed:.0f} s")
+    else:
+        yield Check.NEW_KEY_VISIBLE.passed("the new key was readable and listed immediately")
+    if lookup.data:
+        yield Check.KEY_LOOKUP.passed("GET /key accepts the new key from this machine")
+    else:
+        yield Check.KEY_LOOKUP.failed(f"GET /key with the new key returned {lookup.summary}")
+
+
+def wait_until_accepted(run: Run, key: ThrowawayKey) -> tuple[Response, float]:
+    """Poll ``GET /key`` while a new key is unknown. Returns the last response and the delay."""
+    for elapsed in run.calls.polls(VISIBILITY_TIMEOUT):
+        response = run.look_up(key.secret)
+        if response.status != HTTPStatus.UNAUTHORIZED:
+            return response, elapsed
+    return response, VISIBILITY_TIMEOUT
+
+
+def long_name(run: Run) -> Iterator[Result]:
+    """The longest name, with every special character of a marker, is stored unchanged."""
+    run.require_primary()
+    try:
+        template = NewKey("name/Ann.Lee_1+test@example.com/", MAX_LIMIT)
+        run.spare = key = run.keys.create(template, pad_name_to=LONGEST_NAME)
+    except RejectedError as error:
+        yield Check.LONG_NAME.failed(
+            f"a name of {LONGEST_NAME} characters got {error.response.summary}"
+        )
+        return
+    for fields in (key.created, key.stored):
+        if (name := str(fields.get("name") or "")) != key.requested.name:
+            pairs = enumerate(zip_longest(name, key.requested.name), start=1)
+            position = next(index for index, (got, sent) in pairs if got != sent)
+            yield Check.LONG_NAME.failed(
+                f"a name of {LONGEST_NAME} characters came back with {len(name)}, "
+                f"and differs from character {position} on"
+            )
+            return
+    yield Check.LONG_NAME.passed(f"a name of {LONGEST_NAME} characters with / @ + is unchanged")
+
+
+def limit_rounding(run: Run) -> Iterator[Result]:
+    """A limit comes back equal or lower, from a create and from an update."""
+    run.require_primary()
+    check, (initial, changed) = Check.LIMIT_ROUNDING, _LONG_FRACTIONS
+    try:
+        key = run.keys.create(NewKey("rounding", initial))
+    except RejectedError as error:
+        yield check.failed(f"a limit of {initial} got {error.response.summary}")
+        return
+    updated = run.keys.update(key, {"limit": changed})
+    if not updated.ok:
+        yield check.failed(f"changing a limit to {changed} got {updated.summary}")
+        return
+    for sent, fields in ((initial, key.created), (initial, key.stored), (changed, updated.data)):
+        limit = number(fields.get("limit"))
+        if limit is None or limit > sent:
+            yield check.failed(f"a limit of {sent} came back as {_shown(limit)}")
+            return
+    yield check.passed("limits with fractions of a cent are not rounded up")
+
+
+def partial_update(run: Run) -> Iterator[Result]:
+    """An update leaves omitted fields alone, and null clears a field.
+
+    Null is tried on the reset interval, because a test key must never be without a limit.
+    """
+    run.require_primary()
+    key = run.keys.create(NewKey("update", MAX_LIMIT, "daily", include_byok_in_limit=True))
+    before = _settings(key.stored)
+    updates: dict[str, Fields] = {
+        "disabling a key": {"disabled": True},
+        "changing a limit": {"limit": MAX_LIMIT, "limit_reset": None},
+    }
+    for operation, changes in updates.items():
+        response = run.keys.update(key, changes)
+        if not response.ok:
+            yield Check.PARTIAL_UPDATE.failed(f"{operation} got {response.summary}")
+            return
+        expected, after = {**before, **changes}, _settings(response.data)
+        if wrong := [name for name in _SETTINGS if after[name] != expected[name]]:
+            yield Check.PARTIAL_UPDATE.failed(f"{operation} left a wrong {', '.join(wrong)}")
+            return
+        before = after
+    yield Check.PARTIAL_UPDATE.passed("updates keep omitted fields, and null clears a field")
+
+
+def zero_limit(run: Run) -> Iterator[Result]:
+    """A limit of 0 is accepted, and blocks paid requests."""
+    run.require_primary()
+    try:
+        key = run.keys.create(NewKey("zero", 0.0))
+    except RejectedError as error:
+        result = Check.ZERO_LIMIT.failed(f"a limit of 0 got {error.response.summary}")
+    else:
+        result = _zero_budget(run, key)
+        if number(key.created.get("limit")) == 0:
+            yield result
+            yield _paid_request(run, key)
+            return
+    yield result
+    raise NotApplicableError("needs a key with a limit of 0")
+
+
+def _zero_budget(run: Run, key: ThrowawayKey) -> Result:
+    check = Check.ZERO_LIMIT
+    if (limit := number(key.created.get("limit"))) != 0:
+        return check.failed(f"a limit of 0 came back as {_shown(limit)}")
+    if not run.primary_accepted:
+        return check.skipped("needs GET /key, and key_lookup did not pass")
+    response, _ = wait_until_accepted(run, key)
+    if not response.ok:
+        return check.failed(f"GET /key with a limit of 0 returned {response.summary}")
+    budgets = response.data.get("budgets")
+    if not isinstance(budgets, list):
+        return check.skipped("a limit of 0 is accepted, but GET /key does not show budgets")
+    if any(
+        isinstance(budget, dict)
+        and budget.get("scope") == "key_limit"
+        and number(budget.get("remaining_usd")) == 0
+        for budget in budgets
+    ):
+        return check.passed("a limit of 0 is accepted, and is a budget with nothing left")
+    return check.failed("a limit of 0 is accepted, but GET /key shows no exhausted budget for it")
+
+
+def _paid_request(run: Run, key: ThrowawayKey) -> Result:
+    check, model = Check.ZERO_LIMIT_BLOCKS, run.options.paid_model
+    if model is None:
+        return check.skipped("needs a model call: add --paid-model MODEL")
+    run.calls.sleep(0)
+    # Sent once and past `calls`: a retry could cost again, and a model's 429 is not the account's.
+    response = run.probe.complete(key.secret, model)
+    if response.ok and "choices" in (response.body or {}):
+        return check.failed("a key with a limit of 0 got a completion")
+    if _is_key_limit_error(response):
+        return check.passed(f"a paid request got {response.summary}")
+    raise InconclusiveError(f"the model call failed for another reason: {response.summary}")
+
+
+def _is_key_limit_error(response: Response) -> bool:
+    """Return whether the key's own limit blocked a request, not a guardrail or a lack of credits."""
+    if not response.documented_error or response.status not in {402, 403}:
+        return False
+    metadata = (response.body or {})["error"].get("metadata")
+    if isinstance(metadata, dict) and "limit_source" in metadata:
+        return bool(metadata["limit_source"] == "openrouter_key_limit")
+    return "key limit" in response.summary.lower()
+
+
+def key_creator(run: Run) -> Iterator[Result]:
+    """The creator of an existing key is shown, and a new key can have the same creator."""
+    check, primary = Check.KEY_CREATOR, run.require_primary()
+    if "creator_user_id" not in primary.stored:
+        yield check.failed("keys have no creator_user_id field")
+        return
+    creators = _creators(run)
+    if not creators:
+        raise NotApplicableError(
+            "no key shows a creator: none has one, or the management key may not see creators"
+        )
+    problems = []
+    for creator, source in list(creators.items())[:MAX_CREATORS]:
+        try:
+            key = run.keys.create(NewKey("creator", MAX_LIMIT, creator_user_id=creator))
+        except RejectedError as error:
+            problems.append(f"the creator of {source} got {error.response.summary}")
+            continue
+        if key.stored.get("creator_user_id") != creator:
+            problems.append(f"a key created for the creator of {source} does not show that creator")
+    if problems:
+        yield check.failed("; ".join(problems))
+    elif len(creators) > MAX_CREATORS:
+        yield check.skipped(
+            f"{MAX_CREATORS} of {len(creators)} creators were accepted; "
+            "the others do not fit into the budget of writes"
+        )
+    else:
+        yield check.passed(f"every creator on the first page of keys ({len(creators)}) is accepted")
+
+
+def _creators(run: Run) -> dict[str, str]:
+    """Return the creators of enabled keys, each with one of its keys. rotator's keys come first."""
+    enabled = [row for row in run.existing_keys if not row.get("disabled")]
+    enabled.sort(key=lambda row: parse_marker(str(row.get("name"))) is None)
+    creators: dict[str, str] = {}
+    for row in enabled:
+        if isinstance(creator := row.get("creator_user_id"), str) and creator:
+            creators.setdefault(creator, f"key {row['hash'][:12]}")
+    own = run.management_key.get("creator_user_id")
+    if not creators and isinstance(own, str) and own:
+        return {own: "the management key"}  # reveals whether the listing hides creators
+    return creators
+
+
+def _settings(fields: Fields) -> dict[str, object]:
+    settings = {name: fields.get(name) for name in _SETTINGS}
+    return settings | {"expires_at": _instant(fields.get("expires_at"))}
+
+
+def _instant(value: object) -> datetime | None:
+    if isinstance(value, str):
+        with suppress(ValueError):
+            instant = datetime.fromisoformat(value)
+            return instant.replace(tzinfo=instant.tzinfo or UTC, microsecond=0)
+    return None
+
+
+def _shown(limit: float | None) -> str:
+    return "no limit" if limit is None else repr(limit)

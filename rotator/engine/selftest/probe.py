@@ -1,0 +1,121 @@
+"""The self-test's port to OpenRouter.
+
+`rotator.ports.KeyIssuer` does not suit it: the issuer interprets responses by the very assumptions
+that are to be checked.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Any, Protocol
+
+from rotator.core.account.keys import NewKey
+from rotator.secret import Secret
+
+Fields = Mapping[str, Any]
+"""A JSON object as OpenRouter sent it."""
+
+_HASH = re.compile(r"[\w-]{1,256}", re.ASCII)
+"""Not only SHA-256 digests: that the hash is one is among the assumptions."""
+
+_TRANSIENT = frozenset({408, 409, 425, 429})
+
+
+@dataclass(frozen=True, slots=True)
+class Response:
+    """The uninterpreted outcome of one call.
+
+    Attributes:
+        status: None if no response arrived.
+        summary: the status and the error message in one line, without secrets.
+        body: the JSON object without any plaintext key, or None for any other body.
+        documented_error: the body is an error in OpenRouter's documented format.
+        had_no_effect: the request was certainly not carried out.
+        retry_after: the seconds to wait, if the response says so.
+        secret: the plaintext of a key that the call created.
+    """
+
+    status: int | None
+    summary: str
+    body: Fields | None = field(default=None, repr=False)
+    documented_error: bool = False
+    had_no_effect: bool = False
+    retry_after: float | None = None
+    rate_limit_headers: Mapping[str, str] = field(default_factory=dict)
+    secret: Secret | None = None
+
+    @property
+    def ok(self) -> bool:
+        """Whether the call succeeded."""
+        return self.body is not None and 200 <= (self.status or 0) < 300
+
+    @property
+    def conclusive(self) -> bool:
+        """Whether the response is evidence, unlike an outage, a rate limit or a firewall's page."""
+        if self.status is None or self.status in _TRANSIENT:
+            return False
+        if self.status == HTTPStatus.FORBIDDEN:
+            return self.body is not None
+        return self.ok or 400 <= self.status < 500
+
+    @property
+    def data(self) -> Fields:
+        """The key that a successful response describes; empty otherwise."""
+        data = (self.body or {}).get("data")
+        return data if self.ok and isinstance(data, dict) else {}
+
+    @property
+    def rows(self) -> tuple[Fields, ...] | None:
+        """The keys of a listing, or None if the response is not a well-formed listing."""
+        rows = (self.body or {}).get("data")
+        if not self.ok or not isinstance(rows, list):
+            return None
+        well_formed = all(isinstance(row, dict) and is_hash(row.get("hash")) for row in rows)
+        return tuple(rows) if well_formed else None
+
+
+def is_hash(value: object) -> bool:
+    """Return whether a value can identify a key in a URL."""
+    return isinstance(value, str) and _HASH.fullmatch(value) is not None
+
+
+def number(value: object) -> float | None:
+    """Return a JSON value if it is a finite number that is not negative."""
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        return None
+    return float(value) if 0 <= value < 1e15 else None
+
+
+class Probe(Protocol):
+    """OpenRouter's API in one workspace. Each call is sent once, and none raises an error."""
+
+    def current_key(self, secret: Secret | None = None) -> Response:
+        """Call ``GET /key`` with a key, by default the management key."""
+        ...
+
+    def list_keys(self, offset: int = 0) -> Response:
+        """Read one page of the key listing."""
+        ...
+
+    def get_key(self, key_hash: str) -> Response:
+        """Read one key."""
+        ...
+
+    def create_key(self, new: NewKey) -> Response:
+        """Create a key with the request that a rotation would send."""
+        ...
+
+    def update_key(self, key_hash: str, changes: Fields) -> Response:
+        """Change some fields of a key."""
+        ...
+
+    def delete_key(self, key_hash: str) -> Response:
+        """Delete a key."""
+        ...
+
+    def complete(self, secret: Secret, model: str) -> Response:
+        """Request one token from a model."""
+        ...

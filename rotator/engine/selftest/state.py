@@ -1,0 +1,62 @@
+"""What the checks of one run share."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import partial
+
+from rotator.core.selftest import Options
+from rotator.engine.selftest.calls import Calls, InconclusiveError
+from rotator.engine.selftest.probe import Fields, Probe, Response
+from rotator.engine.selftest.throwaway import ThrowawayKey, ThrowawayKeys
+from rotator.secret import Secret
+
+
+class NotApplicableError(Exception):
+    """A check lacks a precondition, which another run with the same options would lack too."""
+
+
+@dataclass(slots=True)
+class Run:
+    """The ports of a run, and what earlier checks found for later ones.
+
+    Attributes:
+        existing_keys: the first page of the listing before any test key was created.
+        management_key: what ``GET /key`` said about it; empty if the call failed.
+        primary: the first test key. Without it, no further key is created.
+        primary_accepted: whether ``GET /key`` accepted the first test key.
+        spare: an enabled test key whose check is finished.
+        deleted: a test key that a check has deleted.
+    """
+
+    probe: Probe
+    calls: Calls
+    keys: ThrowawayKeys
+    options: Options
+    existing_keys: tuple[Fields, ...]
+    management_key: Fields = field(default_factory=dict)
+    primary: ThrowawayKey | None = None
+    primary_accepted: bool = False
+    spare: ThrowawayKey | None = None
+    deleted: ThrowawayKey | None = None
+
+    def require_primary(self) -> ThrowawayKey:
+        """Return the first test key, or skip the check."""
+        if self.primary is None:
+            raise NotApplicableError("needs a test key, and the first one was not usable")
+        return self.primary
+
+    def look_up(self, secret: Secret) -> Response:
+        """Call ``GET /key`` with a key."""
+        return self.calls.read(partial(self.probe.current_key, secret))
+
+    def get_key(self, key_hash: str) -> Response:
+        """Read a key by its hash."""
+        return self.calls.read(partial(self.probe.get_key, key_hash))
+
+    def listed_hashes(self, offset: int = 0) -> list[str]:
+        """Return the hashes on one page of the listing, in order."""
+        response = self.calls.read(partial(self.probe.list_keys, offset))
+        if response.rows is None:
+            raise InconclusiveError(f"the keys could not be listed: {response.summary}")
+        return [row["hash"] for row in response.rows]

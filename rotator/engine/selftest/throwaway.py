@@ -1,0 +1,220 @@
+"""The throw-away keys of a self-test: every write goes through here, so that none is forgotten."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from functools import partial
+from http import HTTPStatus
+
+from rotator.core.account.keys import NewKey
+from rotator.core.selftest import LeftoverKey
+from rotator.engine.selftest.calls import Call, Calls, InconclusiveError
+from rotator.engine.selftest.probe import Fields, Probe, Response, is_hash
+from rotator.secret import Secret
+
+MAX_LIMIT = 0.01
+LIFETIME = timedelta(hours=1)
+VISIBILITY_TIMEOUT = 30.0
+"""Seconds to wait until OpenRouter shows a new key."""
+
+NO_SUCH_HASH = "0" * 64
+
+_CLEANUP_PAUSES = (0.0, 2.0, 10.0, 50.0)
+"""Seconds before each round of deletes. Together they outlast a rate limit of one minute."""
+
+_SEARCHED_PAGES = 3
+"""Pages that are searched for a key whose hash is unknown. The newest keys come first."""
+
+
+def name_prefix(run_id: str) -> str:
+    """Return how the names of a run's keys begin.
+
+    Such a name is not a marker, so a daemon of any release takes the key for a user's and ignores
+    it. The id comes early, so that it survives if OpenRouter truncates the name.
+    """
+    return f"rotator-selftest-{run_id}"
+
+
+class InvisibleKeyError(InconclusiveError):
+    """A key was created, but OpenRouter does not show it."""
+
+
+class RejectedError(Exception):
+    """OpenRouter rejected the request to create a key."""
+
+    def __init__(self, response: Response) -> None:
+        """Keep the response, for the checks in which a rejection is a verdict."""
+        super().__init__(f"a test key could not be created: {response.summary}")
+        self.response = response
+
+
+@dataclass(frozen=True, slots=True)
+class ThrowawayKey:
+    """A key that this run created.
+
+    Attributes:
+        created: its fields in the response to its creation.
+        stored: its fields when it was first read by its hash.
+        read_lag: the seconds until that read succeeded; 0 if the first attempt did.
+    """
+
+    hash: str
+    secret: Secret
+    requested: NewKey
+    created: Fields = field(repr=False)
+    stored: Fields = field(repr=False)
+    read_lag: float
+
+
+@dataclass(slots=True)
+class _Pending:
+    """A key that may exist. Without a hash, the response to its creation was lost."""
+
+    serial: str
+    name: str
+    expires_at: datetime
+    reason: str
+    hash: str | None = None
+    was_visible: bool = False
+
+
+class ThrowawayKeys:
+    """Creates, changes and deletes the keys of one run, and no others."""
+
+    def __init__(self, probe: Probe, calls: Calls, run_id: str) -> None:
+        """Create nothing yet."""
+        self.created = 0
+        self._probe = probe
+        self._calls = calls
+        self._run_id = run_id
+        self._requests = 0
+        self._pending: list[_Pending] = []
+
+    def create(self, template: NewKey, *, pad_name_to: int = 0) -> ThrowawayKey:
+        """Create a key with a short expiry, and wait until it can be read.
+
+        Args:
+            template: its name is appended to the run's prefix.
+
+        Raises:
+            RejectedError, InconclusiveError, Stopping: no usable key was created.
+        """
+        assert template.limit is not None
+        assert template.limit <= MAX_LIMIT
+        self._requests += 1
+        serial = f"{self._requests:02d}"
+        name = f"{name_prefix(self._run_id)}-{serial}-{template.name}"
+        expires_at = (self._calls.clock.now() + LIFETIME).replace(microsecond=0)
+        new = replace(template, name=name.ljust(pad_name_to, "x"), expires_at=expires_at)
+        pending = _Pending(serial, new.name, expires_at, "the response to its creation was lost")
+
+        def send() -> Response:
+            # Recorded first: whatever happens from here on, the cleanup looks for the key.
+            self._pending.append(pending)
+            response = self._probe.create_key(new)
+            if response.had_no_effect:
+                self._pending.remove(pending)
+            elif is_hash(key_hash := response.data.get("hash")):
+                pending.hash = key_hash
+                self.created += 1
+            return response
+
+        response = self._calls.retry(partial(self._write, send, creates=1), idempotent=False)
+        if response.had_no_effect:
+            raise RejectedError(response)
+        if pending.hash is None or response.secret is None:
+            raise InconclusiveError("the response to a create lacks the key or its hash")
+        stored, lag = self._wait_until_visible(pending)
+        return ThrowawayKey(pending.hash, response.secret, new, response.data, stored, lag)
+
+    def update(self, key: ThrowawayKey, changes: Fields) -> Response:
+        """Change a test key."""
+        call = partial(self._probe.update_key, key.hash, changes)
+        return self._calls.retry(partial(self._write, call))
+
+    def update_missing_key(self) -> Response:
+        """Disable a key that cannot exist, which is how `rotator check` tests the permission."""
+        call = partial(self._probe.update_key, NO_SUCH_HASH, {"disabled": True})
+        return self._calls.retry(partial(self._write, call))
+
+    def delete(self, key: ThrowawayKey) -> Response:
+        """Delete a test key. It remains in the cleanup until `forget` is called."""
+        return self._calls.retry(partial(self._write, partial(self._probe.delete_key, key.hash)))
+
+    def forget(self, key: ThrowawayKey) -> None:
+        """Leave a key out of the cleanup, because its deletion is confirmed."""
+        self._pending = [pending for pending in self._pending if pending.hash != key.hash]
+
+    def clean_up(self) -> tuple[LeftoverKey, ...]:
+        """Delete all keys of this run, even after an interrupt, and return those that remain."""
+        self._calls.ignore_interrupts()
+        for pause in _CLEANUP_PAUSES:
+            if not self._pending:
+                break
+            self._calls.sleep(pause)
+            # The known keys come first, because the search may have to wait for a rate limit.
+            self._delete_all([pending for pending in self._pending if pending.hash is not None])
+            self._delete_all(self._find_lost_keys())
+        return tuple(
+            LeftoverKey(pending.name, pending.hash, pending.expires_at, pending.reason)
+            for pending in self._pending
+        )
+
+    def _write(self, call: Call, creates: int = 0) -> Response:
+        return self._calls.send_write(call, reserve=len(self._pending) + creates)
+
+    def _wait_until_visible(self, pending: _Pending) -> tuple[Fields, float]:
+        assert pending.hash is not None
+        for elapsed in self._calls.polls(VISIBILITY_TIMEOUT):
+            response = self._calls.read(partial(self._probe.get_key, pending.hash))
+            if response.ok:
+                pending.was_visible = True
+                return response.data, elapsed
+        raise InvisibleKeyError(
+            f"a new key could not be read within {VISIBILITY_TIMEOUT:.0f} s: {response.summary}"
+        )
+
+    def _delete_all(self, keys: list[_Pending]) -> None:
+        for pending in keys:
+            assert pending.hash is not None
+            try:
+                response = self._calls.send_write(partial(self._probe.delete_key, pending.hash))
+            except InconclusiveError:  # the budget is used up, and the last reason stands
+                return
+            # OpenRouter also returns 404 for a key that it does not show yet.
+            not_found = response.status == HTTPStatus.NOT_FOUND and response.documented_error
+            if is_deleted(response) or (not_found and pending.was_visible):
+                self._pending.remove(pending)
+            else:
+                pending.reason = f"the delete failed: {response.summary}"
+
+    def _find_lost_keys(self) -> list[_Pending]:
+        """Search the listing for the keys whose hash is unknown, and return those that were found."""
+        lost = [pending for pending in self._pending if pending.hash is None]
+        offset = 0
+        with suppress(InconclusiveError):
+            for _ in range(_SEARCHED_PAGES):
+                if all(pending.hash is not None for pending in lost):
+                    break
+                rows = self._calls.read(partial(self._probe.list_keys, offset)).rows
+                if not rows:
+                    break
+                offset += len(rows)
+                for row in rows:
+                    self._match(row, lost)
+        return [pending for pending in lost if pending.hash is not None]
+
+    def _match(self, row: Fields, lost: list[_Pending]) -> None:
+        """Identify a listed key by its run id and serial: the rest of its name may have changed."""
+        name = "".join(filter(str.isalnum, str(row.get("name")).lower()))
+        for pending in lost:
+            if pending.hash is None and f"{self._run_id}{pending.serial}" in name:
+                pending.hash, pending.was_visible = row["hash"], True
+                self.created += 1
+
+
+def is_deleted(response: Response) -> bool:
+    """Return whether the response to a delete confirms it."""
+    return response.ok and (response.body or {}).get("deleted") is True

@@ -1,0 +1,35 @@
+"""Opens OpenRouter for `rotator selftest`, which needs neither ledgers nor an audit trail."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from functools import partial
+
+from rotator.adapters.openrouter import OpenRouterSettings
+from rotator.config import Config, References
+from rotator.secret import Secret
+from rotator.wiring.credentials import proxy_url
+from rotator.wiring.services import connect
+
+
+def configured_access(config: Config) -> tuple[OpenRouterSettings, Secret]:
+    """Return the configured way to OpenRouter, and the management key.
+
+    The key is read once, so that deleting the test keys never depends on Vault.
+
+    Raises:
+        ConfigurationError, ServiceError: the management key cannot be read.
+    """
+    table, references = config.openrouter, References(os.environ)
+    settings = OpenRouterSettings(
+        base_url=table.base_url,
+        timeout=table.timeout,
+        proxy=partial(proxy_url, table.proxy, references, "openrouter.proxy"),
+        ca_cert=table.ca_cert,
+    )
+    setting = "openrouter.management_key"
+    if table.management_key.vault is None:
+        return settings, references.read(table.management_key, setting)
+    with closing(connect(config, mode="keys")) as services:
+        return settings, services.references.read(table.management_key, setting)

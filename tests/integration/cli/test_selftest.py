@@ -1,0 +1,481 @@
+"""`rotator selftest` against the sandbox: with every assumption true, with each false, and with faults."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import signal
+from datetime import datetime, timedelta
+from itertools import pairwise
+from urllib.parse import urlsplit
+
+import pytest
+from click.testing import CliRunner
+
+from rotator.adapters.openrouter.client import OpenRouterClient
+from rotator.adapters.openrouter.probe import OpenRouterProbe
+from rotator.cli import root
+from rotator.cli.show import management_key
+from rotator.core.selftest import Check
+from sandbox.faults import Fault, FaultKind
+from sandbox.openrouter import key_hash
+from tests.integration.adapters.test_reach import CERTIFICATE, Proxy
+from tests.integration.cli.test_json import SHOWN, assert_same_shape
+from tests.integration.cli.test_proxy_and_tls import Tls
+from tests.repo.test_docs import FENCE
+from tests.repo.test_lists import first_column, part
+from tests.support.paths import ROOT
+from tests.support.stand import Stand, untouched_logs
+
+pytestmark = pytest.mark.usefixtures("instant_sleep")
+
+FREE = ("--free-model", "sandbox/echo:free")
+PAID = ("--paid-model", "sandbox/echo")
+KEYS, KEY = "/api/v1/keys", "/api/v1/keys/*"
+
+
+@pytest.fixture(autouse=True)
+def _only_the_sandbox(monkeypatch):
+    """The command's default address is the real provider. All tests here run in this process."""
+    connect = OpenRouterClient.__init__
+
+    def guarded(self, base_url, *rest):
+        assert urlsplit(base_url).hostname in {"127.0.0.1", "localhost"}
+        connect(self, base_url, *rest)
+
+    monkeypatch.setattr(OpenRouterClient, "__init__", guarded)
+
+
+def add_key(stand: Stand, **fields) -> str:
+    bearer = f"Bearer {stand.sandbox.management_key}"
+    return stand.sandbox.account.create_key(bearer, {"name": "app", **fields})["data"]["hash"]
+
+
+def add_key_in_other_workspace(stand: Stand) -> str:
+    """Return its hash, and limit the management key to the default workspace."""
+    account = stand.sandbox.account
+    other = add_key(stand, workspace_id=account.add_workspace("Other", "other"))
+    account.only_workspace = account.default_workspace
+    return other
+
+
+def throwaway_keys(stand: Stand) -> list[dict]:
+    return [key for key in stand.issued().values() if "selftest" in key["name"]]
+
+
+def remaining(stand: Stand) -> list[dict]:
+    return [key for key in throwaway_keys(stand) if not key["deleted"]]
+
+
+def writes(stand: Stand) -> int:
+    count = stand.sandbox.calls.count
+    return sum(count("openrouter", method, f"{KEYS}*") for method in ("POST", "PATCH", "DELETE"))
+
+
+def selftest(stand: Stand, *options: str, code: int = 0) -> dict:
+    """Return the report, after checking what must hold for every run."""
+    result = stand.call("--log-level", "debug", "selftest", "--yes", "--json", *options)
+    assert result.exit_code == code, result.output
+    report = json.loads(result.stdout)
+    assert_same_shape(report, SHOWN["selftest"])
+    assert [check["id"] for check in report["checks"]] == list(Check)
+    assert report["ok"] is (code == 0)
+    assert writes(stand) <= report["writes"] <= 30
+    assert "sk-or-" not in result.output
+    named = {key["name"] for key in report["leftover_keys"]}
+    assert {key["name"] for key in remaining(stand)} <= named
+    assert all(name in result.stderr for name in named)
+    return report
+
+
+def having(report: dict, verdict: str) -> set[str]:
+    return {check["id"] for check in report["checks"] if check["verdict"] == verdict}
+
+
+def after_call(monkeypatch, method: str, number: int, action) -> None:
+    """Run an action when the nth call of a method of the probe has its response."""
+    original, count = getattr(OpenRouterProbe, method), iter(range(1, 1000))
+
+    def wrapped(*args):
+        response = original(*args)
+        if next(count) == number:
+            action()
+        return response
+
+    monkeypatch.setattr(OpenRouterProbe, method, wrapped)
+
+
+# --- every assumption holds ----------------------------------------------------------------------
+
+
+def test_every_check_can_pass_and_nothing_else_changes(stand: Stand) -> None:
+    for number in range(100):
+        add_key(stand, creator_user_id=f"user_{number % 4}")
+    other = add_key_in_other_workspace(stand)
+    stand.sandbox.account.propagation_seconds = 3
+    before = stand.issued()
+    report = selftest(stand, *FREE, *PAID, "--other-workspace-key", other)
+    assert having(report, "pass") == set(Check)
+    assert {name: stand.issued()[name] for name in before} == before
+    assert report["keys_created"] == len(throwaway_keys(stand)) == 10
+    assert report["leftover_keys"] == []
+    assert report["seconds"] < 60
+    for key in throwaway_keys(stand):
+        assert key["limit"] <= 0.01
+        assert key["usage"] == 0
+        assert datetime.fromisoformat(key["expires_at"]) <= stand.times() + timedelta(hours=1)
+    paths = {call.path for call in stand.sandbox.calls.last() if call.method != "GET"}
+    assert {path for path in paths if not path.startswith(KEYS)} == {"/api/v1/chat/completions"}
+    assert stand.sandbox.calls.count("vault") == 0
+    assert not stand.audit.exists()
+
+
+def test_by_default_no_model_is_called_and_what_was_not_checked_is_skipped(stand: Stand) -> None:
+    result = stand.call("selftest", "--yes")
+    assert result.exit_code == 0, result.output
+    assert set(re.findall(r"^skipped +(\w+) +\w", result.stdout, re.MULTILINE)) == {
+        "zero_limit_blocks", "key_creator", "listing_page_size", "other_workspace_key", "last_used_at",
+    }  # fmt: skip
+    assert "17 passed, 0 failed, 5 skipped; 5 test keys created and deleted." in result.stdout
+    assert stand.sandbox.calls.count("openrouter", path="*/completions") == 0
+
+
+@pytest.mark.parametrize(("configured", "gap"), [(6000, 1.0), (20, 3.0)])
+def test_writes_are_paced(stand: Stand, monkeypatch, configured: int, gap: float) -> None:
+    stand.path.write_text(stand.path.read_text().replace("= 6000", f"= {configured}"))
+    send, times = OpenRouterClient.send, []
+
+    def recording(self, method, *args, **kwargs):
+        if method != "GET":
+            times.append(stand.times().timestamp())
+        return send(self, method, *args, **kwargs)
+
+    monkeypatch.setattr(OpenRouterClient, "send", recording)
+    selftest(stand)
+    # The mean, because a busy machine may delay one write between its turn and this recording.
+    gaps = [later - earlier for earlier, later in pairwise(times)]
+    assert sum(gaps) / len(gaps) > 0.9 * gap
+
+
+def test_creators_beyond_the_budget_are_not_reported_as_checked(stand: Stand) -> None:
+    for number in range(5):
+        add_key(stand, creator_user_id=f"user_{number}")
+    assert "key_creator" in having(selftest(stand), "skipped")
+
+
+def test_a_propagation_that_is_too_long_to_wait_for_is_skipped(stand: Stand, monkeypatch) -> None:
+    monkeypatch.setattr("rotator.engine.selftest.timing_checks._LONGEST_PROPAGATION", 3.0)
+    stand.sandbox.account.propagation_seconds = 3600
+    skipped = having(selftest(stand), "skipped")
+    assert {"disable_propagation", "delete_propagation", "enable_propagation"} <= skipped
+
+
+# --- one assumption is false ---------------------------------------------------------------------
+
+DEVIATIONS = [
+    ("last_used_at_frozen", True, "last_used_at"),
+    ("last_used_at_lag_seconds", 3600, "last_used_at"),
+    ("last_used_at_ignores_free_calls", True, "last_used_at"),
+    ("last_used_at_missing", True, "last_used_at"),
+    ("limit_rounded_up_to_decimals", 2, "limit_rounding"),
+    ("limit_rounded_up_to_decimals", 9, "limit_rounding"),
+    ("zero_limit_refused", True, "zero_limit"),
+    ("zero_limit_stored_as_null", True, "zero_limit"),
+    ("zero_limit_unlimited", True, "zero_limit zero_limit_blocks"),
+    ("key_lookup_refuses_ordinary_keys", True, "key_lookup"),
+    ("key_lookup_refuses_management_keys", True, "management_key_lookup"),
+    ("creator_refused", True, "key_creator"),
+    ("creator_ignored", True, "key_creator"),
+    ("creator_hidden", True, "key_creator"),
+    ("unreported_propagation_seconds", 20, "disable_propagation delete_propagation"),
+    ("enable_lag_seconds", 30, "enable_propagation"),
+    ("new_key_read_lag_seconds", 3, "new_key_visible"),
+    ("new_key_auth_lag_seconds", 3, "new_key_visible"),
+    ("other_workspace_key_not_found", True, "other_workspace_key"),
+    ("opaque_hashes", True, "key_hash"),
+    ("short_page_size", 4, "listing_page_size"),
+    ("unstable_listing_order", True, "listing_order"),
+    ("name_truncated_to", 100, "long_name"),
+    ("name_punctuation_replaced", True, "long_name"),
+    ("patch_clears_omitted_fields", True, "partial_update"),
+    ("patch_ignores_null", True, "partial_update"),
+    ("errors_without_code", True, "error_format"),
+]
+
+
+@pytest.mark.parametrize(("switch", "value", "failing"), DEVIATIONS)
+def test_a_false_assumption_fails_its_check_and_no_other(stand: Stand, switch, value, failing):
+    account = stand.sandbox.account
+    add_key(stand, creator_user_id="user_ann")
+    account._keys[key_hash(stand.sandbox.management_key)].creator_user_id = "user_ann"
+    options = ["--other-workspace-key", add_key_in_other_workspace(stand)]
+    options += FREE if "last_used" in switch else PAID if "zero" in switch else ()
+    setattr(account.deviations, switch, value)
+    report = selftest(stand, *options, code=1)
+    assert having(report, "fail") == set(failing.split())
+    assert report["complete"]
+    assert report["leftover_keys"] == []
+
+
+@pytest.mark.parametrize("existence_first", [False, True])
+def test_a_read_only_key_fails_and_shows_whether_check_would_notice(stand: Stand, existence_first):
+    stand.sandbox.account.read_only = True
+    stand.sandbox.account.deviations.existence_checked_before_permission = existence_first
+    report = selftest(stand, code=1)
+    assert having(report, "fail") - {"permission_probe"} == {"create_key"}
+    assert "permission_probe" in having(report, "fail" if existence_first else "pass")
+    assert having(report, "pass") <= {"management_key_lookup", "error_format", "permission_probe"}
+
+
+def test_a_key_that_is_created_without_its_limit_is_the_last_one(stand: Stand, monkeypatch) -> None:
+    monkeypatch.setattr(stand.sandbox.account, "_stored_limit", lambda limit: None)
+    assert having(selftest(stand, code=1), "fail") == {"create_key"}
+    assert [key["deleted"] for key in throwaway_keys(stand)] == [True]
+
+
+def test_a_delete_without_effect_fails_and_the_key_is_deleted_again(stand: Stand) -> None:
+    body = '{"deleted": true}'
+    stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="DELETE", status=200, body=body))
+    report = selftest(stand, code=1)
+    assert having(report, "fail") == {"delete_propagation", "deleted_key_not_found"}
+    assert remaining(stand) == []
+
+
+def test_a_rate_limit_is_waited_for_and_reported(stand: Stand) -> None:
+    stand.sandbox.faults.add(Fault(kind=FaultKind.RATE_LIMIT, method="POST", retry_after=7))
+    report = selftest(stand, code=1)
+    assert having(report, "fail") == {"rate_limits"}
+    assert report["complete"]
+    assert "retry-after: 7" in report["rate_limit_headers"]
+
+
+def test_a_failure_is_printed_with_its_impact(stand: Stand) -> None:
+    stand.sandbox.account.deviations.opaque_hashes = True
+    printed = stand.call("selftest", "--yes").stdout
+    assert re.search(
+        rf"^FAIL +key_hash .+\n +{re.escape(Check.KEY_HASH.impact)}$", printed, re.MULTILINE
+    )
+
+
+def test_a_model_call_that_fails_for_another_reason_proves_nothing(stand: Stand) -> None:
+    fault = Fault(kind=FaultKind.ERROR, path="*/completions", status=402, count=None)
+    stand.sandbox.faults.add(fault)
+    report = selftest(stand, *FREE, *PAID, code=1)
+    assert {"last_used_at", "zero_limit_blocks"} <= having(report, "skipped")
+    assert not report["complete"]
+
+
+# --- no key is left behind -----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", [FaultKind.CUT, FaultKind.TRUNCATE, FaultKind.ERROR])
+def test_a_key_is_deleted_although_its_response_was_lost_and_its_name_changed(
+    stand: Stand, monkeypatch, kind: FaultKind
+) -> None:
+    deviations = stand.sandbox.account.deviations
+    deviations.name_truncated_to, deviations.name_punctuation_replaced = 45, True
+    fault = Fault(kind=kind, method="POST", path=KEYS, effect=True, status=502)
+    after_call(monkeypatch, "create_key", 1, lambda: stand.sandbox.faults.add(fault))
+    of_another_run = add_key(stand, name="rotator-selftest-0123456789abcdef-02-name")
+    report = json.loads(stand.call("selftest", "--yes", "--json").stdout)
+    assert "long_name" in having(report, "skipped")
+    assert (report["complete"], report["leftover_keys"]) == (False, [])
+    assert [key["hash"] for key in remaining(stand)] == [of_another_run]
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_key_that_shows_late_is_deleted_when_it_does(stand: Stand, lost: bool) -> None:
+    stand.sandbox.account.deviations.new_key_read_lag_seconds = 45
+    if lost:
+        stand.sandbox.faults.add(Fault(kind=FaultKind.TRUNCATE, method="POST"))
+    report = selftest(stand, code=1)
+    assert having(report, "fail") == (set() if lost else {"new_key_visible"})
+    assert [key["deleted"] for key in throwaway_keys(stand)] == [True]
+
+
+def test_a_lost_create_is_not_repeated_and_its_key_is_named_if_not_found(stand: Stand) -> None:
+    stand.sandbox.faults.add(Fault(kind=FaultKind.CUT, method="POST"))
+    (leftover,) = selftest(stand, code=1)["leftover_keys"]
+    assert leftover["hash"] is None
+    assert stand.sandbox.calls.count("openrouter", "POST") == 1
+
+
+def test_a_delete_whose_response_was_lost_is_confirmed(stand: Stand, monkeypatch) -> None:
+    fault = Fault(kind=FaultKind.CUT, method="DELETE", effect=True)
+    after_call(monkeypatch, "delete_key", 1, lambda: stand.sandbox.faults.add(fault))
+    assert selftest(stand)["leftover_keys"] == []
+
+
+@pytest.mark.parametrize(("kind", "status"), [(FaultKind.ERROR, 503), (FaultKind.HTML, 404)])
+def test_keys_that_cannot_be_deleted_are_named(stand: Stand, monkeypatch, kind, status) -> None:
+    fault = Fault(kind=kind, method="DELETE", status=status, count=None)
+    after_call(monkeypatch, "delete_key", 1, lambda: stand.sandbox.faults.add(fault))
+    leftovers = selftest(stand, code=3)["leftover_keys"]
+    assert {key["hash"] for key in leftovers} == {key["hash"] for key in remaining(stand)}
+    assert len(leftovers) == 4
+
+
+def test_retries_never_use_up_the_writes_for_the_cleanup(stand: Stand, monkeypatch) -> None:
+    for number in range(4):
+        add_key(stand, creator_user_id=f"user_{number}")
+    update, faults = OpenRouterProbe.update_key, stand.sandbox.faults
+    attempts = iter(range(1, 1000))
+
+    def failing_twice(*args):
+        if next(attempts) % 3:
+            faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", status=503))
+        return update(*args)
+
+    monkeypatch.setattr(OpenRouterProbe, "update_key", failing_twice)
+    report = selftest(stand, code=1)
+    assert any("budget of 30 writes" in check["detail"] for check in report["checks"])
+    assert (having(report, "fail"), remaining(stand)) == (set(), [])
+
+
+def test_an_outage_skips_checks_and_fails_none(stand: Stand, monkeypatch) -> None:
+    fault = Fault(kind=FaultKind.HTML, method="GET", status=403, count=None)
+    after_call(monkeypatch, "create_key", 2, lambda: stand.sandbox.faults.add(fault))
+    report = selftest(stand, code=1)
+    assert (having(report, "fail"), report["complete"], remaining(stand)) == (set(), False, [])
+
+
+@pytest.mark.parametrize(
+    ("number", "method", "call"),
+    [(signal.SIGINT, "create_key", 1), (signal.SIGTERM, "create_key", 4), (signal.SIGINT, "delete_key", 1)],
+)  # fmt: skip
+def test_a_signal_ends_the_test_and_its_keys_are_deleted(stand, monkeypatch, number, method, call):
+    after_call(monkeypatch, method, call, lambda: signal.raise_signal(number))
+    report = selftest(stand, code=1)
+    assert (report["interrupted"], having(report, "fail")) == (True, set())
+    assert "rate_limits" in having(report, "skipped")
+    assert report["keys_created"] == (call if method == "create_key" else 5)
+    assert remaining(stand) == []
+
+
+def test_keys_are_deleted_after_an_unexpected_exception(stand: Stand, monkeypatch) -> None:
+    after_call(monkeypatch, "create_key", 3, lambda: 1 / 0)
+    assert isinstance(stand.call("selftest", "--yes").exception, ZeroDivisionError)
+    assert [key["deleted"] for key in throwaway_keys(stand)] == [True] * 3
+
+
+# --- the command line ----------------------------------------------------------------------------
+
+
+def without_configuration(stand: Stand, *words: str, given: str | None = None):
+    environment = {
+        "ROTATOR_CONFIG": None,
+        "OPENROUTER_MANAGEMENT_KEY": stand.sandbox.management_key,
+    }
+    arguments = ["selftest", "--base-url", stand.sandbox.openrouter_url, *words]
+    with pytest.MonkeyPatch.context() as patch, untouched_logs():
+        # The machine's own configuration must not be found.
+        patch.setattr(management_key, "os", NoFiles)
+        return CliRunner().invoke(root.cli, arguments, given, environment)
+
+
+class NoFiles:
+    environ, R_OK, F_OK = os.environ, os.R_OK, os.F_OK
+    access = staticmethod(lambda path, mode: False)
+
+
+@pytest.mark.parametrize(("terminal", "given", "code"), [(True, "y\n", 0), (True, "\n", 1), (False, "y\n", 2)])  # fmt: skip
+def test_it_says_what_it_will_do_and_asks_first(stand: Stand, monkeypatch, terminal, given, code):
+    monkeypatch.setattr(os, "isatty", lambda number: terminal)
+    result = without_configuration(stand, given=given)
+    assert result.exit_code == code, result.output
+    assert "will create a few keys named rotator-selftest-" in result.stderr
+    assert bool(stand.sandbox.calls.last()) is (code == 0)
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("--free-model", "sandbox/echo"),
+        ("--paid-model", "sandbox/echo:free"),
+        ("--other-workspace-key", f"sk-or-v1-{'1' * 64}"),
+        ("--workspace", "default"),
+        ("--base-url", "http://127.0.0.1:1/api/v1"),
+    ],
+)
+def test_bad_input_is_refused_before_any_call(stand: Stand, words) -> None:
+    result = stand.call("selftest", "--yes", *words)
+    assert result.exit_code == 2
+    assert words[0] in result.stderr
+    assert "1" * 64 not in result.output
+    assert stand.sandbox.calls.last() == []
+
+
+def test_an_invalid_management_key_is_not_a_false_assumption(stand: Stand) -> None:
+    result = stand.call("selftest", "--yes", STAND_MANAGEMENT_KEY="sk-or-mgmt-unknown")
+    assert (result.exit_code, result.stdout, writes(stand)) == (3, "", 0)
+    assert "use a valid management key" in result.stderr
+
+
+def test_another_workspace_can_be_named(stand: Stand) -> None:
+    account = stand.sandbox.account
+    workspace = account.add_workspace("Other", "other")
+    account.delete_workspace(account.default_workspace)
+    assert "--workspace" in stand.call("selftest", "--yes").stderr
+    selftest(stand, "--workspace", workspace)
+    assert {key["workspace_id"] for key in throwaway_keys(stand)} == {workspace}
+
+
+def test_the_configured_proxy_and_authority_are_used_and_vault_is_not_needed(stand: Stand) -> None:
+    stand.sandbox.vault.sealed = True
+    stand.environment["STAND_VAULT_TOKEN"] = None
+    with Tls(stand.sandbox.openrouter_url) as server:
+        port = int(server.host_and_port.rpartition(":")[2])
+        stand.write(openrouter=f"https://{server.host_and_port}/api/v1")
+        with Proxy(("127.0.0.1", port)) as proxy:
+            table = f'[openrouter]\nca_cert = "{CERTIFICATE}"\nproxy = {{ env = "PROXY" }}\n'
+            stand.path.write_text(stand.path.read_text().replace("[openrouter]\n", table))
+            stand.environment["PROXY"] = f"http://me:wrong@{proxy.host_and_port}"
+            assert "the proxy answers 407" in stand.call("selftest", "--yes").stderr
+            stand.environment["PROXY"] = f"http://me:p%40ss@{proxy.host_and_port}"
+            selftest(stand)
+
+
+def test_a_management_key_in_vault_is_read_only_at_the_start(stand: Stand, monkeypatch) -> None:
+    vault = stand.sandbox.vault
+    vault.write("admin/openrouter", {"key": stand.sandbox.management_key})
+    stand.write(management_key='{ vault = "secret/admin/openrouter#key" }')
+    after_call(monkeypatch, "create_key", 1, lambda: setattr(vault, "sealed", True))
+    selftest(stand)
+    result = stand.call("selftest", "--yes")
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "sealed" in result.stderr
+
+
+# --- the documentation ---------------------------------------------------------------------------
+
+
+def test_the_page_lists_every_check() -> None:
+    assert first_column(part("docs/selftest.md", "| id | passes if |")) == set(Check)
+
+
+def documented_commands() -> list[str]:
+    status = part("README.md", "## Status\n", "\n## ")
+    samples = FENCE.findall(status + (ROOT / "docs/selftest.md").read_text())
+    lines = (
+        line.partition("#")[0].strip() for _, sample in samples for line in sample.splitlines()
+    )
+    return list(dict.fromkeys(lines))
+
+
+@pytest.mark.parametrize("line", documented_commands())
+def test_each_documented_command_passes(stand: Stand, monkeypatch, line: str) -> None:
+    monkeypatch.chdir(stand.folder)
+    (stand.folder / "management-key").write_text(stand.sandbox.management_key)
+    values = {
+        "FREE_MODEL": FREE[1],
+        "PAID_MODEL": PAID[1],
+        "HASH": add_key_in_other_workspace(stand),
+    }
+    line = re.sub(r"\$(\w+)", lambda variable: values[variable[1]], line.partition(">")[0])
+    program, command, *words = shlex.split(line)
+    assert (program, command) == ("rotator", "selftest")
+    monkeypatch.setattr(os, "isatty", lambda number: True)
+    result = without_configuration(stand, *words, given="y\n")
+    assert result.exit_code == 0, result.output
