@@ -21,6 +21,7 @@ CONSTANTS = {
     "input of `leaked`": "cli.act.leak_input:MAX_BYTES",
     "different keys in that input": "cli.act.found_key:MAX_KEYS",
     "nested base64 in that input": "cli.act.leak_decoding:MAX_LAYERS",
+    "wait until a disable has propagated": "cli.act.leak_propagation:MAX_WAIT",
     "input of `member import`": "cli.customers.list_input:MAX_BYTES",
     "non-empty lines of an import": "cli.customers.list_input:MAX_LINES",
     "line of an import": "cli.customers.list_input:MAX_LINE_LENGTH",

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
+from rotator.cli.act.found_key import FoundKey
 from rotator.cli.act.leak_stop import Ending
-from rotator.cli.base.acting import replaced, say_what_follows
+from rotator.cli.base.acting import may_be_accepted, replaced, say_what_follows
 from rotator.cli.output import is_terminal, say, warn
 from rotator.core.account.leaked import (
     Leak,
@@ -23,6 +25,7 @@ class KeyVerdict(StrEnum):
     """What became of one candidate."""
 
     REJECTED = "rejected"
+    PROPAGATING = "propagating"
     NOT_STOPPED = "not_stopped"
     UNIDENTIFIED = "unidentified"
     NOT_CHECKED = "not_checked"
@@ -34,14 +37,16 @@ class KeyResult:
     """A candidate that was identified as a key."""
 
     shown: str
-    key_hash: str
+    key: FoundKey
     leak: Leak
     ending: Ending
     incidental: bool = False
 
     @property
     def verdict(self) -> KeyVerdict:
-        return KeyVerdict.REJECTED if self.ending.refused else KeyVerdict.NOT_STOPPED
+        if self.ending.propagation_seconds:
+            return KeyVerdict.PROPAGATING
+        return KeyVerdict.REJECTED if self.ending.stopped else KeyVerdict.NOT_STOPPED
 
     @property
     def code(self) -> int:
@@ -65,13 +70,26 @@ def print_ending(leak: Leak, ending: Ending) -> None:
     for outcome in ending.replaced:
         say(f"{outcome.name}: {replaced(outcome)}")
     say_what_follows(ending.replaced)
-    if ending.refused:
+    if ending.propagation_seconds:
+        say(f"The key is stopped. {may_be_accepted(ending.propagation_seconds)}")
+    elif ending.stopped:
         say("OpenRouter refuses the key now." if leak.works else "There is nothing left to stop.")
     if ending.detail:
         warn(ending.detail)
     if ending.without:
         elsewhere = leak.outside is not None or leak.owner.role is Role.OF_ANOTHER
         warn(replace_later(ending.without, elsewhere=elsewhere))
+
+
+def print_after_wait(result: KeyResult) -> None:
+    """Say how a key is after the wait for its propagation."""
+    ending = result.ending
+    if ending.rejected:
+        say(f"OpenRouter rejects {result.shown} now.")
+    elif ending.propagation_seconds:
+        warn(f"{result.shown} is not rejected yet. {may_be_accepted(ending.propagation_seconds)}")
+    else:
+        warn(f"{result.shown}: {ending.detail}")
 
 
 def print_summary(results: Sequence[Result]) -> None:
@@ -101,8 +119,9 @@ def json_document(results: Sequence[Result], *, single: bool) -> dict[str, Any]:
         worked, refused: whether the key worked before, and whether OpenRouter refuses it now
         replaced, without_key: the targets that have a new key, and those that may have no working
             key now
-        verdict: [what became of the candidate](runbook.md#verdicts): `rejected`, `not_stopped`,
-            `unidentified`, `not_checked` or `no_match`
+        propagation_seconds: for how long OpenRouter may still accept the stopped key
+        verdict: [what became of the candidate](runbook.md#verdicts-of-rotator-leaked): `rejected`,
+            `propagating`, `not_stopped`, `unidentified`, `not_checked` or `no_match`
         other_candidates: the hashes beside keys, and the candidates that were not identified as a
             key. Each has `candidate` (masked), `verdict`, `key` and `detail`; a hash of a known key
             has all the fields of a key
@@ -124,11 +143,12 @@ def _key_fields(result: KeyResult) -> dict[str, Any]:
     leak, ending = result.leak, result.ending
     whose_key = "management" if leak.manages else str(leak.owner.role)
     return {
-        "key": result.key_hash,
+        "key": result.key.hash,
         "role": "other_account" if leak.is_of_another_account else whose_key,
         "target": leak.owner.target,
         "worked": leak.works,
-        "refused": ending.refused,
+        "refused": ending.rejected,
+        "propagation_seconds": math.ceil(ending.propagation_seconds),
         "replaced": [each.name for each in ending.replaced],
         "without_key": list(ending.without),
         "detail": ending.detail or None,

@@ -41,6 +41,9 @@ _PATIENCE = 15.0
 _PAUSES = (0.0, 0.5, 1.0, 2.0)
 """Seconds before each look at whether OpenRouter refuses the key."""
 
+ASSUMED_PROPAGATION = 60
+"""Seconds, if this process did not get OpenRouter's figure. OpenRouter publishes no usual value."""
+
 _PAUSED = frozenset({Reason.SUSPENDED, Reason.ENDED, Reason.OVER_LIMIT})
 
 
@@ -49,24 +52,31 @@ class Ending:
     """How it ended.
 
     Attributes:
-        refused: whether OpenRouter refuses the key now.
+        stopped: whether the key is disabled or deleted, or is rejected anyway.
         detail: what a person should know or do.
         attention: whether somebody has to act.
         replaced: the targets that got a new key.
         without: the targets whose applications may have no working key now.
+        propagation_seconds: for how long OpenRouter may still accept the stopped key.
     """
 
-    refused: bool
+    stopped: bool
     detail: str = ""
     attention: bool = False
     replaced: tuple[Outcome, ...] = ()
     without: tuple[str, ...] = ()
+    propagation_seconds: float = 0.0
+
+    @property
+    def rejected(self) -> bool:
+        """Whether OpenRouter rejects the key now."""
+        return self.stopped and not self.propagation_seconds
 
     @property
     def code(self) -> int:
-        if self.attention or (self.refused and self.without):
+        if self.attention or self.propagation_seconds or (self.stopped and self.without):
             return exits.ATTENTION
-        return exits.DONE if self.refused else exits.FAILURE
+        return exits.DONE if self.stopped else exits.FAILURE
 
 
 class Operator(Protocol):
@@ -85,7 +95,7 @@ def stop_key(reach: Reach, found: FoundKey, leak: Leak, key: IssuedKey, user: Op
     way = way_to_stop(leak)
     match way:
         case Nothing():
-            return Ending(refused=True)
+            return Ending(stopped=True)
         case ByHand():
             return Ending(not leak.works, way.sentence, attention=True)
         case OfAnother():
@@ -100,15 +110,21 @@ def stop_key(reach: Reach, found: FoundKey, leak: Leak, key: IssuedKey, user: Op
     with reach.stopping.listening():
         try:
             ending = _carried_out(reach, found, key, way, user)
-            if ending.refused and (ending.without or not leak.configured):
+            if ending.stopped and (ending.without or not leak.configured):
                 # rotator replaces a deleted key by itself. A disabled one may be what somebody wants.
                 monthly = f"{money(key.credits.monthly)} of it this month"
                 spent = f"deletes it; it had spent {money(key.credits.total)}, {monthly}"
                 note(reach.context, "leaked", leak.owner.target, operator(), spent, key.hash)
                 delete(reach.context, key, leak.owner.target)
-            return ending
+            seconds = remaining_propagation(reach, found) if ending.stopped and leak.works else 0.0
+            return replace(ending, propagation_seconds=seconds)
         except ServiceError as error:
-            return Ending(refused=False, detail=f"It may still work: {error}. {BY_HAND}")
+            return Ending(stopped=False, detail=f"It may still work: {error}. {BY_HAND}")
+
+
+def remaining_propagation(reach: Reach, found: FoundKey) -> float:
+    """Return for how many seconds OpenRouter may still accept a key that this process has stopped."""
+    return reach.context.propagation.remaining(reach.context.clock.monotonic(), [found.hash])
 
 
 def _carried_out(
@@ -120,9 +136,9 @@ def _carried_out(
 ) -> Ending:
     if isinstance(way, Replace | Retire):
         return _through_target(reach, found, key, way, user)
-    ending = _switch_off(reach, found, key, Ending(refused=False, without=way.may_serve))
+    ending = _switch_off(reach, found, key, Ending(stopped=False, without=way.may_serve))
     unsure = isinstance(way, Disable) and way.may_serve and reach.targets
-    if not (ending.refused and unsure):
+    if not (ending.stopped and unsure):
         return ending
     ours = {each.name for each in reach.targets}
     outside = tuple(each for each in ending.without if each not in ours)
@@ -157,21 +173,21 @@ def _through_target(
             f"`rotator status {target.name}` names the path."
         )
     ending = Ending(
-        refused=True,
+        stopped=True,
         detail=outcome.detail if stopped else told,
         attention=left_behind,
         replaced=tuple(each for each in served if each.version is not None),
         without=tuple(each.name for each in failed),
     )
-    if _is_refused(reach, found, _PAUSES if stopped else _PAUSES[:1]):
+    if _is_stopped(reach, found, _PAUSES if stopped else _PAUSES[:1]):
         return ending
     word = "Delete" if ending.without else "Disable"
     question = f"{outcome.detail} {word} the key all the same?"
     if reach.stopping() or not (confirmed or user.confirm(question)):
         told = f"The key was not disabled: {outcome.detail}"
-        return replace(ending, refused=False, detail=told, attention=False, without=())
+        return replace(ending, stopped=False, detail=told, attention=False, without=())
     ending = _switch_off(reach, found, key, ending)
-    if outcome.version is not None or not ending.refused:
+    if outcome.version is not None or not ending.stopped:
         return ending
     return _replace_where_served(reach, found, key, ending, user, tried=target.name)
 
@@ -204,11 +220,26 @@ def _replace_where_served(
 def _switch_off(reach: Reach, found: FoundKey, key: IssuedKey, ending: Ending) -> Ending:
     """Disable the key at OpenRouter, whoever uses it."""
     switch(reach.context, key, off=True, by=operator(), command="leaked")
-    refused = _is_refused(reach, found)
-    return replace(ending, refused=refused, detail=ending.detail if refused else BY_HAND)
+    stopped = _is_stopped(reach, found)
+    return replace(ending, stopped=stopped, detail=ending.detail if stopped else BY_HAND)
 
 
-def _is_refused(reach: Reach, found: FoundKey, pauses: tuple[float, ...] = _PAUSES) -> bool:
+def _is_stopped(reach: Reach, found: FoundKey, pauses: tuple[float, ...] = _PAUSES) -> bool:
+    """Return whether the key is rejected, or will be once the disable has propagated.
+
+    The wait for that comes after all keys are stopped, so that it delays none of them.
+    """
+    context = reach.context
+    if not context.propagation.knows(found.hash):
+        if found.secret is not None and is_rejected(reach, found, pauses[:1]):
+            return True
+        # A daemon may have disabled the key first, or the response with the figure was lost.
+        if cause_of_death(context.issuer.get(found.hash), context.clock.now()) is not None:
+            context.propagation.record(found.hash, ASSUMED_PROPAGATION, context.clock.monotonic())
+    return remaining_propagation(reach, found) > 0 or is_rejected(reach, found, pauses)
+
+
+def is_rejected(reach: Reach, found: FoundKey, pauses: tuple[float, ...] = _PAUSES) -> bool:
     """Ask OpenRouter with the key, if we have it. What was disabled just now may work for another moment."""
     issuer, clock = reach.context.issuer, reach.context.clock
     for pause in pauses:

@@ -107,13 +107,13 @@ class LeakWorkflow:
         shown = found.shown if found.secret is not None else shown
         self._user.introduce(shown, key, leak)
         if incidental and not leak.works:
-            ending = Ending(refused=True)
+            ending = Ending(stopped=True)
         elif incidental and not self._user.confirm_hash():
-            ending = Ending(refused=False, detail=_HASH_ONLY, attention=True)
+            ending = Ending(stopped=False, detail=_HASH_ONLY, attention=True)
         else:
             ending = stop_key(self._reach, found, leak, key, self._user)
         self._handled.add(found.hash)
-        yield KeyResult(shown, found.hash, leak, ending, incidental)
+        yield KeyResult(shown, found, leak, ending, incidental)
 
 
 def _lookup_failed(shown: str, error: ServiceError) -> Unresolved:

@@ -17,12 +17,14 @@ from rotator.cli.act.found_key import (
 )
 from rotator.cli.act.leak_input import discard_late_input, read_input
 from rotator.cli.act.leak_lookup import Reach
+from rotator.cli.act.leak_propagation import await_propagation
 from rotator.cli.act.leak_report import (
     KeyResult,
     KeyVerdict,
     Result,
     Unresolved,
     json_document,
+    print_after_wait,
     print_ending,
     print_summary,
 )
@@ -91,6 +93,9 @@ def leaked(
     replacement can be published, for example without Vault, the leaked key is deleted. Without a
     configuration, a management key in OPENROUTER_MANAGEMENT_KEY or --key-file is enough.
 
+    OpenRouter may accept a disabled key for some more seconds. After all keys are stopped, the
+    command waits for that, for two minutes at most.
+
     Logs contain the hashes of healthy keys. So a hash beside a key needs its own confirmation or
     --include-hashes; --yes is not enough.
 
@@ -131,6 +136,15 @@ def leaked(
                 return result.code
             console.conclude(result, results[-1] if results else None)
             results.append(result)
+        waited = await_propagation(reach, results, console)
+    for before, after in zip(results, waited, strict=True):
+        if (
+            before.verdict is KeyVerdict.PROPAGATING
+            and isinstance(after, KeyResult)
+            and not as_json
+        ):
+            print_after_wait(after)
+    results = waited
     if as_json:
         document(json_document(results, single=single))
     elif len(results) > 1:

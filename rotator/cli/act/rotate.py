@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
+from typing import Any
 
 import click
 
@@ -132,10 +133,15 @@ def rotate(
     elsewhere = {each.name: each for outcome in outcomes for each in outcome.elsewhere}
     outcomes += [each for name, each in elsewhere.items() if name not in named]
     if as_json:
-        document({"targets": [outcome_document(each, **new_key(each)) for each in outcomes]})
+        document({"targets": [_document(outcome) for outcome in outcomes]})
     else:
         say_what_follows(outcomes)
     return code
+
+
+def _document(outcome: Outcome) -> dict[str, Any]:
+    seconds = outcome.propagation_seconds
+    return outcome_document(outcome, **new_key(outcome), propagation_seconds=seconds)
 
 
 def _ask_about_texts(context: Context, targets: Iterable[Target], *, yes: bool) -> None:

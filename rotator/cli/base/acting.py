@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -103,9 +105,26 @@ def command_each(
             outcomes = in_threads(config.daemon.workers, one, targets)
         except UnknownKey as error:
             raise click.UsageError(str(error)) from None
+        outcomes = [_with_propagation(context, outcome) for outcome in outcomes]
+        warn_of_propagation(context)
         if name in _CHANGE_ONLY_THE_LEDGER:
             _notify_daemons(context, outcomes)
         return outcomes, code_of(outcomes, refused=context.gate.refused() is not None)
+
+
+def _with_propagation(context: Context, outcome: Outcome) -> Outcome:
+    seconds = context.propagation.remaining(context.clock.monotonic(), outcome.keys)
+    return replace(outcome, propagation_seconds=math.ceil(seconds))
+
+
+def may_be_accepted(seconds: float) -> str:
+    return f"OpenRouter may accept it for up to {math.ceil(seconds)} more seconds."
+
+
+def warn_of_propagation(context: Context) -> None:
+    """Say for how long keys that this command has disabled may still work."""
+    if seconds := context.propagation.remaining(context.clock.monotonic()):
+        warn(f"a disabled key is not rejected immediately. {may_be_accepted(seconds)}")
 
 
 def _notify_daemons(context: Context, outcomes: Iterable[Outcome]) -> None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 
-from rotator.cli.base.acting import code_of
+from rotator.cli.base.acting import code_of, warn_of_propagation
 from rotator.cli.base.common import (
     Interrupt,
     chosen_list,
@@ -150,6 +150,7 @@ def _suspended(
         for name in off:
             said = _SETTINGS | ({"lock": "yes"} if lock else {})
             record(context, keys_of(groups, name), said, why)
+        warn_of_propagation(context)
     return [_with_list(each, unsaved.get(name)) for each, name in found]
 
 

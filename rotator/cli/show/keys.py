@@ -12,6 +12,7 @@ import click
 
 from rotator.adapters.clock import SystemClock
 from rotator.cli import exits
+from rotator.cli.base.acting import warn_of_propagation
 from rotator.cli.base.common import ask, operator, pass_session, services_for
 from rotator.cli.base.options import csv_option, duration, json_option
 from rotator.cli.output import (
@@ -325,6 +326,7 @@ def _switch(session: Session, prefix: str, *, off: bool, yes: bool = False) -> N
         switch(context, row.key, off=off, by=operator())
     back = f" (`rotator keys enable {short(row.key.hash)}` enables it again)" if off else ""
     say(f"{name} is {word}d{back}")
+    warn_of_propagation(context)
 
 
 def _chosen(rows: Iterable[Row], prefix: str) -> Row:

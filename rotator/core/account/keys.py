@@ -7,7 +7,7 @@ Money is in US dollars, instants are aware and in UTC.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
 from rotator.core.reasons import Reason
@@ -127,6 +127,7 @@ class IssuedKey:
         creator_user_id: the member it belongs to, or None.
         external_user: the partner's customer it is for, or None.
         label: its beginning and end, with a mask between them, or "".
+        propagation_seconds: in the response to a disable, for how long the key may still be accepted.
     """
 
     hash: str
@@ -148,6 +149,7 @@ class IssuedKey:
     creator_user_id: str | None = None
     external_user: str | None = None
     label: str = ""
+    propagation_seconds: float | None = field(default=None, compare=False)
 
     @property
     def has_nothing_left(self) -> bool:

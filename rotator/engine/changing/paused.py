@@ -20,6 +20,7 @@ from rotator.engine.observing.account import list_account
 from rotator.engine.observing.observe import held_outside
 from rotator.engine.observing.others import look_at_others
 from rotator.engine.records.audit import audited
+from rotator.engine.records.propagation import note_propagation
 from rotator.errors import CheckAndSetConflict
 from rotator.events import KeyDisable, Phase, SecretWithdraw
 from rotator.patience import EMERGENCY
@@ -45,10 +46,9 @@ def switch_off(attempt: Attempt, change: SwitchOff) -> None:
     obtain_place(attempt)
     attempt.take_claim(change.claim)
     give_way(attempt, ClaimKind.ROLLBACK)
-    attempt.do(
-        attempt.intent(KeyDisable, "disable", key_hash=key),
-        lambda: attempt.context.issuer.set_disabled(key, disabled=True),
-    )
+    intent = attempt.intent(KeyDisable, "disable", key_hash=key)
+    disabled = attempt.do(intent, lambda: attempt.context.issuer.set_disabled(key, disabled=True))
+    note_propagation(attempt.context, intent, disabled.propagation_seconds)
     attempt.write(edits.KeyDisabled(key, attempt.late_now()))
 
 
@@ -86,7 +86,8 @@ def switch_off_by_name(context: Context, target: Target, off: set[str]) -> bool:
             )
             context.gate.obtain(Rank.URGENT)
             off.add(key.hash)
-            audited(context, event, partial(context.issuer.set_disabled, key.hash, disabled=True))
+            disable = partial(context.issuer.set_disabled, key.hash, disabled=True)
+            note_propagation(context, event, audited(context, event, disable).propagation_seconds)
     return found
 
 

@@ -28,6 +28,7 @@ from rotator.engine.context import log
 from rotator.engine.observing.observe import held_outside, holds, look, secret_of
 from rotator.engine.observing.others import hear_again, hear_other_ledgers, look_at_others
 from rotator.engine.records.audit import audited
+from rotator.engine.records.propagation import note_propagation
 from rotator.errors import ServiceError, Transient
 from rotator.events import KeyDelete, KeyDisable, KeyEnable
 from rotator.patience import EMERGENCY
@@ -50,11 +51,13 @@ def disable(attempt: Attempt, change: Disable) -> None:
     """
     entry = _begin(attempt, change)
     read_at = _assert_unserved(attempt, change, entry)
-    attempt.do(
-        attempt.intent(KeyDisable, "disable", key_hash=entry.hash),
+    intent = attempt.intent(KeyDisable, "disable", key_hash=entry.hash)
+    disabled = attempt.do(
+        intent,
         lambda: attempt.context.issuer.set_disabled(entry.hash, disabled=True),
         guard=lambda: _assert_still_fresh(attempt, read_at),
     )
+    note_propagation(attempt.context, intent, disabled.propagation_seconds)
     read = attempt.context.secrets.read(change.secret.path)
     if _serves(change.secret, entry, read) or _served_where_configured(
         attempt, change, entry, read

@@ -50,6 +50,7 @@ class Outcome:
         elsewhere: how the leaked key was replaced in other targets that served it, too.
         until: how long the former key stays on at least; of an old key or a customer's that is off, when it
             is deleted.
+        propagation_seconds: for how long OpenRouter may still accept the keys in `keys`.
     """
 
     name: str
@@ -62,6 +63,7 @@ class Outcome:
     keys: tuple[str, ...] = ()
     elsewhere: tuple[Outcome, ...] = ()
     until: datetime | None = None
+    propagation_seconds: int = 0
 
 
 def may_work(why: str) -> str:

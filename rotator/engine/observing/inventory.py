@@ -13,6 +13,7 @@ from rotator.engine.context import Context, log
 from rotator.engine.gate import Rank
 from rotator.engine.observing.observe import look_at
 from rotator.engine.records.audit import append, audited
+from rotator.engine.records.propagation import note_propagation
 from rotator.errors import ServiceError
 from rotator.events import KeyDelete, KeyDisable, KeyEnable, OperatorCommand, Phase, Result
 from rotator.patience import EMERGENCY
@@ -84,7 +85,8 @@ def delete(context: Context, key: IssuedKey, target: str | None) -> None:
     intent = KeyDelete(
         phase=Phase.INTENT, op=f"{context.draw()}/delete", key_hash=key.hash, target=target
     )
-    audited(context, intent, lambda: context.issuer.delete(key.hash))
+    seconds = audited(context, intent, lambda: context.issuer.delete(key.hash))
+    note_propagation(context, intent, seconds)
 
 
 def switch(
@@ -118,4 +120,7 @@ def switch(
     )
     context.gate.obtain(Rank.URGENT)
     change: Callable[[], IssuedKey] = lambda: context.issuer.set_disabled(key.hash, disabled=off)  # noqa: E731
-    audited(context, event(phase=Phase.INTENT, op=f"{op}/{word}", key_hash=key.hash), change)
+    intent = event(phase=Phase.INTENT, op=f"{op}/{word}", key_hash=key.hash)
+    changed = audited(context, intent, change)
+    if off:
+        note_propagation(context, intent, changed.propagation_seconds)

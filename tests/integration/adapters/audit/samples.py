@@ -24,6 +24,7 @@ from rotator.events import (
     KeyDisable,
     KeyEnable,
     KeyLimitSet,
+    KeyPropagation,
     KeyVerify,
     LedgerChange,
     MembersChange,
@@ -135,6 +136,14 @@ SAMPLES: tuple[Event, ...] = (
         phase=Phase.INTENT, op="40ce/detach", key_hash=OLD, of="provider_key", id="550e8400", **_WHO
     ),
     KeyDelete(phase=Phase.INTENT, op="e7f3/delete", key_hash=OLD, **_WHO),
+    KeyPropagation(
+        phase=Phase.OUTCOME,
+        op="e7f3/delete-propagation",
+        key_hash=OLD,
+        result=Result.FOUND,
+        propagation_seconds=30.0,
+        **_WHO,
+    ),
     SecretPublish(
         phase=Phase.INTENT,
         op="7c1e/publish",
