@@ -87,9 +87,7 @@ def _is_news(context: Context, snapshot: Snapshot, account: Account, now: dateti
     served = snapshot.ledger.served
     is_there = served is None or served.hash in seen.listing.keys
     same = (seen.listing.keys, words) == (before, snapshot.words)
-    same &= (limit_is_spent(seen) is None) is (
-        limit_is_spent(snapshot) is None
-    )  # else it begins anew
+    same &= limit_is_spent(seen) == limit_is_spent(snapshot)  # else the limit has reset
     if is_there and same and context.identity == snapshot.identity:
         return False
     gone = {
