@@ -101,8 +101,8 @@ def json_document(results: Sequence[Result], *, single: bool) -> dict[str, Any]:
         worked, refused: whether the key worked before, and whether OpenRouter refuses it now
         replaced, without_key: the targets that have a new key, and those that may have no working
             key now
-        verdict: [what became of the candidate](runbook.md#verdicts): `rejected`, `not_stopped`,
-            `unidentified`, `not_checked` or `no_match`
+        verdict: [what became of the candidate](runbook.md#verdicts-of-rotator-leaked): `rejected`,
+            `not_stopped`, `unidentified`, `not_checked` or `no_match`
         other_candidates: the hashes beside keys, and the candidates that were not identified as a
             key. Each has `candidate` (masked), `verdict`, `key` and `detail`; a hash of a known key
             has all the fields of a key

@@ -88,6 +88,9 @@ def test_a_limit_that_is_found_is_only_a_comment_and_never_a_remainder(
         )
     )
     config = parse(text.encode(), Path("config.toml"))
+    if members and key.limit_reset is not None:  # else new customers would have no limit
+        assert (config.groups[0].key.limit, f"\nkey = {{ {suggestion} }}\n" in text) == (10.0, True)
+        return
     assert [table.key.limit for table in config.groups or config.targets] == [None]
     assert f"\n# key = {{ {suggestion} }}\n" in text
     assert "overrides the console and survives rotations" in " ".join(text.replace("#", "").split())

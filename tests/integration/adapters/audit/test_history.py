@@ -207,7 +207,7 @@ def test_what_needs_a_person_is_told_once_by_its_meaning() -> None:
         detail="A long sentence with what to type.",
     )
     (entry,) = told(need, replace(need, op="e2/attention"))
-    meaning = "An old key is still used after the policy's deadline."
+    meaning = "An old key is still used, or may be, after the policy's deadline."
     assert entry.sentence == meaning
     assert entry.times == 2
 
