@@ -24,6 +24,10 @@ class Patience:
         """Return the seconds that one attempt may take: a moment at least, since it may go well."""
         return min(most, max(_MOMENT, self.left))
 
+    def refill(self) -> None:
+        """Give the next emergency of the same command the whole time again."""
+        self.left = max(self.left, EMERGENCY)
+
     @contextmanager
     def waiting(self, *, in_vain: bool = False) -> Iterator[None]:
         """Count the time inside the block; with `in_vain`, only if it ends with an error.

@@ -14,10 +14,10 @@ from typing import Any, NoReturn
 
 MASK = "***"
 
-_KEY = re.compile(r"sk-or-[a-z0-9]{1,8}-[0-9a-f]{64}(?![0-9A-Za-z])", re.ASCII)
+WHOLE_KEY = re.compile(r"sk-or-[a-z0-9]{1,8}-[0-9a-f]{64}(?![0-9A-Za-z])", re.ASCII)
 """How OpenRouter's keys look today."""
 
-_LIKE_A_KEY = re.compile(r"(?<![A-Za-z0-9])sk-or-[A-Za-z0-9._~+/-]{6,}=*", re.ASCII)
+BEARER_TOKEN = re.compile(r"(?<![A-Za-z0-9])sk-or-[A-Za-z0-9._~+/-]{6,}=*", re.ASCII)
 """How they may look one day: OpenRouter promises no form, but each is a bearer token (RFC 6750)."""
 
 
@@ -64,7 +64,7 @@ class Secret(_Guarded):
 
     def keys(self) -> tuple[Secret, ...]:
         """Return the different keys of OpenRouter in this text, whatever stands around them."""
-        found = _KEY.findall(self._value) or _LIKE_A_KEY.findall(self._value)
+        found = WHOLE_KEY.findall(self._value) or BEARER_TOKEN.findall(self._value)
         return tuple(map(Secret, dict.fromkeys(found)))
 
     def key(self) -> Secret:

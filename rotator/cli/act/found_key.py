@@ -9,14 +9,12 @@ from dataclasses import dataclass
 import click
 
 from rotator.cli.act.leak_decoding import base64_layers, compression_of, plain_text
-from rotator.secret import Secret
+from rotator.secret import BEARER_TOKEN, WHOLE_KEY, Secret
 
 MAX_KEYS = 20_000
 """Each key costs several requests to OpenRouter."""
 
 _PREFIX = "sk-or-v1-"
-
-_WHOLE = re.compile(r"sk-or-[a-z0-9]{1,8}-[0-9a-f]{64}(?![0-9A-Za-z])")
 
 _REJOINED = re.compile(rb"sk-or-v1-[0-9a-f]{64}")
 _LINE_DECORATION = b" \t\r\n\f\v\"'`\\>|#+="
@@ -26,7 +24,7 @@ _MASKED = re.compile(r"(sk-or-[a-z0-9]{1,8}-[0-9a-f]{3,}) ?[.*…•xX]+ ?([0-9a
 """A key whose middle is masked, as in OpenRouter's console and in the reports of scanners."""
 
 _OTHER = re.compile(
-    r"sk-or-v1-[0-9a-f]*\*{3,}[0-9a-f]*|(?<![A-Za-z0-9])sk-or-[A-Za-z0-9._~+/-]{6,}=*|sk-or-v1-[0-9a-f]{3,}"
+    rf"sk-or-v1-[0-9a-f]*\*{{3,}}[0-9a-f]*|{BEARER_TOKEN.pattern}|sk-or-v1-[0-9a-f]{{3,}}"
 )
 """A truncated key, or a key in a future format: OpenRouter only guarantees a bearer token."""
 
@@ -136,7 +134,7 @@ def find_candidates(data: bytes) -> Candidates:
     layers = (text, *base64_layers(text))
     keys, masked = _keys_in(layers)
     named = {key.hash for key in keys}
-    remainder = _MASKED.sub(" ", _WHOLE.sub(" ", text.decode())).lower()
+    remainder = _MASKED.sub(" ", WHOLE_KEY.sub(" ", text.decode())).lower()
     digits = (HexDigits(Secret(match)) for match in dict.fromkeys(_HASH.findall(remainder)))
     hashes = tuple(
         candidate
@@ -156,8 +154,8 @@ def find_candidates(data: bytes) -> Candidates:
 def _keys_in(layers: tuple[bytes, ...]) -> tuple[list[FoundKey], list[MaskedKey]]:
     """Return the keys in some texts, without truncated or masked copies of the whole ones."""
     text = b"\0".join(layers).decode()
-    whole = dict.fromkeys(_WHOLE.findall(text), "")
-    text = _WHOLE.sub("\0", text)
+    whole = dict.fromkeys(WHOLE_KEY.findall(text), "")
+    text = WHOLE_KEY.sub("\0", text)
     # A rejoined key is a guess: if OpenRouter does not know it, the real key may still work.
     for match in _REJOINED.findall(text.encode().translate(None, _LINE_DECORATION).lower()):
         whole.setdefault(match.decode(), _TRUNCATED)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
@@ -63,10 +64,23 @@ class LeakWorkflow:
 
     def results(self) -> Iterator[Result]:
         """Yield one result for each key or other candidate. Reported keys go first: they are urgent."""
-        for candidate in self._candidates.reported:
+        candidates = self._with_prefixless_keys_first()
+        for candidate in candidates.reported:
             yield from self._attempt(candidate, incidental=False)
-        for digits in self._candidates.incidental:
+        for digits in candidates.incidental:
             yield from self._attempt(digits, incidental=True)
+
+    def _with_prefixless_keys_first(self) -> Candidates:
+        """If an input of only hex strings has a key without its prefix, the others are hashes beside a key."""
+        reported = self._candidates.reported
+        digits = [candidate for candidate in reported if isinstance(candidate, HexDigits)]
+        keys: list[HexDigits] = []
+        if len(digits) > 1:
+            with suppress(ServiceError):  # the lookup of each candidate reports the failure
+                keys = [text for text in digits if (key := self._lookup.match(text)) and key.secret]
+        if not keys:
+            return self._candidates
+        return Candidates(tuple(keys), tuple(text for text in digits if text not in keys))
 
     def _attempt(self, candidate: Candidate, *, incidental: bool) -> Iterator[Result]:
         shown = candidate.shown
@@ -113,6 +127,8 @@ class LeakWorkflow:
         else:
             ending = stop_key(self._reach, found, leak, key, self._user)
         self._handled.add(found.hash)
+        if ending.replaced:  # Vault responds, so it is worth waiting for again
+            self._reach.context.patience.refill()
         yield KeyResult(shown, found.hash, leak, ending, incidental)
 
 

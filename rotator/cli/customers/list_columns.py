@@ -32,7 +32,8 @@ _LIMIT = (
     r"\w*budget\w*|\w*limit(?:s|e|es)?|caps?|quotas?|allowances?|allocation|ceiling|credits?|prepaid"
     "|funds|top ?up|kontingent|guthaben|obergrenze|presupuesto|cuota|plafond|orcamento"
 )
-_AMOUNT = "max|maximum|spend|spending|amount|balance|money|usd|dollars?|eur|euros?|[$€£]|betrag"
+_MONEY = "spend|spending|amount|balance|money|usd|dollars?|eur|euros?|[$€£]|betrag"
+_AMOUNT = f"max|maximum|{_MONEY}"
 _REPORTED = "total|spent|used|paid|due|price|fee|revenue|invoiced?|points|score|grade|seats"
 """Beside a word of `_AMOUNT`, these mean a figure that restricts nothing, as in ``Total Spend``."""
 
@@ -145,9 +146,19 @@ class _Concern:
 
 def _concern(words: str, cells: Collection[str], present: Collection[str]) -> _Concern | None:
     """Return what an unknown column seems to restrict, or None for a harmless column."""
-    if re.search(_DESCRIPTIVE, words):
+    if re.search(_DESCRIPTIVE, words) and not _is_setting_anyway(words, cells):
         return None
     return _access_concern(words, cells, present) or _money_concern(words, cells, present)
+
+
+def _is_setting_anyway(words: str, cells: Collection[str]) -> bool:
+    """Return whether a descriptive title is outweighed, as in ``marketing budget`` with only numbers."""
+    if _has(words, "old|previous|former|last|id|code|mfa|2 fa|sso|newsletter"):
+        return False
+    if _has(words, "status|state"):
+        return any(is_stopped_status(cell) for cell in cells)
+    are_numbers = all(re.fullmatch(r"[\d.,$ ]+", cell) for cell in cells)
+    return are_numbers and _has(words, r"\w*budget|limit|quota|ttl|expires?")
 
 
 def _access_concern(
@@ -182,9 +193,10 @@ def _money_concern(words: str, cells: Collection[str], present: Collection[str])
         return None if is_dollars else _Concern("a currency", None, "Convert limits to US dollars")
     if _has(words, "tier") and "plan" not in present:
         return _Concern("a plan", "plan", "it holds the names of the group's plans")
+    is_maximum = _has(words, "max|maximum") and _has(words, _MONEY)
     has_numbers = any(re.search(r"\d", cell) for cell in cells)
     if (_has(words, _LIMIT) and (has_numbers or "limit" not in present)) or (
-        _has(words, _AMOUNT) and has_numbers and not _has(words, _REPORTED)
+        _has(words, _AMOUNT) and has_numbers and (is_maximum or not _has(words, _REPORTED))
     ):
         condition = "it holds US dollars for the period of limit_reset or of the group"
         return _Concern("a spending limit", "limit", condition)

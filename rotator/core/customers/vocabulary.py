@@ -10,7 +10,7 @@ import unicodedata
 
 STOPPED = (
     "disabled?|deactivated?|inactive|blocked|suspend(?:ed)?|banned|locked|revoked?|cancel(?:l?ed)?"
-    "|terminated|ended|expired|deleted|removed|archived|paused|frozen|closed|denied|stopped|on hold"
+    "|terminated|ended|expired|deleted|removed|archived|paused|frozen|closed|denied|stopped|on hold|suspension"
     "|gesperrt|deaktiviert|inaktiv|gekundigt|bloqueado|inactivo|bloque|inactif|desactive"
 )
 """Pattern of words that say that a customer has no access."""
@@ -21,6 +21,7 @@ ALLOWED = "enabled?|active|activated|allowed|access|aktiv|activo|actif|attivo|ac
 EXPIRY = (
     "expires?|expiry|expiration|(?:valid |active |access )?until|valid (?:to|through|thru)|ends"
     "|(?:trial|access) ends?|end (?:date|at|on)|ttl|ablauf(?:datum)?|gultig bis"
+    "|(?:termination|cancell?ation|deactivation|suspension) (?:date|at|on)"
 )
 """Pattern of names for the time at which access ends."""
 

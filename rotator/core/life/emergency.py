@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from rotator.core.life.served import has_moved
 from rotator.core.memory.ledger import Ledger, Removal
+from rotator.core.reasons import EMERGENCIES
 from rotator.core.seen.snapshot import Snapshot
 
 
@@ -30,10 +31,22 @@ def replaced_key(ledger: Ledger, recorded: str | None) -> str | None:
     return replaced[0] if replaced and recorded not in replaced else recorded
 
 
+def serves_own_replacement(snapshot: Snapshot) -> bool:
+    """Return whether this process published a replacement in an emergency, but could not record it."""
+    claim, value = snapshot.claim, snapshot.secret.value
+    if claim is None or value is None or value.sha256 is None:
+        return False
+    is_own = claim.holder == snapshot.identity.holder and claim.reason in EMERGENCIES
+    is_newer = snapshot.secret.version > claim.base_version
+    return is_own and is_newer and not snapshot.ledger.knows(value.sha256)
+
+
 def keys_not_disabled(snapshot: Snapshot) -> tuple[str, ...]:
-    """Return the hashes of the target's keys that rotator has not disabled, the served key first."""
+    """Return the hashes of the target's keys that may have leaked and are not disabled, the served key first."""
     ledger, value = snapshot.stored.ledger, snapshot.secret.value
     hashes = [value.sha256] if value is not None and value.sha256 is not None else []
+    if serves_own_replacement(snapshot):
+        hashes = []
     if ledger is None:
         return tuple(hashes)
     if ledger.foreign is not None and not has_moved(snapshot):

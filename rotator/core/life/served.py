@@ -125,6 +125,9 @@ def follow_value(snapshot: Snapshot) -> Plan | None:
         return Plan(Reason.VALUE_MOVED, needs=(NeedVersions(between),))
     value = snapshot.secret.value
     if value is None or value.sha256 is None:
+        recorded = ledger.served.secret_version if ledger.served is not None else 0
+        if 0 < recorded < snapshot.secret.version and recorded not in snapshot.versions:
+            return Plan(Reason.VALUE_MOVED, needs=(NeedVersions((recorded,)),))
         return _seen(snapshot, None, Reason.WITHDRAWN)
     if ledger.served is not None and value.sha256 == ledger.served.value_sha256:
         same = replace(
@@ -215,6 +218,21 @@ def _quarantine_is_exhausted(snapshot: Snapshot, entry: RetiringKey) -> bool:
     return entry.since - entry.disabled_at > durations(snapshot).quarantine
 
 
+def _history_was_deleted(snapshot: Snapshot) -> bool:
+    """Return whether the secret was deleted with all its versions, given that its field is empty.
+
+    Another target of the same secret may have recreated it already. Then the version that held the
+    served key does not exist, or does not hold that key.
+    """
+    secret, served = snapshot.secret, snapshot.ledger.served
+    if served is None or secret.version == 0:
+        return secret.version == 0
+    if secret.version == served.secret_version:
+        return secret.created_time != served.secret_created_time
+    digest = snapshot.versions.get(served.secret_version)
+    return secret.version < served.secret_version or digest not in (None, served.value_sha256)
+
+
 def _seen(
     snapshot: Snapshot, served: ServedKey | None, why: Reason, nonce: str | None = None
 ) -> Plan:
@@ -224,7 +242,15 @@ def _seen(
     fresh, vacant = _fresh_grace(snapshot), snapshot.secret.version if removed else None
     lost = limit_lost_by(snapshot, served) if served is not None else None
     edit = edits.FollowValue(
-        served, None, why, snapshot.late_now, fresh, nonce=nonce, vacant=vacant, lost_limit=lost
+        served,
+        None,
+        why,
+        snapshot.late_now,
+        fresh,
+        nonce=nonce,
+        vacant=vacant,
+        recreated=removed and _history_was_deleted(snapshot),
+        lost_limit=lost,
     )
     found = (Finding(why, "To change one field, use `vault kv patch`."),) if removed else ()
     return Plan(why, Record(edit), findings=found)

@@ -412,6 +412,7 @@ class FollowValue:
         hold: set if that happened twice within one period.
         nonce: from the served key's marker; it is not abandoned any longer.
         vacant: the secret's version, if the field is empty in it; 0 if the secret has no versions.
+        recreated: whether the secret was deleted with all its versions, and has no key since.
         lost_limit: the limit that the previous key had and the served key lacks, or None.
     """
 
@@ -426,6 +427,7 @@ class FollowValue:
     hold: Hold | None = None
     nonce: str | None = None
     vacant: int | None = None
+    recreated: bool = False
     lost_limit: LostLimit | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
@@ -442,7 +444,7 @@ class FollowValue:
                 if entry.never_served:
                     afresh = replace(afresh, **_SERVED_AFTER_ALL)
                 ledger = ledger.with_entry(afresh)
-        if self.vacant == 0:
+        if self.recreated:
             # Marked before the secret is recreated, so that no crash after the publish can lose it.
             for entry in ledger.retiring:
                 if entry.why is Reason.WITHDRAWN and _is_waiting(entry):

@@ -8,7 +8,12 @@ from dataclasses import replace
 from math import inf
 
 from rotator.core.account.leaked import UNHEARD, replace_outside, stop_anyway
-from rotator.core.life.emergency import keys_not_disabled, ledger_is_stale, replaced_key
+from rotator.core.life.emergency import (
+    keys_not_disabled,
+    ledger_is_stale,
+    replaced_key,
+    serves_own_replacement,
+)
 from rotator.core.memory import edits
 from rotator.core.memory.ledger import Ledger, Removal, RetiringKey
 from rotator.core.reasons import Reason
@@ -88,11 +93,15 @@ class Rotation(Passes):
             advice = stop_anyway(tuple(dict.fromkeys(shared)))
             return replace(outcome, detail=f"{cause}. {advice}") if shared else outcome
         keys: tuple[str, ...] = ()
+        why = "because it has no replacement"
         with suppress(ServiceError):  # the advice then asks for the key itself
-            keys = keys_not_disabled(look_at(self._context, self._target).snapshot)
+            snapshot = look_at(self._context, self._target).snapshot
+            keys = keys_not_disabled(snapshot)
+            if serves_own_replacement(snapshot):
+                why = "although Vault serves a replacement"
             if not keys:
                 return outcome
-        first = "the leaked key was not disabled and may still work, because it has no replacement"
+        first = f"the leaked key was not disabled and may still work, {why}"
         return replace(outcome, detail=f"{first}: {cause}. {stop_anyway(keys)}")
 
     def stop_leak(self, key: str) -> Outcome:

@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import islice
 
 from rotator.core.account.discovery import FirstTarget, Place
 from rotator.core.account.keys import IssuedKey
 from rotator.core.customers.group import MEMBER
+from rotator.core.customers.member import Member
 from rotator.core.customers.roster import decode_roster
+from rotator.core.target import SecretRef
 from rotator.engine.context import documents_in, ledger_name
 from rotator.engine.observing.observe import ledger_seen
 from rotator.ports import LedgerStore, SecretVersion
 
 _ADD = "its customers continue as they are; add the plans, `max_limit` and what else it had"
+
+_SAMPLE = 5
+"""How many customers' keys are compared to find the limit of their group."""
 
 
 def places_in(path: str, found: SecretVersion, hashes: Collection[str]) -> Iterator[Place]:
@@ -48,15 +55,29 @@ def groups_in(ledgers: LedgerStore, keys: Mapping[str, IssuedKey]) -> Iterable[F
             found[group] = replace(found[group], members=(*found[group].members, path))
             continue
         members = decode_roster(ledgers.read(document).document or {}).members
-        own = {name: bool(it.plan or it.limit or it.raised) for name, it in members.items()}
-        for name in sorted(members, key=own.__getitem__):
-            ledger = ledger_seen(ledgers.read(ledger_name(f"{group}/{name}"))).ledger
-            if ledger is not None and ledger.served is not None and ledger.served.hash in keys:
-                before, _, after = f"{ledger.secret.path}/".rpartition(f"/{name}/")
-                secret = f"{before}/{MEMBER}/{after}".strip("/")
-                key = keys[ledger.served.hash]
-                found[group] = FirstTarget(
-                    group, secret, ledger.secret.field, (_ADD,), key.limit is None, (path,), key
-                )
-                break
+        served = list(islice(_served_keys(ledgers, keys, group, members), _SAMPLE))
+        if served:
+            # One customer's key may have an emergency limit from the console.
+            limits = Counter((key.limit, key.limit_reset) for _, key in served)
+            secret, key = max(served, key=lambda pair: limits[pair[1].limit, pair[1].limit_reset])
+            found[group] = FirstTarget(
+                group, secret.path, secret.field, (_ADD,), key.limit is None, (path,), key
+            )
     return found.values()
+
+
+def _served_keys(
+    ledgers: LedgerStore, keys: Mapping[str, IssuedKey], group: str, members: Mapping[str, Member]
+) -> Iterator[tuple[SecretRef, IssuedKey]]:
+    """Yield the group's secret pattern and the key of customers with the group's limit, or else of one other."""
+    has_own = {name: bool(it.plan or it.limit or it.raised) for name, it in members.items()}
+    found_any = False
+    for name in sorted(members, key=has_own.__getitem__):
+        if has_own[name] and found_any:
+            return
+        ledger = ledger_seen(ledgers.read(ledger_name(f"{group}/{name}"))).ledger
+        if ledger is not None and ledger.served is not None and ledger.served.hash in keys:
+            before, _, after = f"{ledger.secret.path}/".rpartition(f"/{name}/")
+            pattern = f"{before}/{MEMBER}/{after}".strip("/")
+            found_any = True
+            yield SecretRef(pattern, ledger.secret.field), keys[ledger.served.hash]

@@ -59,7 +59,9 @@ def find_owners(
             served[value.sha256] = Owner(Role.SERVED, target.name)
         if ledger is not None and ledger.served is not None:
             # The secret decides: the ledger lags after a crash or an out-of-band write.
-            if ledger.secret == target.secret and ledger_is_stale(snapshot):
+            # A field with several keys may still have the served one among them.
+            has_several = value is not None and value.several
+            if ledger.secret == target.secret and ledger_is_stale(snapshot) and not has_several:
                 old[ledger.served.hash] = Owner(Role.OLD, target.name)
             else:
                 served[ledger.served.hash] = Owner(Role.SERVED, target.name)

@@ -104,3 +104,19 @@ def test_the_command_that_a_failed_emergency_rotation_names_stops_the_key(stand:
     (hashes,) = re.findall(r"`echo ([0-9a-f ]+) \| rotator leaked --yes`", result.stderr)
     assert leaked(stand, hashes, "--yes").returncode == 3
     assert not works(stand, key)
+
+
+def test_a_hash_beside_a_key_without_its_prefix_is_not_stopped_by_yes_alone(stand):
+    key, healthy = two_served_keys(stand)
+    ran = leaked(stand, f"token={key[-64:]}\nrequest by {hashed(healthy)} ok\n", "--yes")
+    assert (ran.returncode, "--include-hashes" in ran.stderr) == (3, True)
+    assert [works(stand, key), works(stand, healthy)] == [False, True]
+
+
+def test_a_key_beside_another_in_the_field_still_counts_as_served(stand):
+    stand.call("run", "--once")
+    key = stand.value()
+    stand.put(f"{key},{stand.make_key()}")
+    ran = leaked(stand, key, "--yes", "--json")
+    report = json.loads(ran.stdout)
+    assert (ran.returncode, report["role"], report["without_key"]) == (3, "served", ["billing-api"])

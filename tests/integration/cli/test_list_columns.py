@@ -13,11 +13,13 @@ from tests.integration.cli.test_customer_list import mistakes
     [
         *((title, "5", "=limit") for title in (
             "budget", "Total Budget", "maxBudget", "maxbudget", "Spending cap", "QUOTA", "Credits", "USD",
-            "Max. spend ($)", "Allowance", "amount", "Guthaben", "Orçamento",
+            "Max. spend ($)", "Allowance", "amount", "Guthaben", "Orçamento", "marketing_budget",
+            "max_total_spend", "max_usd_total", "card_limit",
         )),
         ("budget", "five euros", "=limit"),
         *((title, "TRUE", "=suspended") for title in (
             "target_disabled", "Blocked?", "isBanned", "inactive", "not active", "Cancelled", "gesperrt",
+            "suspension",
         )),
         ("disabled", "false", "=suspended"),
         *((title, "no", "=active") for title in ("enabled", "is_active", "API access", "not blocked")),
@@ -27,6 +29,9 @@ from tests.integration.cli.test_customer_list import mistakes
         ("Status", "cancelled", "suspended or ended in the column state"),
         ("Status", "enrolled", "suspended or ended in the column state"),
         ("Subscription", "Paused", "suspended or ended in the column state"),
+        ("status_name", "suspended", "suspended or ended in the column state"),
+        *((title, "24", "active until") for title in ("expires_in_hours", "ttl_hours")),
+        *((f"{word}_date", "2027-01-31", "active until") for word in ("termination", "cancellation", "deactivation")),
         ("deleted_at", "2026-01-31", "suspended or ended in the column state"),
         ("period", "Daily", "=limit_reset"),
         ("Tier", "pro", "=plan"),

@@ -81,6 +81,19 @@ def test_customers_whose_table_is_missing_are_named(newcomer: Newcomer) -> None:
         assert "No [[group]] of this file is for clients/acme, clients/beta" in told.output
 
 
+def test_one_customers_console_limit_does_not_become_the_limit_of_a_recovered_group(newcomer):
+    account, bearer = newcomer.sandbox.account, f"Bearer {newcomer.sandbox.management_key}"
+    newcomer.sandbox.vault.write(
+        "clients", {"acme": {}, "beta": {"plan": "pro"}, "gamma": {}, "delta": {}}
+    )
+    newcomer.rotator("run", "--once")
+    (key,) = (key for key in account.all_keys() if "/clients/acme/" in key["name"])
+    account.update_key(bearer, key["hash"], {"limit": 0.5})
+    newcomer.file.unlink()
+    assert newcomer.call().exit_code == 0
+    assert load(newcomer.file).groups[0].key.limit == 5.0
+
+
 def test_a_recovered_group_with_a_lifetime_limit_gets_a_comment_and_a_warning(newcomer):
     bearer = f"Bearer {newcomer.sandbox.management_key}"
     for key in newcomer.sandbox.account.all_keys():

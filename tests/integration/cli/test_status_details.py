@@ -7,6 +7,8 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
+import pytest
+
 from rotator.cli.show.target import _lines
 from rotator.core.life.plan import plan
 from rotator.core.life.view import view
@@ -169,3 +171,20 @@ def test_a_rotation_that_is_early_for_spreading_is_not_explained_by_the_age_of_t
     slot, _ = explanation(NOW)
     assert "fixed slot" in explanation(slot - 2 * DAY)[1]
     assert "replaces keys at this age" in explanation(slot + timedelta(seconds=5))[1]
+
+
+@pytest.mark.parametrize("rewrites", [0, 3, 9])
+def test_every_target_of_a_recreated_secret_needs_attention(stand, rewrites):
+    """Only the first target sees the secret without versions; the others see what it wrote."""
+    table = '[[target]]\nname = "{0}"\nsecret = "secret/apps/both"\nfield = "KEY_{0}"\n'
+    stand.write([], more="".join(map(table.format, "ab")))
+    for name in "ab":
+        stand.call("rotate", name)
+    vault = stand.sandbox.vault
+    del vault.secrets["apps/both"]
+    assert stand.call("rotate", "a").exit_code == 0
+    for _ in range(rewrites):
+        vault.write("apps/both", vault.read("apps/both")["data"])
+    stand.call("run", "--once")
+    for row in stand.document("status", code=3)["targets"]:
+        assert "secret_recreated" in {finding["reason"] for finding in row["findings"]}, row

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from rotator.adapters.clock import SystemClock
 from tests.e2e.proxy import Answer, Forward, Proxy, Request
 from tests.integration.cli.test_leaked import works
 from tests.support.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
@@ -83,3 +84,34 @@ def test_an_oversized_version_blocks_its_target_only_while_it_is_current(
     for command in (("rotate", "billing-api"), ("rollback", "billing-api"), ("status",)):
         result = stand.call(*command)
         assert result.exit_code == 0, result.output
+
+
+def test_each_leaked_key_has_its_own_time_for_stale_reads(stand, instant_sleep):
+    names = [f"app-{number}" for number in range(7)]
+    stand.write(names)
+    stand.call("run", "--once")
+    keys = "\n".join(stand.value(name) for name in names)
+    with Proxy(stand.sandbox.vault_url) as proxy:
+        stand.write(names, vault=proxy.url)
+        proxy.meddle = LaggingStandby(SystemClock().monotonic, 0.5)
+        result = stand.call("leaked", "--yes", given=keys)
+    assert result.exit_code == 0, result.output
+
+
+def test_the_advice_after_a_failed_record_spares_the_published_replacement(
+    stand, proxy, instant_sleep
+):
+    leaked = stand.served()
+
+    def fail_after_publish(request, forward):
+        is_ledger_write = request.method != "GET" and "/rotator/" in request.path
+        if is_ledger_write and stand.served() != leaked:
+            return rejection(500, "internal error")
+        return forward()
+
+    proxy.meddle = fail_after_publish
+    result = stand.call("rotate", "billing-api", "--compromised", "--timeout", "5s")
+    message = " ".join(result.stderr.split())
+    assert result.exit_code == 1
+    assert f"echo {leaked} | rotator leaked" in message
+    assert "has no replacement" not in message
