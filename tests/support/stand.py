@@ -156,13 +156,12 @@ class Stand:
 
     # --- the command line ------------------------------------------------------------------------
 
-    def call(self, *words: str, given: str | None = None, **environment: str) -> Result:
-        """Run a command in this process, with some text on its standard input."""
+    def call(self, *words: str, **environment: str) -> Result:
+        """Run a command in this process."""
         with untouched_logs():
             return CliRunner().invoke(
                 cli,
                 ["--config", str(self.path), *words],
-                input=given,
                 env={**self.environment, **environment},
                 prog_name="rotator",
             )

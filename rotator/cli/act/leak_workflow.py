@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
+from itertools import compress
 from pathlib import Path
 from typing import Protocol
 
@@ -74,13 +75,15 @@ class LeakWorkflow:
         """If an input of only hex strings has a key without its prefix, the others are hashes beside a key."""
         reported = self._candidates.reported
         digits = [candidate for candidate in reported if isinstance(candidate, HexDigits)]
-        keys: list[HexDigits] = []
+        is_key = [False] * len(digits)
         if len(digits) > 1:
             with suppress(ServiceError):  # the lookup of each candidate reports the failure
-                keys = [text for text in digits if (key := self._lookup.match(text)) and key.secret]
-        if not keys:
+                matches = [self._lookup.match(text) for text in digits]
+                is_key = [match is not None and match.secret is not None for match in matches]
+        if not any(is_key):
             return self._candidates
-        return Candidates(tuple(keys), tuple(text for text in digits if text not in keys))
+        others = (text for text, key in zip(digits, is_key, strict=True) if not key)
+        return Candidates(tuple(compress(digits, is_key)), tuple(others))
 
     def _attempt(self, candidate: Candidate, *, incidental: bool) -> Iterator[Result]:
         shown = candidate.shown

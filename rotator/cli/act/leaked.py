@@ -29,7 +29,6 @@ from rotator.cli.act.leak_report import (
 from rotator.cli.act.leak_workflow import LeakWorkflow
 from rotator.cli.base.common import (
     Interrupt,
-    agrees,
     context_in_emergency,
     pass_session,
     say_where,
@@ -56,6 +55,8 @@ from rotator.errors import ConfigurationError, ServiceError
 from rotator.wiring.bare import bare_context
 
 _LATE_INPUT = "more text arrived after the paste had ended, and was not searched for keys: save the text, and run `rotator leaked < FILE`"
+
+_ANSWERS = {"y": True, "yes": True, "n": False, "no": False}
 
 
 @click.command(context_settings={"allow_extra_args": True})
@@ -92,7 +93,7 @@ def leaked(
     configuration, a management key in OPENROUTER_MANAGEMENT_KEY or --key-file is enough.
 
     Logs contain the hashes of healthy keys. So a hash beside a key needs its own confirmation or
-    --include-hashes; --yes is not enough.
+    --include-hashes; --yes is not enough. In an input without any key, every hash counts as leaked.
 
     Exit code: 0 OpenRouter rejects every key that was found; 1 failed, the message says why; 2 the
     input has no key, or one that cannot be identified; 3 something needs attention.
@@ -105,7 +106,7 @@ def leaked(
     if ctx.args:
         raise click.UsageError(
             "do not type the key as an argument: other users of this machine can see it, and your shell "
-            "remembers it. Run `rotator leaked`, and paste the key when asked"
+            "remembers it. Run `rotator leaked`, and paste the key when asked. For a file, run `rotator leaked < FILE`"
         )
     candidates, trail = find_candidates(read_input()), None
     if key_file is None and has_configuration(session):
@@ -172,7 +173,17 @@ class _Console:
 
     def _ask(self, question: str, *, yes: bool) -> bool:
         self.missed_input |= discard_late_input()  # the rest of a slow paste is no answer
-        return agrees(question, yes=yes)
+        if yes or not os.isatty(0):
+            return yes
+        asked = f"{question} [y/N]"
+        return bool(click.prompt(asked, "n", show_default=False, err=True, value_proc=self._answer))
+
+    def _answer(self, text: str) -> bool:
+        """Parse an answer. Any longer text is probably the rest of a paste, and may contain a key."""
+        self.missed_input |= len(text.strip()) > len("maybe")
+        if (answer := _ANSWERS.get(text.strip().lower())) is None:
+            raise click.UsageError("answer y or n")
+        return answer
 
     def confirm_by_name(self, target: str) -> bool:
         if not os.isatty(0):

@@ -32,7 +32,7 @@ _NAME = "served keys"
 _DECLARED = {
     State.SUSPENDED: "suspended",
     State.ENDED: "ended",
-    State.OVER_LIMIT: "off until their limits reset",
+    State.OVER_LIMIT: "at their spending limit",
 }
 
 _OFF = (Access.SUSPENDED, Access.ENDED)
@@ -86,8 +86,13 @@ def application_checks(
             working += group.counts[Access.ACTIVE] - len(group.without_key) - group.coming[0]
             counts += Counter({State(each): group.counts[each] for each in _OFF})
     declared = "".join(f"; {count} {_DECLARED[state]}" for state, count in counts.items())
+    if unread := [row.target.name for row in seen.rows if row.is_new and row.has_secret]:
+        detail = f"not checked for {few(unread)}, because rotator has not adopted their keys yet"
+        hint = "`rotator plan` shows what is in Vault. After `rotator run --once`, check again"
+        yield Result(_NAME, True, detail, hint, warning=True)
     if not working and not troubles and not counts:
-        yield Result(_NAME, True, f"none yet: see `rotator plan`{declared}")
+        if not unread:
+            yield Result(_NAME, True, "none yet: see `rotator plan`")
     elif counts or all(result.ok for result in troubles):
         yield Result(_NAME, True, f"{targets(working)} with a working key{declared}")
     yield from changed_by_upgrade(seen)
@@ -153,6 +158,11 @@ def _trouble(row: Row) -> Result | None:
         return Result(
             _NAME, False, detail, f"`rotator status {name}` says what to do", attention=True
         )
+    is_leaked = any(finding.reason is Reason.PUT_BACK_COMPROMISED for finding in seen.findings)
+    if seen.served is not None and (is_leaked or seen.served.compromised) and not seen.rejections:
+        detail = f"{name}: its served key is compromised, and is not replaced yet"
+        hint = f"`rotator rotate {name} --compromised` replaces it; `rotator leaked` stops it even without a replacement"
+        return Result(_NAME, False, detail, hint, attention=True)
     if row.state is State.UNREADABLE and row.works is False:
         detail = f"{name}: its key does not work, and rotator cannot read its own ledger of it"
         return Result(_NAME, False, detail, more, attention=True)

@@ -95,6 +95,11 @@ def read_customers(data: bytes, layout: Layout | None = None) -> CustomerList:
             mistakes.append(Mistake(line, f"{told} {flag('--ignore-row', label)}"))
         else:
             settings = _settings(names, line, cells, mistakes)
+            if "active" in names and not any(cells[names.index("active") :][:1]):
+                told = (
+                    "the cell for active is empty, which may mean not ticked: write true or false"
+                )
+                mistakes.append(Mistake(line, told))
             member = str(settings.pop("member", f"line.{line}"))
             if member in rows:
                 told = f"{quoted(member)} is in line {rows[member].line}, too"

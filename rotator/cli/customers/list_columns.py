@@ -93,6 +93,11 @@ def read_header(
             continue
         if given[index] in ignored:
             skipped.append(title)
+        elif _is_other_unit(normalize(title)):
+            advice = "Convert it to US dollars in a column called limit"
+            errors.append(
+                _not_understood(title, _Concern("a limit in another unit", None, advice), present)
+            )
         elif meant := _misspelled_setting(title, cells, present):
             lost = "are all active" if meant == "state" else f"get the default {meant}"
             errors.append(
@@ -122,6 +127,15 @@ def _distinct_values(records: Sequence[Record]) -> dict[int, set[str]]:
             if cell:
                 values.setdefault(index, set()).add(cell)
     return values
+
+
+def _is_other_unit(words: str) -> bool:
+    """Return whether a title names a limit that would be wrong if it were read as US dollars."""
+    return (
+        _has(words, _LIMIT)
+        and _has(words, "cents?|eur|euros?|gbp|[€£]|tokens?")
+        and not re.search(_DESCRIPTIVE, words)
+    )
 
 
 def _misspelled_setting(title: str, cells: Collection[str], present: Collection[str]) -> str | None:
@@ -155,8 +169,6 @@ def _is_setting_anyway(words: str, cells: Collection[str]) -> bool:
     """Return whether a descriptive title is outweighed, as in ``marketing budget`` with only numbers."""
     if _has(words, "old|previous|former|last|id|code|mfa|2 fa|sso|newsletter"):
         return False
-    if _has(words, "status|state"):
-        return any(is_stopped_status(cell) for cell in cells)
     are_numbers = all(re.fullmatch(r"[\d.,$ ]+", cell) for cell in cells)
     return are_numbers and _has(words, r"\w*budget|limit|quota|ttl|expires?")
 
@@ -200,6 +212,11 @@ def _money_concern(words: str, cells: Collection[str], present: Collection[str])
     ):
         condition = "it holds US dollars for the period of limit_reset or of the group"
         return _Concern("a spending limit", "limit", condition)
+    are_dollars = all(re.fullmatch(r"\$ ?[\d.,]+", cell) for cell in cells)
+    if are_dollars and not {"limit", "plan"} & {*present} and not _has(words, _REPORTED):
+        return _Concern(
+            "a spending limit", "limit", "it is what the customer may spend in each period"
+        )
     return None
 
 

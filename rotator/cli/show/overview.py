@@ -62,6 +62,7 @@ class Row:
         plan: what is done about it next.
         error: why it could not be observed, or None.
         is_new: whether rotator has not seen it yet.
+        has_secret: whether its secret has a version that can be read.
         ends_at: when Vault deletes the secret's version by itself, or None.
         was_foreign: whether an earlier version of rotator took the field's key for somebody else's value.
         next_has: what its next key is attached to from the start, if that was asked for.
@@ -77,6 +78,7 @@ class Row:
     works: bool | None = None
     ends_at: datetime | None = None
     was_foreign: bool = False
+    has_secret: bool = False
 
     @property
     def target(self) -> Target:
@@ -218,6 +220,7 @@ def look_at_all(
             seen,
             chosen,
             is_new=ledger is None,
+            has_secret=live,
             next_has=next_has(observation.snapshot) if replaced else (),
             works=_works(observation.snapshot),
             ends_at=observation.snapshot.secret.deletion_time if live else None,

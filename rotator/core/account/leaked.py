@@ -191,7 +191,7 @@ def stop_anyway(hashes: tuple[str, ...]) -> str:
         else "`rotator leaked` and paste the key"
     )
     return (
-        f"To stop it anyway, run {command}: applications are then rejected until they get a new key. "
+        f"To stop it anyway, run {command}: that deletes the key for good, and applications are rejected until they get a new one. "
         f"If OpenRouter's API is unavailable, delete the key at {CONSOLE}."
     )
 

@@ -10,7 +10,7 @@ import unicodedata
 
 STOPPED = (
     "disabled?|deactivated?|inactive|blocked|suspend(?:ed)?|banned|locked|revoked?|cancel(?:l?ed)?"
-    "|terminated|ended|expired|deleted|removed|archived|paused|frozen|closed|denied|stopped|on hold|suspension"
+    "|terminated|ended|expired|deleted|removed|archived|paused|frozen|closed|denied|stopped|on hold|suspension|churned"
     "|gesperrt|deaktiviert|inaktiv|gekundigt|bloqueado|inactivo|bloque|inactif|desactive"
 )
 """Pattern of words that say that a customer has no access."""

@@ -257,7 +257,9 @@ def _safe(snapshot: Snapshot) -> str:
     if ledger.served is None:
         return "Applications have no key yet."
     if ledger.served.compromised:
-        return "The served key is compromised, so it is replaced and not enabled."
+        if snapshot.look(ledger.served.hash) and not snapshot.works(ledger.served.hash):
+            return "The served key is compromised, so it is replaced and not enabled."
+        return "The served key is compromised and may still work: `rotator leaked` stops it now."
     if not snapshot.secret.live:
         return "The secret is deleted, so applications get no key."
     ends = ledger.served.expires_at

@@ -42,6 +42,11 @@ _LONGEST_WAIT = 5.0
 
 _TRIES = 5
 
+_LEAK_CONTINUES = (
+    "the leaked key is not disabled yet and may still work. To stop it without waiting for a "
+    "replacement, run `rotator leaked`"
+)
+
 
 class Passes:
     """One command for one target, and how long it may take."""
@@ -85,6 +90,7 @@ class Passes:
     ) -> T | Outcome:
         """Make one pass after the other until there is an outcome, or the time is over."""
         context, failure, told = self._context, None, ""
+        has_warned = False
         while True:
             report = reconcile(
                 context, self._target, demand=demand, observation=seen, earlier=failure
@@ -108,6 +114,10 @@ class Passes:
                 return self._not_done(Verdict.FAILED, reason, f"{over}: {why}", old)
             # After keys were replaced elsewhere, the report's reason to wait is over.
             if why != told and self._elsewhere == elsewhere:
+                is_emergency = demand is not None and demand.compromised and not self._gives_up
+                if is_emergency and failure is not None and not has_warned:
+                    has_warned = True
+                    self._tell(f"{self._target.name}: {_LEAK_CONTINUES}")
                 told = why
                 self._tell(f"{self._target.name}: waiting: {why}")
             with context.patience.waiting():

@@ -71,7 +71,9 @@ def runaways_now(context: Context) -> dict[str, str]:
     for target in context.fleet.targets({*of_all, *of_byok}):
         name, has_limit = target.name, target.key.limit not in (None, inf)
         if not has_limit and name in of_all:
-            found[name] = f"{of_all[name]}. It has no `limit`: give it one, or stop the program"
+            found[name] = (
+                f"{of_all[name]}. It has no `limit` in the configuration: set one, or stop the program"
+            )
         elif has_limit and name in of_byok and not _limit_counts_byok(context, target):
             found[name] = (
                 f"{of_byok[name]}, through BYOK. Its limit does not count BYOK: set "

@@ -153,3 +153,29 @@ def test_a_management_key_in_an_applications_secret_is_urgent(stand: Stand) -> N
     assert stand.call("rotate", "billing-api", "--overwrite-foreign").exit_code == 0
     assert stand.value().startswith("KEY=sk-or-v1-")
     assert stand.call("status").exit_code == 0
+
+
+def test_keys_that_rotator_has_not_adopted_are_not_reported_as_checked(stand):
+    assert stand.call("check", "--strict").stdout.count("not checked for") == 0
+    stand.put(stand.make_key())
+    result = stand.call("check")
+    assert (
+        result.exit_code,
+        "warn  served keys: not checked for billing-api" in result.stdout,
+    ) == (0, True)
+
+
+def test_every_command_says_that_a_leaked_key_without_a_replacement_may_still_work(
+    stand, instant_sleep
+):
+    stand.call("run", "--once")
+    fault = Fault(
+        kind=FaultKind.ERROR, api="openrouter", method="POST", path="*/keys", status=503, count=None
+    )
+    stand.sandbox.faults.add(fault)
+    failed = stand.call("rotate", "billing-api", "--compromised", "--timeout", "4s")
+    first = next(line for line in failed.stderr.splitlines() if "billing-api: " in line)
+    assert "may still work" in first
+    assert "compromised and may still work" in " ".join(stand.call("status").stdout.split())
+    check = stand.call("check")
+    assert (check.exit_code, "compromised, and is not replaced yet" in check.stdout) == (3, True)

@@ -96,7 +96,7 @@ def test_customers_at_their_limit_are_named_when_there_are_too_many_for_rows(sta
     stand.sandbox.account.spend(key_of(stand, "acme")["hash"], 20)
     monkeypatch.setattr("rotator.cli.show.overview.FEW_CUSTOMERS", 1)
     assert "customers/acme: The target has spent its limit" in stand.call("status").stdout
-    assert "one target with a working key; 1 off until" in stand.call("check").stdout
+    assert "one target with a working key; 1 at their" in stand.call("check").stdout
 
 
 def test_byok_spending_past_a_limit_is_warned_about_once_and_stays_visible(stand):

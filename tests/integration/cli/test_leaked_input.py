@@ -120,3 +120,10 @@ def test_a_key_beside_another_in_the_field_still_counts_as_served(stand):
     ran = leaked(stand, key, "--yes", "--json")
     report = json.loads(ran.stdout)
     assert (ran.returncode, report["role"], report["without_key"]) == (3, "served", ["billing-api"])
+
+
+def test_a_key_that_is_pasted_as_an_answer_is_not_an_all_clear(stand):
+    first, second = two_served_keys(stand)
+    code, shown = on_a_terminal(stand, f"{first}\n", f"{second}\n", "y\n", words=("leaked",))
+    assert (code, "was not searched for keys" in " ".join(shown.split())) == (3, True), shown
+    assert not works(stand, first)

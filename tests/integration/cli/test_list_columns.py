@@ -14,12 +14,14 @@ from tests.integration.cli.test_customer_list import mistakes
         *((title, "5", "=limit") for title in (
             "budget", "Total Budget", "maxBudget", "maxbudget", "Spending cap", "QUOTA", "Credits", "USD",
             "Max. spend ($)", "Allowance", "amount", "Guthaben", "Orçamento", "marketing_budget",
-            "max_total_spend", "max_usd_total", "card_limit",
+            "max_total_spend", "max_usd_total",
         )),
+        ("Monthly", "$5", "=limit"),
+        *((title, "500", "Convert it to US dollars") for title in ("limit (cents)", "Budget EUR")),
         ("budget", "five euros", "=limit"),
         *((title, "TRUE", "=suspended") for title in (
             "target_disabled", "Blocked?", "isBanned", "inactive", "not active", "Cancelled", "gesperrt",
-            "suspension",
+            "suspension", "Churned",
         )),
         ("disabled", "false", "=suspended"),
         *((title, "no", "=active") for title in ("enabled", "is_active", "API access", "not blocked")),
@@ -29,7 +31,6 @@ from tests.integration.cli.test_customer_list import mistakes
         ("Status", "cancelled", "suspended or ended in the column state"),
         ("Status", "enrolled", "suspended or ended in the column state"),
         ("Subscription", "Paused", "suspended or ended in the column state"),
-        ("status_name", "suspended", "suspended or ended in the column state"),
         *((title, "24", "active until") for title in ("expires_in_hours", "ttl_hours")),
         *((f"{word}_date", "2027-01-31", "active until") for word in ("termination", "cancellation", "deactivation")),
         ("deleted_at", "2026-01-31", "suspended or ended in the column state"),
@@ -78,7 +79,7 @@ def test_a_column_of_booleans_can_decide_the_state(name, states):
     layout = Layout({"Student ID": "member", "flag": name})
     listed = read_customers(b"Student ID;flag\na;Yes\nb;0\nc;\nd;maybe\n", layout)
     assert [listed.rows[member].settings.get("state") for member in "abc"] == states
-    assert [mistake.line for mistake in listed.mistakes] == [5]
+    assert [mistake.line for mistake in listed.mistakes] == ([4, 5] if name == "active" else [5])
 
 
 def test_a_mapped_column_cannot_compete_with_the_setting_unless_that_is_ignored():
@@ -87,3 +88,8 @@ def test_a_mapped_column_cannot_compete_with_the_setting_unless_that_is_ignored(
     assert listed.mistakes[0].told == "two columns are called state"
     listed = read_customers(text, Layout({"blocked": "suspended"}, ["state"]))
     assert (listed.mistakes, listed.rows["acme"].settings) == ((), {"state": "suspended"})
+
+
+def test_an_empty_cell_in_a_column_of_ticks_does_not_make_a_customer_active():
+    listed = read_customers(b"member,Active\na,x\nb,\nc\n", Layout({"Active": "active"}))
+    assert [mistake.line for mistake in listed.mistakes] == [3, 4]

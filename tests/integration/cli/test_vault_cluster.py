@@ -86,7 +86,7 @@ def test_an_oversized_version_blocks_its_target_only_while_it_is_current(
         assert result.exit_code == 0, result.output
 
 
-def test_each_leaked_key_has_its_own_time_for_stale_reads(stand, instant_sleep):
+def test_each_leaked_key_has_its_own_time_for_stale_reads(stand, instant_sleep, monkeypatch):
     names = [f"app-{number}" for number in range(7)]
     stand.write(names)
     stand.call("run", "--once")
@@ -94,7 +94,8 @@ def test_each_leaked_key_has_its_own_time_for_stale_reads(stand, instant_sleep):
     with Proxy(stand.sandbox.vault_url) as proxy:
         stand.write(names, vault=proxy.url)
         proxy.meddle = LaggingStandby(SystemClock().monotonic, 0.5)
-        result = stand.call("leaked", "--yes", given=keys)
+        monkeypatch.setattr("rotator.cli.act.leaked.read_input", keys.encode)
+        result = stand.call("leaked", "--yes")
     assert result.exit_code == 0, result.output
 
 

@@ -37,8 +37,8 @@ REASONS = {
 DECLARED = {
     "suspended": "suspended",
     "ended": "ended",
-    "over_limit": "off until their limits reset",
-    "limit_spent": "off until their limits reset",
+    "over_limit": "at their spending limit",
+    "limit_spent": "at their spending limit",
 }
 """Reasons that fail no command, and the words in which `check` counts them."""
 

@@ -175,6 +175,10 @@ def test_a_change_in_progress_is_shown_with_its_end() -> None:
         ),
         (
             snapshot(ledger(served=served(compromised=True)), looks=looks(issued())),
+            "The served key is compromised and may still work: `rotator leaked` stops it now.",
+        ),
+        (
+            snapshot(ledger(served=served(compromised=True)), looks=looks(issued(disabled=True))),
             "The served key is compromised, so it is replaced and not enabled.",
         ),
         (
