@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
+from itertools import compress
 from pathlib import Path
 from typing import Protocol
 
@@ -63,10 +65,25 @@ class LeakWorkflow:
 
     def results(self) -> Iterator[Result]:
         """Yield one result for each key or other candidate. Reported keys go first: they are urgent."""
-        for candidate in self._candidates.reported:
+        candidates = self._with_prefixless_keys_first()
+        for candidate in candidates.reported:
             yield from self._attempt(candidate, incidental=False)
-        for digits in self._candidates.incidental:
+        for digits in candidates.incidental:
             yield from self._attempt(digits, incidental=True)
+
+    def _with_prefixless_keys_first(self) -> Candidates:
+        """If an input of only hex strings has a key without its prefix, the others are hashes beside a key."""
+        reported = self._candidates.reported
+        digits = [candidate for candidate in reported if isinstance(candidate, HexDigits)]
+        is_key = [False] * len(digits)
+        if len(digits) > 1:
+            with suppress(ServiceError):  # the lookup of each candidate reports the failure
+                matches = [self._lookup.match(text) for text in digits]
+                is_key = [match is not None and match.secret is not None for match in matches]
+        if not any(is_key):
+            return self._candidates
+        others = (text for text, key in zip(digits, is_key, strict=True) if not key)
+        return Candidates(tuple(compress(digits, is_key)), tuple(others))
 
     def _attempt(self, candidate: Candidate, *, incidental: bool) -> Iterator[Result]:
         shown = candidate.shown
@@ -113,6 +130,8 @@ class LeakWorkflow:
         else:
             ending = stop_key(self._reach, found, leak, key, self._user)
         self._handled.add(found.hash)
+        if ending.replaced:  # Vault responds, so it is worth waiting for again
+            self._reach.context.patience.refill()
         yield KeyResult(shown, found, leak, ending, incidental)
 
 
