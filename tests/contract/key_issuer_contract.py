@@ -9,8 +9,9 @@ from typing import Protocol
 
 import pytest
 
-from rotator.core.account.attachments import Attachable, Attachment
-from rotator.core.account.keys import KeyLimit, NewKey
+from rotator.core.account.attachments import LISTED, Attachable, Attachment
+from rotator.core.account.keys import KeyLimit, NewKey, Tag
+from rotator.core.account.policies import PolicyAssignment, types_in_use
 from rotator.errors import OutcomeUnknown, Refused, Transient, Unauthorised
 from rotator.ports import KeyIssuer, MintedKey
 from rotator.secret import Secret
@@ -327,7 +328,7 @@ class KeyIssuerContract:
         bench.issuer.detach(second, some, first, 5.0)
         assert listed() == {first}
 
-    @pytest.mark.parametrize("kind", list(Attachable))
+    @pytest.mark.parametrize("kind", LISTED)
     def test_without_the_right_nobody_knows_what_keys_are_attached_to(
         self, bench: KeyIssuerBench, kind: Attachable
     ) -> None:
@@ -339,6 +340,36 @@ class KeyIssuerContract:
         assert refused.value.status == 403
         with pytest.raises(Refused):
             bench.issuer.attach(made, place, 5.0)
+
+    def test_a_policy_replaces_the_other_of_its_type(self, bench: KeyIssuerBench) -> None:
+        issuer, kind, key = bench.issuer, Attachable.BUDGET_POLICY, make(bench).key
+        where = key.workspace_id
+        assert issuer.list_policies(where, 5.0) == ()
+        first, second = bench.place(kind), bench.place(kind)
+        assert not types_in_use(issuer.list_policies(where, 5.0))
+        for policy in (first, second, second):
+            issuer.assign_policy(key.hash, policy, where, 5.0)
+            assert issuer.policy_assignment(key.hash, kind, where, 5.0).policies == {policy}
+        assert types_in_use(issuer.list_policies(where, 5.0)) == {kind}
+
+    def test_an_unknown_key_has_no_policy_and_gets_none(self, bench: KeyIssuerBench) -> None:
+        policy, where = bench.place(Attachable.MODERATION_POLICY), make(bench).key.workspace_id
+        assert bench.issuer.policy_assignment(NOBODY, policy.kind, where, 5.0) == PolicyAssignment()
+        with pytest.raises(Refused) as refused:
+            bench.issuer.assign_policy(NOBODY, policy, where, 5.0)
+        assert refused.value.status == 400
+
+    def test_policies_need_the_permission_for_guardrails(self, bench: KeyIssuerBench) -> None:
+        where = make(bench).key.workspace_id
+        bench.withhold(Attachable.GUARDRAIL)
+        with pytest.raises(Refused) as refused:
+            bench.issuer.list_policies(where, 5.0)
+        assert refused.value.status == 403
+
+    def test_a_key_has_the_tags_that_it_was_created_with(self, bench: KeyIssuerBench) -> None:
+        tags = (Tag("team", "search"), Tag("production"))
+        key = bench.issuer.create(NewKey("tagged", tags=tags)).key
+        assert key.tags == bench.issuer.get(key.hash).tags == tags
 
     def test_what_a_person_does_shows(self, bench: KeyIssuerBench) -> None:
         first, second = make(bench).key.hash, make(bench).key.hash

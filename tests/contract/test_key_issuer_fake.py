@@ -41,6 +41,8 @@ class FakeBench:
         place = Attachment(kind, str(uuid.uuid4()))
         if kind.is_list:
             self.account.lists[place] = frozenset(hashes)
+        elif kind.is_policy:
+            self.account.policies[place] = frozenset(hashes)
         return place
 
     def withhold(self, kind: Attachable) -> None:

@@ -56,6 +56,8 @@ class SandboxBench:
 
     def place(self, kind: Attachable, *hashes: str) -> Attachment:
         account = self.sandbox.account
+        if kind.is_policy:
+            return Attachment(kind, account.add_policy(kind.removesuffix("_policy"), *hashes))
         if not kind.is_list:
             return Attachment(kind, account.add_guardrail(*hashes))
         return Attachment(kind, account.add_list(LISTED_AT[kind], *hashes))

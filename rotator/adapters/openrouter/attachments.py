@@ -13,13 +13,16 @@ from threading import Lock
 from typing import Any, Protocol, TypeGuard, TypeVar
 
 from rotator.adapters.openrouter.errors import SERVICE, Exchange
+from rotator.adapters.openrouter.key_names import uses_key_name
 from rotator.adapters.openrouter.listing import FULL
 from rotator.core.account.attachments import MOST, Attachable, Attachment
 from rotator.core.account.keys import IssuedKey
-from rotator.errors import Refused, Transient
+from rotator.errors import Refused, TooLarge, Transient
 from rotator.ports import Clock
 
 T = TypeVar("T")
+_Row = tuple[Attachment, list[str], Mapping[str, Any]]
+"""What a row of a listing stands for, the keys attached to it, and the row itself."""
 
 _FULL = f"its list has {MOST} keys, which is all it takes\nremove some, or open it to all keys"
 _UNKNOWN = "the key is not known there yet"
@@ -67,6 +70,11 @@ class Attachments:
         self._get = get
         self._clock = clock
         self._writing = Lock()
+        self._uses_key_name: dict[str, bool] = {}
+
+    def destinations_using_key_names(self) -> list[str]:
+        """Return the ids of the log destinations listed so far that depend on the names of keys."""
+        return sorted(identity for identity, uses in self._uses_key_name.copy().items() if uses)
 
     def read(
         self, kind: Attachable, workspace: str | None, seconds: float, *, glance: bool = False
@@ -76,13 +84,15 @@ class Attachments:
         A page may be short before the end, since deleted keys are left out of it.
         """
         operation = f"read which keys have a {kind.replace('_', ' ')}"
-        left, found = self._countdown(operation, seconds), dict[str, frozenset[Attachment]]()
+        left, found = countdown(self._clock, operation, seconds), dict[str, frozenset[Attachment]]()
         scope = {"workspace_id": workspace} if workspace and kind.is_list else {}
         offset, count = 0, 1
         while offset < count:
             query = {"limit": str(FULL), "offset": str(offset), **scope}
             rows, count = self._ask(operation, LISTED_AT[kind], partial(_page, kind), query, left())
-            for place, keys in rows:
+            for place, keys, row in rows:
+                if kind is Attachable.LOG_DESTINATION:
+                    self._uses_key_name[place.id] = uses_key_name(row)
                 for key in keys:
                     found[key] = found.get(key, frozenset()) | {place}
             if glance:
@@ -120,7 +130,7 @@ class Attachments:
     ) -> None:
         """Write a list until nothing has to change. Deleted keys leave it if they are in the way."""
         operation = f"change the keys of the {place}"
-        left, gone = self._countdown(operation, seconds), frozenset[str]()
+        left, gone = countdown(self._clock, operation, seconds), frozenset[str]()
         path, field = f"{LISTED_AT[place.kind]}/{place.id}", _FIELD[place.kind]
         if not self._writing.acquire(timeout=seconds):
             raise Transient(SERVICE, operation, "another worker changes a list")
@@ -140,55 +150,64 @@ class Attachments:
                     refused = error.status == 400
                     found = {each for each in wanted if refused and self._get(each, left()) is None}
                     if not found and refused and len(wanted) > MOST:
-                        raise Refused(SERVICE, operation, _FULL, status=400) from None
+                        raise TooLarge(SERVICE, operation, _FULL, status=400) from None
                     if not found:
                         raise
                     gone |= found
         finally:
             self._writing.release()
 
-    def _countdown(self, operation: str, seconds: float) -> Callable[[], float]:
-        """Return what tells how many seconds are left, and raises `Transient` after the last."""
-        ends = self._clock.monotonic() + seconds
 
-        def left() -> float:
-            if (rest := ends - self._clock.monotonic()) <= 0:
-                raise Transient(SERVICE, operation, "it takes too long")
-            return rest
+def countdown(clock: Clock, operation: str, seconds: float) -> Callable[[], float]:
+    """Return a function that returns the remaining seconds, and raises `Transient` after the last."""
+    ends = clock.monotonic() + seconds
 
-        return left
+    def left() -> float:
+        if (rest := ends - clock.monotonic()) <= 0:
+            raise Transient(SERVICE, operation, "it takes too long")
+        return rest
+
+    return left
 
 
 def _success(answer: Exchange) -> Mapping[str, Any] | None:
     return answer.success
 
 
-def _page(
-    kind: Attachable, answer: Exchange
-) -> tuple[list[tuple[Attachment, list[str]]], int] | None:
+def _page(kind: Attachable, answer: Exchange) -> tuple[list[_Row], int] | None:
     """Return the rows of a page, and how many there are in all, or None if that is malformed."""
-    body, found = answer.success or {}, []
+    body = answer.success or {}
+    found: list[_Row] = []
     rows, count = body.get("data"), body.get("total_count")
     if not isinstance(rows, list) or type(count) is not int:
         return None
     for row in rows:
         entry = row if isinstance(row, dict) else {}
         if kind.is_list:
-            identity, keys = entry.get("id"), entry.get(_FIELD[kind], 0) or []
+            identity, keys = entry.get("id"), _allowlist(entry, _FIELD[kind])
         else:
             identity, keys = entry.get("guardrail_id"), [entry.get("key_hash")]
-        if not isinstance(identity, str) or not _ID.fullmatch(identity) or not _are_hashes(keys):
+        if not is_id(identity) or not is_text_list(keys):
             return None
-        found.append((Attachment(kind, identity), keys))
+        found.append((Attachment(kind, identity), keys, entry))
     return found, count
 
 
 def _keys(field: str, answer: Exchange) -> frozenset[str] | None:
     """Return the keys on a list, none if it is for all keys, or None if that is malformed."""
     row = (answer.success or {}).get("data")
-    keys = (row.get(field, 0) or []) if isinstance(row, dict) else 0
-    return frozenset(keys) if _are_hashes(keys) else None
+    keys = _allowlist(row, field) if isinstance(row, dict) else None
+    return frozenset(keys) if is_text_list(keys) else None
 
 
-def _are_hashes(keys: object) -> TypeGuard[list[str]]:
+def is_text_list(keys: object) -> TypeGuard[list[str]]:
     return isinstance(keys, list) and all(isinstance(each, str) for each in keys)
+
+
+def is_id(text: object) -> TypeGuard[str]:
+    return isinstance(text, str) and _ID.fullmatch(text) is not None
+
+
+def _allowlist(row: Mapping[str, Any], field: str) -> object:
+    """Return a row's list of keys. Null means all keys; a missing field is malformed (None)."""
+    return [] if field in row and row[field] is None else row.get(field)

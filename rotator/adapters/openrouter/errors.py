@@ -99,12 +99,14 @@ class Context:
         now: the wall clock's time (aware, UTC), for delays that are given as instants.
         credential: what was sent as such, to be masked if an answer repeats it.
         makes_key: whether an answer may quote a new key.
+        manages: whether the credential is the management key.
     """
 
     operation: str
     now: datetime
     credential: Secret
     makes_key: bool = False
+    manages: bool = True
 
 
 def nothing_happened(exchange: Exchange) -> bool:
@@ -155,11 +157,9 @@ def failure(exchange: Exchange, context: Context, *, unknown: bool = False) -> S
         if exchange.error is not None:
             return refused(operation, detail, status)
         return Unauthorised(SERVICE, operation, detail, status=status)  # a proxy's password
-    # A proxy's 404 proves no absence.
-    not_now = status in {425, 429} or (status == 404 and exchange.error is None)
-    if status == 403 and exchange.error is not None:
+    if status == 403 and exchange.error is not None and context.manages:
         detail += f"\nlet the management key do that at {MANAGEMENT}, or use another one"
-    if nothing_happened(exchange) and not not_now:
+    if nothing_happened(exchange) and _is_final(exchange):
         return Refused(SERVICE, operation, detail, status=status)
     return Transient(
         SERVICE,
@@ -169,6 +169,18 @@ def failure(exchange: Exchange, context: Context, *, unknown: bool = False) -> S
         retry_after=retry_after(exchange, context.now),
         pauses_writes=status == 429,
     )
+
+
+def _is_final(answer: Answer) -> bool:
+    """Check whether a 4xx is OpenRouter's decision, so that the same request would fail again.
+
+    A firewall's page is no decision, a proxy's 403 proves no missing permission, and its 404 no absence.
+    """
+    if answer.status in {409, 425, 429}:
+        return False
+    if answer.status in {403, 404}:
+        return answer.error is not None
+    return isinstance(answer.body, dict)
 
 
 def refused(operation: str, why: str, status: int | None = None) -> Unauthorised:

@@ -13,6 +13,7 @@ from rotator.adapters.audit.trail import is_full
 from rotator.adapters.hooks import not_found
 from rotator.adapters.notify import HOW_TO_INSTALL
 from rotator.cli.check.applications import application_checks, what_to_correct
+from rotator.cli.check.inheritance import inheritance_checks
 from rotator.cli.check.result import Result
 from rotator.cli.show.overview import Overview, overview
 from rotator.core.account.installation import DOCUMENT as INSTALLATION
@@ -351,6 +352,7 @@ def _applications(services: Services, names: Collection[str]) -> Iterator[Result
         named = overview(services, names).rows if names else ()
         seen = overview(services)
         yield from _attachments(services)
+        yield from inheritance_checks(services, seen, named)
         if question := _question(seen):
             yield Result("installation", False, question, attention=True)
         if seen.account is not None:

@@ -52,6 +52,9 @@ _AS_IT_SHOULD_BE = frozenset({State.OK, State.NEW, State.SUSPENDED, State.ENDED}
 _LOST = "if its table was lost, `rotator --config new.toml init` writes it"
 _WEIGHT = {state: index for index, state in enumerate(State)}
 
+MOST_POLICY_LOOKUPS = 200
+"""With more targets, guardrail policies are looked up only for named targets: each takes calls."""
+
 
 @dataclass(frozen=True, slots=True)
 class Row:
@@ -210,7 +213,10 @@ def look_at_all(
             unasked.append(error)
         if (foresee or reads) and not unasked and not unattached:
             try:
-                observation.snapshot = with_attached(context, observation.snapshot)
+                ask = target.name in names or (not names and len(targets) <= MOST_POLICY_LOOKUPS)
+                observation.snapshot = with_attached(
+                    context, observation.snapshot, ask_for_policies=ask
+                )
             except ServiceError as error:
                 unattached.append(f"It is not known what keys are attached to: {error}")
         chosen = plan_for(observation.snapshot)

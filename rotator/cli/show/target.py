@@ -199,8 +199,8 @@ def plan_document(
             secret again with the same value, to stop a late write or before Vault deletes it.
             `Settle` repairs an interrupted change. `Announce` runs the hooks
         needs: what rotator reads before it decides. `plan` does not read it
-        next_has: the `guardrail`, and the lists of a `provider_key` or a `log_destination`, that
-            the next key has from the start
+        next_has: the `guardrail`, the guardrail policies (such as `budget_policy`), and the lists of
+            a `provider_key` or a `log_destination`, that the next key has from the start
     """
     return {
         "name": seen.target.name,

@@ -19,11 +19,28 @@ class Attachable(StrEnum):
     """One of the account's own provider keys (BYOK), if a list says which keys may use it."""
     LOG_DESTINATION = "log_destination"
     """A place for logs, if a list says which keys send them there."""
+    BUDGET_POLICY = "budget_policy"
+    """A guardrail policy that caps spending. A key has at most one policy of each type."""
+    MODEL_AVAILABILITY_POLICY = "model_availability_policy"
+    """A guardrail policy that restricts models, providers, data retention and regions."""
+    MODERATION_POLICY = "moderation_policy"
+    """A guardrail policy that filters content."""
+    RATE_LIMIT_POLICY = "rate_limit_policy"
+    """A guardrail policy that limits the request rate."""
 
     @property
     def is_list(self) -> bool:
         """Whether it has a list of keys, instead of the key having one of it."""
-        return self is not Attachable.GUARDRAIL
+        return self in (Attachable.PROVIDER_KEY, Attachable.LOG_DESTINATION)
+
+    @property
+    def is_policy(self) -> bool:
+        """Whether it is a type of guardrail policy."""
+        return self is not Attachable.GUARDRAIL and not self.is_list
+
+
+LISTED = tuple(kind for kind in Attachable if not kind.is_policy)
+"""The kinds for which one listing shows all keys. Policies are looked up one key at a time."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -38,11 +55,22 @@ class Attachment:
 
 
 def joined(first: Iterable[Attachment], more: Iterable[Attachment]) -> frozenset[Attachment]:
-    """Return both. Of two guardrails the first counts."""
+    """Return both. Of two guardrails, or two policies of one type, the first counts."""
     found = frozenset(first)
-    return found | {each for each in more if each.kind.is_list or not guardrails(found)}
+    return found | compatible(more, found)
+
+
+def compatible(places: Iterable[Attachment], kept: Iterable[Attachment]) -> frozenset[Attachment]:
+    """Return the attachments that a key can get without losing any of `kept`."""
+    taken = {place.kind for place in kept if not place.kind.is_list}
+    return frozenset(place for place in places if place.kind not in taken)
+
+
+def policies(attached: Iterable[Attachment]) -> frozenset[Attachment]:
+    """Return the guardrail policies of some attachments."""
+    return frozenset(place for place in attached if place.kind.is_policy)
 
 
 def guardrails(attached: Iterable[Attachment]) -> frozenset[Attachment]:
     """Return the guardrails of some attachments."""
-    return frozenset(each for each in attached if not each.kind.is_list)
+    return frozenset(each for each in attached if each.kind is Attachable.GUARDRAIL)

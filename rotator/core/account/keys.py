@@ -104,6 +104,27 @@ class Spent:
 
 
 @dataclass(frozen=True, slots=True)
+class Tag:
+    """A user-defined label of a key, by which OpenRouter filters listings and reports."""
+
+    key: str
+    value: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class UnknownSetting:
+    """A field of a key that has a value, and that this version does not know.
+
+    Attributes:
+        name: the field's name.
+        flag: its value if that is a boolean. Other values are not kept.
+    """
+
+    name: str
+    flag: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class IssuedKey:
     """One key as the management API shows it. It never holds the plaintext.
 
@@ -128,6 +149,8 @@ class IssuedKey:
         external_user: the partner's customer it is for, or None.
         label: its beginning and end, with a mask between them, or "".
         propagation_seconds: in the response to a disable, for how long the key may still be accepted.
+        tags: its tags.
+        unknown_settings: its fields that may be settings of a newer OpenRouter feature.
     """
 
     hash: str
@@ -150,6 +173,8 @@ class IssuedKey:
     external_user: str | None = None
     label: str = ""
     propagation_seconds: float | None = field(default=None, compare=False)
+    tags: tuple[Tag, ...] = ()
+    unknown_settings: frozenset[UnknownSetting] = frozenset()
 
     @property
     def has_nothing_left(self) -> bool:
@@ -199,6 +224,7 @@ class NewKey:
         workspace_id: the workspace; None is the account's default workspace.
         creator_user_id: the member it shall belong to, or None.
         external_user: the partner's customer it is for, or None.
+        tags: its tags.
     """
 
     name: str
@@ -209,6 +235,21 @@ class NewKey:
     workspace_id: str | None = None
     creator_user_id: str | None = None
     external_user: str | None = None
+    tags: tuple[Tag, ...] = ()
+
+
+def lost_settings(old: IssuedKey, new: IssuedKey) -> frozenset[str]:
+    """Return the names of the settings that an old key has and its successor lacks.
+
+    Two different values are no loss, because ids and counters differ too. A flag that is off on the
+    old key counts only if it is on for the successor.
+    """
+    lost = {
+        setting.name
+        for setting in old.unknown_settings - new.unknown_settings
+        if setting.flag is not False or UnknownSetting(setting.name, True) in new.unknown_settings
+    }
+    return frozenset(lost | {"tags"} if old.tags and not new.tags else lost)
 
 
 def differences(new: NewKey, key: IssuedKey) -> str:
@@ -267,7 +308,7 @@ class CallerKey:
         label: the masked form that OpenRouter shows, without secret content.
         spent_budget: which budget refuses its calls, other than its own limit; "" if none does.
         at: when OpenRouter answered, by its own clock; None if it does not say.
-        guarded: whether a guardrail limits what it spends.
+        guarded: whether a guardrail or policy of the key itself limits what it spends.
     """
 
     is_management_key: bool

@@ -86,7 +86,8 @@ def _remember_terms(snapshot: Snapshot) -> Plan | None:
     terms = terms_of(key) if key is not None else None
     if terms is None or served.terms is None:
         return None
-    terms = replace(terms, creator_user_id=served.terms.creator_user_id)
+    # Tags alone are no reason to write: release 4 would stop managing the target.
+    terms = replace(terms, creator_user_id=served.terms.creator_user_id, tags=served.terms.tags)
     if terms == served.terms:
         return None
     return Plan(Reason.LIMIT_DIFFERS, Record(edits.TermsSeen(served.hash, terms)))

@@ -78,7 +78,8 @@ def terms_of(key: IssuedKey) -> KeyTerms | None:
     """Return what a key was made with, as far as OpenRouter says."""
     if not key.limits_known:
         return None
-    return KeyTerms(key.limit, key.limit_reset, key.include_byok_in_limit, key.creator_user_id)
+    byok = key.include_byok_in_limit
+    return KeyTerms(key.limit, key.limit_reset, byok, key.creator_user_id, key.tags)
 
 
 def served_from(
@@ -223,10 +224,11 @@ def served_again(snapshot: Snapshot, entry: RetiringKey) -> ServedKey:
 
     Its schedule starts afresh, else the next heartbeat would rotate it away.
     """
+    left_lists = entry.removed_by_us and any(place.kind.is_list for place in entry.attached)
+    left_guardrail = entry.delete_claimed and bool(entry.attached)
     return ServedKey(
         **{**entry.known(), "minted_at": entry.minted_at or entry.since},
-        # It left its lists when it was disabled.
-        unguarded=entry.removed_by_us and any(each.kind.is_list for each in entry.attached),
+        unguarded=left_lists or left_guardrail,
         claimed_at=None,
         published_at=snapshot.secret.created_time or snapshot.now,
         due_from=snapshot.now,

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from rotator.core.account.keys import IssuedKey, KeyLimit, NewKey, attainable
 from rotator.core.account.marker import Marker
 from rotator.core.life.lost_limit import limit_lost_by
+from rotator.core.life.recovery import terms_of
 from rotator.core.memory.edits import Leaked
 from rotator.core.memory.ledger import Claim, ClaimKind, KeyTerms, KnownKey, ServedKey
 from rotator.core.money.limits import budget_of, counted
@@ -147,7 +148,7 @@ def new_key(snapshot: Snapshot, old: IssuedKey | None) -> NewKey | None:
     if old is not None and not old.limits_known:
         return None
     if old is not None:
-        terms = KeyTerms(old.limit, old.limit_reset, old.include_byok_in_limit, old.creator_user_id)
+        terms = terms_of(old)
     elif before is not None and terms is None and settings.limit is None:
         return None
     terms = terms or KeyTerms(None, None, False, None)
@@ -176,7 +177,8 @@ def new_key(snapshot: Snapshot, old: IssuedKey | None) -> NewKey | None:
         include_byok_in_limit=terms.include_byok_in_limit if byok is None else byok,
         expires_at=expiry_of_new_key(snapshot, before),
         workspace_id=workspace,
-        creator_user_id=terms.creator_user_id,
+        creator_user_id=terms.creator_user_id if settings.inherit_creator else None,
+        tags=terms.tags,
         # The ledger does not remember it: release 2 could then read no ledger of a partner's account.
         external_user=old.external_user if old is not None else None,
     )
@@ -199,6 +201,7 @@ def _as_last_seen(snapshot: Snapshot, gone: KnownKey, terms: KeyTerms) -> Issued
         include_byok_in_limit=terms.include_byok_in_limit,
         workspace_id=gone.workspace,
         creator_user_id=terms.creator_user_id,
+        tags=terms.tags,
     )
 
 

@@ -18,9 +18,17 @@ from functools import cache
 from math import isfinite
 from typing import Any, Literal
 
+from rotator.core.account.attachments import Attachment, policies
 from rotator.core.account.common import once
 from rotator.core.account.keys import Spent
-from rotator.core.memory.ledger import ClaimKind, KeyTerms, Ledger, PolicyDurations, Removal
+from rotator.core.memory.ledger import (
+    ClaimKind,
+    KeyTerms,
+    KnownKey,
+    Ledger,
+    PolicyDurations,
+    Removal,
+)
 from rotator.core.reasons import Reason
 from rotator.core.target import AfterDeadline, Evidence, LimitReset
 from rotator.core.times.durations import LONGEST
@@ -56,6 +64,9 @@ _MOST = 2**53
 
 _COMMON = frozenset({KeyTerms, PolicyDurations, Spent})
 """What is often the same in many ledgers."""
+
+_POLICIES = "policies"
+"""The stored field for the guardrail policies among a key's attachments."""
 
 _AS_THEY_ARE = frozenset({str, int, float, bool})
 """Types whose values JSON has too."""
@@ -158,6 +169,10 @@ def _encode(value: Any) -> Any:
         return value.total_seconds()
     if isinstance(value, tuple):
         return [_encode(each) for each in value]
+    if isinstance(value, KnownKey) and (own := policies(value.attached)):
+        # Release 4 rejects unknown kinds in `attached` even in an emergency, but skips unknown fields.
+        rest = tuple(place for place in value.attached if place not in own)
+        return {**_encode(replace(value, attached=rest)), _POLICIES: _encode(tuple(sorted(own)))}
     found = ((each, getattr(value, each.name)) for each in fields(value))
     return {
         each.name: _encode(inner)
@@ -185,7 +200,9 @@ def _decoder(kind: Any, place: str, *, lenient: bool = False) -> Decoder:
     if origin is tuple:
         return _many(_decoder(inner[0], f"{place}[]", lenient=lenient), place)
     if is_dataclass(kind):
-        return _object(kind, place, lenient=lenient)
+        decode = _object(kind, place, lenient=lenient)
+        is_key = isinstance(kind, type) and issubclass(kind, KnownKey)
+        return _with_policies(decode, place, lenient=lenient) if is_key else decode
     if issubclass(kind, Enum):
         return _word(kind, {each.value: each for each in kind}, place, lenient=lenient)
     return _scalar(kind, place)
@@ -240,6 +257,20 @@ def _object(kind: Any, place: str, *, lenient: bool) -> Decoder:
         known = ((name, each) for name, each in value.items() if name not in unknown)
         found = kind(**{name: decoders[name](each) for name, each in known})
         return once(found) if kind in _COMMON else found
+
+    return decoded
+
+
+def _with_policies(decode: Decoder, place: str, *, lenient: bool) -> Decoder:
+    """Decode a key, and add its stored guardrail policies to its attachments."""
+    decode_policies = _decoder(tuple[Attachment, ...], f"{place}.{_POLICIES}", lenient=lenient)
+
+    def decoded(value: Any) -> Any:
+        if not isinstance(value, Mapping) or _POLICIES not in value:
+            return decode(value)
+        key = decode({name: inner for name, inner in value.items() if name != _POLICIES})
+        attached = {*key.attached, *decode_policies(value[_POLICIES])}
+        return replace(key, attached=tuple(sorted(attached)))
 
     return decoded
 

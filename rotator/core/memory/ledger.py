@@ -18,7 +18,7 @@ from enum import StrEnum
 from typing import Any, TypeVar
 
 from rotator.core.account.attachments import Attachment
-from rotator.core.account.keys import Spent
+from rotator.core.account.keys import Spent, Tag
 from rotator.core.reasons import Reason
 from rotator.core.target import AfterDeadline, Evidence, LimitReset, Policy, SecretRef
 
@@ -122,12 +122,14 @@ class KeyTerms:
         limit_reset: when the cap starts afresh, None for never.
         include_byok_in_limit: whether spending on own provider keys counts.
         creator_user_id: the member it belongs to, or None.
+        tags: its tags.
     """
 
     limit: float | None
     limit_reset: LimitReset | None
     include_byok_in_limit: bool
     creator_user_id: str | None
+    tags: tuple[Tag, ...] = later(())
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,7 +202,7 @@ class KnownKey:
         elsewhere: other fields that held it, so that they are found when the configuration no longer
             names them.
         attached: what rotator, or its successor's rotation, knew it to be attached to, for the day on
-            which OpenRouter cannot tell.
+            which OpenRouter cannot tell. The codec stores guardrail policies apart, as `policies`.
         guardrail: which one was configured when that was last applied to it.
     """
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rotator.core.account.attachments import Attachable, Attachment, guardrails, joined
+from rotator.core.account.attachments import Attachable, Attachment, compatible, guardrails, joined
 from rotator.core.memory.ledger import KnownKey
 from rotator.core.seen.snapshot import Snapshot
 
@@ -40,16 +40,16 @@ def guardrail_is_new(snapshot: Snapshot) -> bool:
 
 
 def lacking(snapshot: Snapshot) -> frozenset[Attachment]:
-    """Return what the served key lacks. A guardrail that a person changed or took away stays so."""
+    """Return what the served key lacks. A guardrail or policy that a person changed or removed stays so."""
     served = snapshot.ledger.served
     if served is None:
         return frozenset()
     has, given = snapshot.attached.get(served.hash, frozenset()), frozenset(served.attached)
-    old, kept = snapshot.ledger.last_retired(), guardrails(has | given)
+    old, kept = snapshot.ledger.last_retired(), has | given
     belongs = _handed_on(snapshot, old) if old is not None else frozenset()
     if served.unguarded:  # maybe it never got that
-        belongs, kept = joined(belongs, given), guardrails(has) - given
-    return frozenset(each for each in belongs if each.kind.is_list or not kept) - has
+        belongs, kept = joined(belongs, given), has - given
+    return compatible(belongs, kept) - has
 
 
 def _handed_on(snapshot: Snapshot, old: KnownKey) -> frozenset[Attachment]:

@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
+from rotator.core.account.attachments import guardrails
 from rotator.core.life.removal import others_unread
 from rotator.core.memory import edits
 from rotator.core.memory.ledger import ClaimKind, Removal, RetiringKey, Spending
@@ -21,7 +22,7 @@ from rotator.core.rules.wish import is_leaked, may_be_enabled, wish
 from rotator.core.seen.changes import Delete, Disable, Enable
 from rotator.core.seen.snapshot import VAULT_SECOND
 from rotator.core.target import HookEvent, SecretRef
-from rotator.engine.changing.attach import leave_lists
+from rotator.engine.changing.attach import leave_guardrail, leave_lists
 from rotator.engine.changing.attempt import STALLED, Attempt, ChangeFailed, obtain_place
 from rotator.engine.changing.hooks import run_hooks
 from rotator.engine.context import log
@@ -80,6 +81,9 @@ def delete(attempt: Attempt, change: Delete) -> None:
         ChangeFailed: as `disable`.
     """
     entry = _begin(attempt, change)
+    if guardrails(entry.attached):
+        _assert_unserved(attempt, change, entry)  # a key that is served again keeps its guardrail
+        leave_guardrail(attempt, entry)
     read_at = _assert_unserved(attempt, change, entry)
     attempt.do(
         attempt.intent(KeyDelete, "delete", key_hash=entry.hash),

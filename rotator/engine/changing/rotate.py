@@ -22,6 +22,7 @@ from rotator.core.seen.snapshot import SecretSeen, Snapshot, ValueSeen
 from rotator.core.target import SecretRef
 from rotator.engine.changing.attach import attach, attach_at_once, inherited
 from rotator.engine.changing.attempt import Attempt, ChangeFailed, obtain_place, repeating
+from rotator.engine.changing.create import CREATOR_ADVICE, create_key, report_lost_settings
 from rotator.engine.changing.remove import give_way
 from rotator.engine.observing.observe import holds, read_value, secret_of, secret_seen
 from rotator.engine.observing.others import hear_again
@@ -57,11 +58,12 @@ def rotate(attempt: Attempt, change: Rotate) -> None:
     """
     _assert_still_leaked(attempt)
     obtain_place(attempt)
+    attempt.context.fleet.not_inherited.pop(attempt.snapshot.target.name, None)
     is_refused = attempt.urgent and attempt.reason is not Reason.EXPIRING
     hurried = is_refused or change.leaked is not None
     attempt.attached, unguarded = () if hurried else inherited(attempt), False
     attempt.take_claim(change.claim, leaked=change.leaked)
-    _create(attempt, change.new)
+    _create(attempt, change.new, hurried=hurried)
     if hurried:
         unguarded = attach_at_once(attempt)
     else:
@@ -73,6 +75,7 @@ def rotate(attempt: Attempt, change: Rotate) -> None:
     served = replace(served, attached=attempt.attached, unguarded=unguarded)
     served = replace(served, guardrail=configured(attempt.snapshot))
     _record(attempt, edits.Promote(following(seen.ledger, served)))
+    report_lost_settings(attempt, hurried=hurried)
 
 
 def roll_back(attempt: Attempt, change: RollBack) -> None:
@@ -116,7 +119,7 @@ def _assert_still_leaked(attempt: Attempt) -> None:
             raise ChangeFailed(Reason.READ_STALE, quiet=True)
 
 
-def _create(attempt: Attempt, new: NewKey) -> None:
+def _create(attempt: Attempt, new: NewKey, *, hurried: bool) -> None:
     """Create the key, once.
 
     Raises:
@@ -135,7 +138,7 @@ def _create(attempt: Attempt, new: NewKey) -> None:
     )
 
     def create() -> IssuedKey:
-        minted = context.issuer.create(new)
+        minted = create_key(attempt, new, hurried=hurried)
         if minted.key.name != new.name:
             # The answer to somebody else's call: that key must not be taken for ours, and deleted.
             raise OutcomeUnknown("openrouter", "create a key", "the answer is about another key")
@@ -156,6 +159,11 @@ def _create(attempt: Attempt, new: NewKey) -> None:
         raise
     minted, claim = attempt.key, attempt.our_claim
     if detail := differences(new, minted.key):
+        if new.creator_user_id is not None and minted.key.creator_user_id not in (
+            None,
+            new.creator_user_id,
+        ):
+            detail = f"{detail}; {CREATOR_ADVICE}"
         raise ChangeFailed(Reason.NOT_AS_ORDERED, detail, ending=_give_up(attempt))
     attempt.minted = replace(minted, key=completed(new, minted.key))
     digest = minted.secret.sha256()
@@ -170,8 +178,9 @@ def _attach(attempt: Attempt) -> None:
     Raises:
         ChangeFailed: that cannot be, and the key is given up.
     """
+    key = attempt.key.key
     try:
-        attach(attempt, attempt.key.key.hash, attempt.attached, attempt.time_left(0.5))
+        attach(attempt, key.hash, key.workspace_id, attempt.attached, attempt.time_left(0.5))
     except ServiceError as error:
         if isinstance(error, Refused):
             attempt.context.gate.refuse_key(str(error))

@@ -23,7 +23,7 @@ def test_status_says_what_a_key_is_attached_to_and_check_which_list_is_full(stan
     undone = {LISTS["/byok"]: [served]}
     account.change_list("/byok", owner, provider_key, undone)
     told = " ".join(stand.call("check").output.split())
-    assert "may lack its guardrail or its place on a list" in told
+    assert "may lack its guardrail, a policy or its place on a list" in told
 
     others = [account.create_key(owner, {"name": "x"})["data"]["hash"] for _ in range(100)]
     full = account.add_list("/byok", *others)

@@ -6,11 +6,13 @@ import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import TypeVar
 
 from rotator.core.account.attachments import MOST, Attachable, Attachment
 from rotator.core.account.keys import CallerKey, IssuedKey, KeyLimit, NewKey, Workspace
-from rotator.errors import Refused, Transient, Unauthorised
+from rotator.core.account.policies import PolicyAssignment, PolicySummary
+from rotator.errors import Refused, TooLarge, Transient, Unauthorised
 from rotator.ports import MintedKey
 from rotator.secret import Secret
 from tests.support.fakes.faults import Faults
@@ -34,6 +36,9 @@ class FakeAccount:
         manages: whether the management key is accepted.
         guardrails: ids by the hashes of the keys that have one.
         lists: the keys on the lists of provider keys and log destinations.
+        policies: the keys that each guardrail policy is assigned to.
+        mirrors: by guardrail id, the policies that a key gets with that guardrail.
+        opted_out: by policy type, the keys that are exempt from the default policy.
         withheld: what the management key may not see or change.
         hangs: whether calls about attachments get no answer.
         credit: what is left of the bought credits.
@@ -55,6 +60,9 @@ class FakeAccount:
     manages: bool = True
     guardrails: dict[str, str] = field(default_factory=dict)
     lists: dict[Attachment, frozenset[str]] = field(default_factory=dict)
+    policies: dict[Attachment, frozenset[str]] = field(default_factory=dict)
+    mirrors: dict[str, frozenset[Attachment]] = field(default_factory=dict)
+    opted_out: dict[Attachable, set[str]] = field(default_factory=dict)
     withheld: set[Attachable] = field(default_factory=set)
     hangs: bool = False
     credit: float | None = None
@@ -88,6 +96,7 @@ class FakeAccount:
             workspace_id=new.workspace_id,
             creator_user_id=new.creator_user_id,
             external_user=new.external_user,
+            tags=new.tags,
         )
         self.keys[key.hash] = key
         return MintedKey(key, Secret(plaintext))
@@ -153,6 +162,8 @@ class FakeAccount:
             raise Refused("openrouter", "attach a key", "there is no such thing", status=404)
         if not place.kind.is_list:
             self.guardrails[key_hash] = place.id
+            for policy in self.mirrors.get(place.id, ()):
+                self.assign_policy(key_hash, policy)
         elif listed := self.lists[place]:
             self._write(place, listed | {key_hash})
 
@@ -162,6 +173,8 @@ class FakeAccount:
         if not place.kind.is_list:
             if self.guardrails.get(key_hash) == place.id:
                 del self.guardrails[key_hash]
+                for policy in self.mirrors.get(place.id, ()):
+                    self.policies[policy] -= {key_hash}
             return
         if place not in self.lists:
             raise Refused("openrouter", "detach a key", "there is no such thing", status=404)
@@ -170,10 +183,46 @@ class FakeAccount:
         if key_hash in listed and rest:
             self._write(place, rest)
 
+    def list_policies(self) -> tuple[PolicySummary, ...]:
+        """Return all guardrail policies."""
+        self._check_right(Attachable.GUARDRAIL)
+        return tuple(
+            PolicySummary(
+                policy,
+                affects_keys=bool(keys) or policy.kind in self.opted_out,
+                mirrors=frozenset(name for name, own in self.mirrors.items() if policy in own),
+            )
+            for policy, keys in self.policies.items()
+        )
+
+    def policies_of(self, key_hash: str) -> frozenset[Attachment]:
+        """Return the policies that are assigned to a key that exists."""
+        assigned = (policy for policy, keys in self.policies.items() if key_hash in keys)
+        return frozenset(assigned if key_hash in self.keys else ())
+
+    def policy_assignment(self, key_hash: str, kind: Attachable) -> PolicyAssignment:
+        """Return a key's assignment for one policy type."""
+        self._check_right(Attachable.GUARDRAIL)
+        self._check_right(kind)
+        own = frozenset(policy for policy in self.policies_of(key_hash) if policy.kind is kind)
+        return PolicyAssignment(own, opted_out=key_hash in self.opted_out.get(kind, ()))
+
+    def assign_policy(self, key_hash: str, policy: Attachment) -> None:
+        """Assign a policy to a key, in place of any other of that type."""
+        self._check_right(Attachable.GUARDRAIL)
+        self._check_right(policy.kind)
+        if key_hash not in self.keys:
+            raise Refused("openrouter", "assign a policy", "unknown key", status=400)
+        if policy not in self.policies:
+            raise Refused("openrouter", "assign a policy", "no such policy", status=404)
+        for other in self.policy_assignment(key_hash, policy.kind).policies:
+            self.policies[other] -= {key_hash}
+        self.policies[policy] |= {key_hash}
+
     def _write(self, place: Attachment, hashes: frozenset[str]) -> None:
         live = hashes & self.keys.keys()
         if len(live) > MOST:
-            raise Refused("openrouter", "change a list", "it is full", status=400)
+            raise TooLarge("openrouter", "change a list", "it is full", status=400)
         self.lists[place] = live
 
     def _check_right(self, kind: Attachable) -> None:
@@ -281,7 +330,8 @@ class FakeIssuer:
             if not self.account.accepts(key_hash):
                 return None
             expires_at = key.expires_at if key is not None else None
-            guarded = key_hash in self.account.guardrails
+            kinds = {policy.kind for policy in self.account.policies_of(key_hash)}
+            guarded = key_hash in self.account.guardrails or Attachable.BUDGET_POLICY in kinds
             return CallerKey(is_management_key=False, expires_at=expires_at, guarded=guarded)
 
         return self._faults.call("openrouter", "whoami", asked, acts=False)
@@ -307,6 +357,24 @@ class FakeIssuer:
     def detach(self, key_hash: str, place: Attachment, new: str | None, seconds: float) -> None:
         effect = lambda: self.account.detach(key_hash, place, new)  # noqa: E731
         self._attachments("detach", effect, seconds, acts=True)
+
+    def list_policies(self, workspace: str | None, seconds: float) -> tuple[PolicySummary, ...]:
+        del workspace
+        return self._attachments("policies", self.account.list_policies, seconds)
+
+    def policy_assignment(
+        self, key_hash: str, kind: Attachable, workspace: str | None, seconds: float
+    ) -> PolicyAssignment:
+        del workspace
+        effect = partial(self.account.policy_assignment, key_hash, kind)
+        return self._attachments("assignment", effect, seconds)
+
+    def assign_policy(
+        self, key_hash: str, policy: Attachment, workspace: str | None, seconds: float
+    ) -> None:
+        del workspace
+        effect = partial(self.account.assign_policy, key_hash, policy)
+        self._attachments("attach", effect, seconds, acts=True)
 
     def _attachments(
         self, name: str, effect: Callable[[], T], seconds: float, *, acts: bool = False

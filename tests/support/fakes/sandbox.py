@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 from rotator.adapters.openrouter.keys import KeyReader, creation_body
 from rotator.core.account.attachments import Attachable, Attachment
 from rotator.core.account.keys import CallerKey, IssuedKey, KeyLimit, NewKey, Workspace
+from rotator.core.account.policies import PolicyAssignment, PolicySummary
 from rotator.errors import Refused
 from rotator.ports import MintedKey
 from rotator.secret import Secret
@@ -115,6 +116,20 @@ class SandboxIssuer:
 
     def detach(self, key_hash: str, place: Attachment, new: str | None, seconds: float) -> None:
         raise AssertionError("no key of this account is on a list")
+
+    def list_policies(self, workspace: str | None, seconds: float) -> tuple[PolicySummary, ...]:
+        del workspace, seconds
+        return ()
+
+    def policy_assignment(
+        self, key_hash: str, kind: Attachable, workspace: str | None, seconds: float
+    ) -> PolicyAssignment:
+        raise AssertionError("this account has no guardrail policies")
+
+    def assign_policy(
+        self, key_hash: str, policy: Attachment, workspace: str | None, seconds: float
+    ) -> None:
+        raise AssertionError("this account has no guardrail policies")
 
     def credit(self) -> float | None:
         told = self.account.credits(self._authorization)["data"]

@@ -41,7 +41,7 @@ from rotator.engine.context import Context, Fleet
 from rotator.engine.observing import account, observe, settled
 from rotator.engine.observing.observe import Observation
 from rotator.engine.records import audit
-from rotator.errors import OutcomeUnknown, Refused
+from rotator.errors import OutcomeUnknown, Refused, Transient
 from rotator.ports import MintedKey, Written
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.openrouter.raw_server import RawServer, cut
@@ -470,7 +470,7 @@ def a_refusal_cut_half_way() -> None:
             issuer.create(NewKey("a key"))
         except OutcomeUnknown:
             return
-        except Refused:
+        except (Refused, Transient):  # both say that no key was created
             raise BrokenPromiseError("an answer that was cut is taken for a definite no") from None
         finally:
             issuer.close()
@@ -665,9 +665,9 @@ def claim_dropped_at_once(patch: Patch) -> None:
     """A create without an answer is forgotten instead of waited for."""
     original = rotate._create
 
-    def create(attempt: Attempt, new: NewKey) -> None:
+    def create(attempt: Attempt, new: NewKey, *, hurried: bool) -> None:
         try:
-            original(attempt, new)
+            original(attempt, new, hurried=hurried)
         except ChangeFailed as error:
             error.ending = edits.DropClaim()
             raise

@@ -50,7 +50,9 @@ def test_a_rotation_costs_no_more_calls_than_allowed() -> None:
         lab.run()
     counts = Counter(name.split(".")[0] for name in lab.faults.calls)
     assert lab.account.deleted
-    assert counts["openrouter"] <= 10, lab.faults.calls
+    shared = lab.faults.calls.count("openrouter.policies")
+    assert shared == 1
+    assert counts["openrouter"] - shared <= 10, lab.faults.calls
     assert counts["vault"] <= 20, lab.faults.calls
 
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer
+from rotator.core.account.attachments import Attachable
 from rotator.core.account.keys import CallerKey, IssuedKey, Spent
 from rotator.errors import Refused, ServiceError, Transient, Unauthorised
 from rotator.secret import Secret
@@ -335,11 +336,21 @@ def test_a_403_about_the_management_key_itself_means_that_it_is_refused(
     with pytest.raises(Unauthorised) as caught:
         issuer.whoami_management()
     assert caught.value.status == 403
-    with pytest.raises(Refused):
+    with pytest.raises(Refused) as refused:
         issuer.whoami(Secret(PLAINTEXT))
+    assert "management key" not in str(refused.value)
     server.will(page(403))
-    with pytest.raises(Refused):
+    with pytest.raises(Transient):
         issuer.whoami_management()
+
+
+@pytest.mark.parametrize("kind", [Attachable.PROVIDER_KEY, Attachable.LOG_DESTINATION])
+def test_a_row_without_its_key_list_is_malformed_and_not_open_to_all_keys(
+    server: RawServer, issuer: OpenRouterIssuer, kind: Attachable
+) -> None:
+    server.will(answer(200, {"data": [{"id": "one"}], "total_count": 1}))
+    with pytest.raises(Transient, match="not of the documented shape"):
+        issuer.attached(kind, None, 5.0)
 
 
 @pytest.mark.parametrize("value", ["", " ", "two\nlines", "é", "a b", "\x00", "\ud800"])

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from rotator.core.account.attachments import Attachable, Attachment
+from rotator.core.account.attachments import LISTED, Attachable, Attachment
 from rotator.core.account.keys import NewKey
 from rotator.core.life.plan import plan
 from rotator.core.memory.codec import encode_ledger
@@ -48,6 +48,8 @@ def put(lab: Lab, key: str, *places: Attachment) -> None:
     for each in places:
         if each.kind.is_list:
             lab.account.lists[each] |= {key}
+        elif each.kind.is_policy:
+            lab.account.policies[each] = lab.account.policies.get(each, frozenset()) | {key}
         else:
             lab.account.guardrails[key] = each.id
 
@@ -56,6 +58,8 @@ def take_out(lab: Lab, key: str) -> None:
     lab.account.guardrails.pop(key, None)
     for place, listed in lab.account.lists.items():
         lab.account.lists[place] = listed - {key}
+    for policy, assigned in lab.account.policies.items():
+        lab.account.policies[policy] = assigned - {key}
 
 
 def served(lab: Lab) -> str:
@@ -68,6 +72,7 @@ def attached(lab: Lab, key: str | None = None) -> set[Attachment]:
     """Return what a key is attached to, or else the served one."""
     key, guardrails = key or served(lab), lab.account.guardrails
     found = {Attachment(Attachable.GUARDRAIL, guardrails[key])} if key in guardrails else set()
+    found |= lab.account.policies_of(key)
     return found | {place for place, listed in lab.account.lists.items() if key in listed}
 
 
@@ -83,7 +88,7 @@ def findings(lab: Lab) -> set[Reason]:
     return {each.reason for each in plan(seen.snapshot).findings if each.attention}
 
 
-READS = tuple(f"{kind}s" for kind in Attachable)
+READS = (*(f"{kind}s" for kind in LISTED), "policies", "assignment")
 
 
 def fail(lab: Lab, *calls: str, kind: Kind = Kind.ERROR) -> None:

@@ -1,5 +1,7 @@
 """Everything that can go wrong at one call of a rotation, with a key that has all attachments.
 
+These are a guardrail, the policy that mirrors it, policies of its own, both lists, and tags.
+
 No application reads a key with less protection than the one before, unless that one was dead.
 """
 
@@ -10,12 +12,17 @@ from functools import cache
 
 import pytest
 
+from rotator.core.account.keys import Tag
 from rotator.core.account.marker import parse_marker
-from tests.unit.engine.actions.test_attached import ALL, HOUR, NOW, adopted, attached
+from tests.unit.engine.actions.test_attached import ALL as LISTED
+from tests.unit.engine.actions.test_attached import HOUR, NOW, attached
+from tests.unit.engine.actions.test_policies import BUDGET, MIRROR, MODELS, TAGS, with_everything
 from tests.unit.engine.crash import broken_by
 from tests.unit.engine.faults import TROUBLES, Trouble
 from tests.unit.engine.harness import Lab
 from tests.unit.engine.invariants import BrokenPromiseError
+
+ALL = {*LISTED, BUDGET, MODELS, MIRROR}
 
 LIFE = timedelta(hours=8)
 """Long enough for the rotation, its predecessor deleted, and a delay."""
@@ -23,7 +30,7 @@ LIFE = timedelta(hours=8)
 
 def due() -> Lab:
     """Return a target that knows what its key has, at the moment at which that is due."""
-    lab = adopted(*ALL)
+    lab = with_everything()
     lab.run(demand=NOW)
     lab.live(timedelta(hours=11, minutes=50))
     lab.clock.advance(HOUR / 4)
@@ -42,9 +49,10 @@ def calls() -> tuple[str, ...]:
 def watch(lab: Lab) -> None:
     """Let no served key have less than it had, or than the one had whose place it takes."""
     check, (key, has), known = lab.faults.after_each, (lab.served_hash(), ALL), {*lab.account.keys}
+    tags: tuple[Tag, ...] = TAGS
 
     def each() -> None:
-        nonlocal key, has
+        nonlocal key, has, tags
         check()
         new = lab.served_hash()
         if not all(lab.account.lists.values()):
@@ -55,6 +63,9 @@ def watch(lab: Lab) -> None:
         counts = new == key or (lab.account.accepts(key or "") and not put_there)
         if counts and not attached(lab, new) >= has:
             raise BrokenPromiseError("an application reads a key with less protection")
+        if counts and new != key and lab.account.keys[new].tags != tags:
+            raise BrokenPromiseError("an application reads a key without the old key's tags")
+        tags = lab.account.keys[new].tags
         key, has = new, attached(lab, new)
         known.add(new)
 
@@ -81,6 +92,8 @@ def test_the_table_has_every_call_about_attachments() -> None:
         "openrouter.guardrails",
         "openrouter.provider_keys",
         "openrouter.log_destinations",
+        "openrouter.policies",
+        "openrouter.assignment",
         "openrouter.attach",
     } <= {*calls()}
     assert sum(len(cells(each)) for each in TROUBLES) >= 1181

@@ -1,0 +1,37 @@
+"""Detects log destinations that depend on a key's name, which changes with every rotation."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+_MARKER_PREFIX = "rotator/"
+_BY_PREFIX = ("starts_with", "contains", "not_contains")
+
+
+def uses_key_name(destination: Mapping[str, Any]) -> bool:
+    """Check whether a destination filters by key name, or has the name in its S3 path."""
+    if destination.get("enabled") is False:
+        return False
+    config, filters = _object(destination.get("config")), _object(destination.get("filter_rules"))
+    if "{apiKeyName}" in str(config.get("pathTemplate")):
+        return True
+    groups = _objects(filters.get("groups")) if filters.get("enabled") is not False else []
+    return any(_depends_on_name(rule) for group in groups for rule in _objects(group.get("rules")))
+
+
+def _depends_on_name(rule: Mapping[str, Any]) -> bool:
+    operator, value = rule.get("operator"), str(rule.get("value"))
+    if rule.get("field") != "api_key_name" or operator in ("exists", "not_exists"):
+        return False
+    # Only the last part of a name that rotator gives changes from key to key.
+    is_stable_prefix = value.startswith(_MARKER_PREFIX) and value.endswith("/")
+    return not (is_stable_prefix and operator in _BY_PREFIX)
+
+
+def _object(value: object) -> Mapping[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def _objects(value: object) -> list[Mapping[str, Any]]:
+    return [_object(item) for item in value] if isinstance(value, list) else []

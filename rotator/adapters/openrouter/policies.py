@@ -1,0 +1,182 @@
+"""Guardrail policies: list those of a workspace, and read and change a key's assignments."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from rotator.adapters.openrouter.attachments import Ask, countdown, is_id, is_text_list
+from rotator.adapters.openrouter.errors import SERVICE, Exchange
+from rotator.adapters.openrouter.listing import FULL
+from rotator.core.account.attachments import Attachable, Attachment
+from rotator.core.account.keys import IssuedKey
+from rotator.core.account.policies import PolicyAssignment, PolicySummary
+from rotator.errors import Refused, Transient
+from rotator.ports import Clock
+
+_ROOT = "/guardrails/policies"
+_ROUTES = {
+    Attachable.BUDGET_POLICY: "budget",
+    Attachable.MODEL_AVAILABILITY_POLICY: "model-availability",
+    Attachable.MODERATION_POLICY: "moderation",
+    Attachable.RATE_LIMIT_POLICY: "capacity",
+}
+_OVERLAP = 10
+"""Rows that two pages share, because a concurrent deletion moves later rows up."""
+
+
+@dataclass(frozen=True, slots=True)
+class _State:
+    """A key's assignment state for one policy type. A change must quote it."""
+
+    policy_ids: list[str]
+    default_ids: list[str]
+    opted_out: bool
+
+    def to_json(self) -> dict[str, Any]:
+        return {
+            "policy_ids": self.policy_ids,
+            "workspace_default_policy_ids": self.default_ids,
+            "opted_out": self.opted_out,
+        }
+
+
+class Policies:
+    """The guardrail policy endpoints. Threads may share an instance."""
+
+    def __init__(
+        self, ask: Ask, get: Callable[[str, float], IssuedKey | None], clock: Clock
+    ) -> None:
+        """Take a function that sends a request, and one that returns a key or None if it is deleted."""
+        self._ask = ask
+        self._get = get
+        self._clock = clock
+
+    def list_policies(self, workspace: str | None, seconds: float) -> tuple[PolicySummary, ...]:
+        """Return the policies of a workspace; see the port."""
+        left = countdown(self._clock, "list guardrail policies", seconds)
+        summaries: list[PolicySummary] = []
+        for kind in _ROUTES:
+            try:
+                summaries += self._list(kind, workspace, left)
+            except Refused as error:
+                if kind is Attachable.RATE_LIMIT_POLICY:
+                    continue  # a private beta, which most organizations are refused
+                if error.status != 404:
+                    raise
+                if kind is Attachable.BUDGET_POLICY:
+                    return ()  # the organization does not have guardrail policies
+        return tuple(dict.fromkeys(summaries))
+
+    def _list(
+        self, kind: Attachable, workspace: str | None, left: Callable[[], float]
+    ) -> list[PolicySummary]:
+        operation, path = f"list {_ROUTES[kind]} policies", f"{_ROOT}/{_ROUTES[kind]}"
+        summaries: list[PolicySummary] = []
+        offset = 0
+        while True:
+            query = {"limit": str(FULL), "offset": str(offset), **_scope(workspace)}
+            page, total = self._ask(operation, path, partial(_page, kind), query, left())
+            summaries += page
+            if total <= offset + FULL:
+                return summaries
+            offset += FULL - _OVERLAP
+
+    def assignment(
+        self, key_hash: str, kind: Attachable, workspace: str | None, seconds: float
+    ) -> PolicyAssignment:
+        """Return a key's assignment for one policy type; see the port."""
+        operation = f"read the {kind.replace('_', ' ')} of a key"
+        left = countdown(self._clock, operation, seconds)
+        try:
+            state = self._state(operation, key_hash, kind, workspace, left())
+        except Refused as error:
+            if error.status == 403:
+                raise
+            # 400 is the response for a deleted key, but also for one that was just created.
+            if error.status == 404 or self._get(key_hash, left()) is None:
+                return PolicyAssignment()
+            raise Transient(SERVICE, operation, error.detail, status=error.status) from None
+        policies = frozenset(Attachment(kind, policy_id) for policy_id in state.policy_ids)
+        return PolicyAssignment(policies, opted_out=state.opted_out and not policies)
+
+    def assign(
+        self, key_hash: str, policy: Attachment, workspace: str | None, seconds: float
+    ) -> None:
+        """Assign a policy to a key; see the port. After a 409 the caller retries, which reads again."""
+        operation = f"assign the {policy} to a key"
+        left = countdown(self._clock, operation, seconds)
+        state = self._state(operation, key_hash, policy.kind, workspace, left())
+        if policy.id in state.policy_ids:
+            return
+        body = {
+            "policy_type": _policy_type(policy.kind),
+            "policy_id": policy.id,
+            "assigned": True,
+            "expected_assignment": state.to_json(),
+            **_scope(workspace),
+        }
+        path = _assignment_path(key_hash)
+        response = self._ask(operation, path, _success, seconds=left(), method="PUT", body=body)
+        if response.get("data") is True:
+            return
+        state = self._state(operation, key_hash, policy.kind, workspace, left())
+        if policy.id not in state.policy_ids:
+            raise Transient(SERVICE, operation, "OpenRouter did not confirm the assignment")
+
+    def _state(
+        self, operation: str, key_hash: str, kind: Attachable, workspace: str | None, seconds: float
+    ) -> _State:
+        query = {"policy_type": _policy_type(kind), **_scope(workspace)}
+        return self._ask(operation, _assignment_path(key_hash), _state_in, query, seconds)
+
+
+def _assignment_path(key_hash: str) -> str:
+    if not is_id(key_hash):
+        raise Refused(SERVICE, "read the policies of a key", "not sent: not the hash of a key")
+    return f"{_ROOT}/assignments/api-keys/{key_hash}"
+
+
+def _policy_type(kind: Attachable) -> str:
+    return kind.removesuffix("_policy")
+
+
+def _scope(workspace: str | None) -> dict[str, str]:
+    return {"workspace_id": workspace} if workspace else {}
+
+
+def _success(exchange: Exchange) -> Mapping[str, Any] | None:
+    return exchange.success
+
+
+def _page(kind: Attachable, exchange: Exchange) -> tuple[list[PolicySummary], int] | None:
+    """Return a page of policies and the total count, or None if the response is malformed."""
+    body = exchange.success or {}
+    rows, total = body.get("data"), body.get("total_count")
+    if not isinstance(rows, list) or type(total) is not int:
+        return None
+    summaries = []
+    for row in rows:
+        if not isinstance(row, dict) or not is_id(row.get("id")):
+            return None
+        # Without a count, assume that keys have the policy.
+        affects_keys = row.get("api_key_count") != 0 or bool(row.get("is_workspace_default"))
+        migrated_from = row.get("legacy_guardrail_ids")
+        in_sync = row.get("is_legacy_mapped") is not False
+        mirrors = frozenset(migrated_from if in_sync and is_text_list(migrated_from) else ())
+        summaries.append(PolicySummary(Attachment(kind, row["id"]), affects_keys, mirrors))
+    return summaries, total
+
+
+def _state_in(exchange: Exchange) -> _State | None:
+    """Return the assignment state in a response, or None if it is malformed."""
+    data = (exchange.success or {}).get("data")
+    if not isinstance(data, dict):
+        return None
+    assigned, defaults = data.get("policy_ids"), data.get("workspace_default_policy_ids")
+    opted_out = data.get("opted_out")
+    if not is_text_list(assigned) or not is_text_list(defaults) or not isinstance(opted_out, bool):
+        return None
+    return _State(assigned, defaults, opted_out) if all(map(is_id, assigned)) else None

@@ -1,0 +1,72 @@
+"""Fields of a key that this version does not know, reduced to which of them look like settings.
+
+Only names are kept, because an unknown value may be confidential.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from rotator.core.account.common import once
+from rotator.core.account.keys import UnknownSetting
+
+_KNOWN = frozenset(
+    {
+        "creator_user_id",
+        "disabled",
+        "external_user",
+        "hash",
+        "include_byok_in_limit",
+        "label",
+        "limit",
+        "limit_reset",
+        "name",
+        "tags",
+        "workspace_id",
+    }
+)
+"""Known fields that `_NOT_A_SETTING` does not match anyway."""
+
+_NOT_A_SETTING = re.compile(
+    r"(^|_)(usage|used|spent|remaining|count|stats|last|first|recent|created|updated)(_|$)"
+    r"|^(total|num)_|_(at|total|timestamp)$"
+)
+"""Names of counters and timestamps, and of other facts that a key acquires through use."""
+
+_LIMIT = re.compile(r"^(max|min)_|(^|_)(limit|cap)$")
+"""Names of settings such as ``max_request_count``, whatever else they contain."""
+
+_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,47}")
+_TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d")
+_MOST_LEVELS = 4
+
+
+def unknown_settings(entry: Mapping[str, Any]) -> frozenset[UnknownSetting]:
+    """Return the unknown fields of a key that have a value and may be settings."""
+    return once(
+        frozenset(
+            UnknownSetting(name, entry[name] if isinstance(entry[name], bool) else None)
+            for name in entry.keys() - _KNOWN
+            if _may_be_setting(name) and _has_value(entry[name], _MOST_LEVELS)
+        )
+    )
+
+
+def _may_be_setting(name: str) -> bool:
+    if not _NAME.fullmatch(name):
+        return False
+    return _LIMIT.search(name) is not None or _NOT_A_SETTING.search(name) is None
+
+
+def _has_value(value: Any, levels: int) -> bool:
+    """Check for anything but null, an empty value or a timestamp.
+
+    Zero is a value: a counter that starts at zero on the new key is not missing there.
+    """
+    if isinstance(value, dict) and levels:
+        return any(_has_value(inner, levels - 1) for inner in value.values())
+    if isinstance(value, str):
+        return bool(value) and not _TIMESTAMP.match(value)
+    return value is not None and value != []

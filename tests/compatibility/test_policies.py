@@ -1,0 +1,32 @@
+"""Release 4 replaces a leaked key whose ledger has guardrail policies and tags."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.stages import Program
+from tests.integration.cli.test_policies import TAGS, adopt, newest, output
+from tests.support.stand import Stand
+
+
+@pytest.mark.slow
+def test_release_4_replaces_a_leaked_key_and_its_policy_follows(
+    stand: Stand, released: Callable[[int], Path]
+) -> None:
+    account, first = stand.sandbox.account, adopt(stand, tags=TAGS)
+    account.add_guardrail(first)
+    policy = account.add_policy("budget", first)
+    output(stand, "rotate", "app")
+    leaked = newest(stand)["hash"]
+
+    done = Program(stand, released(4)).run("rotate", "app", "--compromised", "--yes")
+
+    assert done.returncode == 0, done.stderr
+    assert not account.works(leaked)
+    replacement = newest(stand)["hash"]
+    assert account.works(replacement)
+    output(stand, "run", "--once")
+    assert account.policies_of(replacement) == {"budget": policy}

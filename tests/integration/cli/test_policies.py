@@ -1,0 +1,141 @@
+"""Guardrail policies, tags and other settings of a key, from the command line to OpenRouter's API."""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import timedelta
+
+import pytest
+
+from sandbox.faults import Fault, FaultKind
+from tests.support.stand import Stand
+
+TAGS = [{"key": "team", "value": "search"}, {"key": "production", "value": None}]
+
+
+def adopt(stand: Stand, **fields: object) -> str:
+    """Serve a key that was created in the console as the target "app", and return its hash."""
+    owner = f"Bearer {stand.sandbox.management_key}"
+    made = stand.sandbox.account.create_key(owner, {"name": "console", **fields})
+    stand.put(made["key"], "app")
+    stand.write(["app"])
+    return made["data"]["hash"]
+
+
+def newest(stand: Stand) -> dict:
+    """Return the only key that rotator created."""
+    keys = stand.sandbox.account.list_keys(f"Bearer {stand.sandbox.management_key}", {})["data"]
+    (key,) = (key for key in keys if key["name"].startswith("rotator/"))
+    return key
+
+
+def output(stand: Stand, *arguments: str, code: int = 0) -> str:
+    result = stand.call(*arguments)
+    assert result.exit_code == code, result.output
+    return " ".join(result.output.split())
+
+
+def test_a_new_key_gets_policies_of_every_type_and_tags_despite_a_conflict(stand: Stand) -> None:
+    account, old = stand.sandbox.account, adopt(stand, tags=TAGS)
+    account.rate_limit_policies_available = True
+    account.unknown_response_fields = {"added_later": {"x": 1}}
+    types = ("budget", "model_availability", "moderation", "rate_limit")
+    policies = {kind: account.add_policy(kind, old) for kind in types}
+    assert f"the next key gets the budget policy {policies['budget']}" in output(stand, "plan")
+    stand.sandbox.faults.add(
+        Fault(kind=FaultKind.ERROR, status=409, method="PUT", path="*/policies/*")
+    )
+    output(stand, "rotate", "app")
+    new = newest(stand)
+    assert (account.policies_of(new["hash"]), new["tags"]) == (policies, TAGS)
+    assert f"to the moderation policy {policies['moderation']}" in output(stand, "status", "app")
+
+
+def test_an_opt_out_is_reported_before_during_and_after_a_rotation(stand: Stand) -> None:
+    account, old = stand.sandbox.account, adopt(stand)
+    account.opt_out(account.add_policy("budget", default=True), old)
+    output(stand, "run", "--once")
+    assert "opted out of the default budget policy, but the next key" in output(stand, "check")
+    assert (
+        "opted out of the default budget policy"
+        in stand.run("--log-level", "warning", "rotate", "app").stderr
+    )
+    assert "but the served key is not" in output(stand, "check")
+
+
+@pytest.mark.parametrize("available", [True, False])
+def test_a_rotation_without_policies_takes_7_calls_to_vault_and_3_to_openrouter(
+    stand: Stand, available: bool
+) -> None:
+    stand.sandbox.account.policies_available = available
+
+    def calls(names: list[str]) -> Counter[str]:
+        stand.write(names)
+        output(stand, "rotate", "--all")
+        stand.times.shift += timedelta(seconds=5)  # a listing is repeated for keys that are newer
+        stand.sandbox.calls.reset()
+        output(stand, "rotate", "--all")
+        return Counter(call.api for call in stand.sandbox.calls.last())
+
+    one, two = calls(["a"]), calls(["a", "b"])
+    assert two - one == {"vault": 7, "openrouter": 3}
+    assert one["openrouter"] == 3 + 3 + (4 if available else 1), "the shared listings"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["*/guardrails/assignments/*", "*/guardrails/policies/*"])
+def test_a_firewalls_403_is_not_taken_for_a_missing_permission(stand: Stand, path: str) -> None:
+    account, old = stand.sandbox.account, adopt(stand)
+    policy = account.add_policy("moderation", old)
+    guardrail = account.add_guardrail(old)
+    stand.sandbox.faults.add(Fault(kind=FaultKind.HTML, status=403, path=path))
+    output(stand, "rotate", "app")
+    assert account.policies_of(newest(stand)["hash"]) == {"moderation": policy}
+    assert guardrail in output(stand, "status", "app")
+
+
+def test_a_default_budget_does_not_stop_a_management_key_without_guardrail_permission(
+    stand: Stand,
+) -> None:
+    account = stand.sandbox.account
+    adopt(stand)
+    account.add_policy("budget", default=True)
+    account.withheld.add("/guardrails")
+    output(stand, "rotate", "app")
+
+
+def test_a_refused_creator_names_the_setting_that_drops_it(stand: Stand) -> None:
+    adopt(stand, creator_user_id="user_left")
+    stand.sandbox.account.deviations.creator_refused = True
+    assert "`key.inherit_creator = false`" in output(stand, "rotate", "app", code=1)
+    stand.path.write_text(f"{stand.path.read_text()}key = {{ inherit_creator = false }}\n")
+    output(stand, "rotate", "app")
+    assert newest(stand)["creator_user_id"] != "user_left"
+
+
+def test_an_unknown_setting_that_the_new_key_lacks_is_reported_once(stand: Stand) -> None:
+    account, owner = stand.sandbox.account, f"Bearer {stand.sandbox.management_key}"
+    account.unknown_key_fields = {"allowed_ips": [], "requests": 0}
+    for name in ("a", "b"):
+        made = account.create_key(owner, {"name": name})
+        stand.put(made["key"], name)
+        account.set_unknown_setting(made["data"]["hash"], "allowed_ips", ["192.0.2.1"])
+        account.set_unknown_setting(made["data"]["hash"], "requests", 17)
+    stand.write(["a", "b"])
+    output(stand, "run", "--once")
+    log = stand.run("--log-level", "warning", "rotate", "--all").stderr
+    logged = "".join(line for line in log.splitlines() if '"level"' in line)
+    for printed in (logged, output(stand, "check")):
+        assert printed.count("allowed_ips") == 1
+        assert "192.0.2.1" not in printed
+        assert "allowed_ips, requests" not in printed
+
+
+def test_check_warns_of_a_log_destination_that_filters_by_key_name(stand: Stand) -> None:
+    account = stand.sandbox.account
+    adopt(stand)
+    by_name = account.add_name_filtered_destination("equals", "console")
+    by_prefix = account.add_name_filtered_destination("starts_with", "rotator/test/")
+    printed = output(stand, "check")
+    assert f"changes with every rotation: {by_name}" in printed
+    assert by_prefix not in printed
