@@ -1,4 +1,4 @@
-"""What `rotate` costs: its calls to Vault, and its time beside a bare loop of the same calls.
+"""What `rotate` costs: its calls, and its time beside a bare loop of the same calls.
 
 python -m bench.rotate
 """
@@ -12,6 +12,8 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -41,6 +43,28 @@ def vault_calls() -> None:
     print(f"Vault calls of one rotate: {len(calls) - len(once)}, and {len(once)} at its start")
     for each in calls:
         print(f"  {each}")
+
+
+def calls_for_each_rotation() -> None:
+    """Print the calls that a second target adds to `rotate --all`: those that are not shared."""
+    counts = []
+    for names in (["a"], ["a", "b"]):
+        with Sandbox() as sandbox, tempfile.TemporaryDirectory() as folder:
+            targets = (
+                f'[[target]]\nname = "{name}"\nsecret = "secret/apps/{name}"\n' for name in names
+            )
+            config = write_config(sandbox, Path(folder), "".join(targets))
+            command = [sys.executable, "-m", "rotator", "--config", str(config), "rotate", "--all"]
+            subprocess.run(command, check=True, capture_output=True)
+            # Listings are repeated for a key that is less than a second old.
+            sandbox.vault.now = lambda: datetime.now(UTC) + timedelta(seconds=5)
+            sandbox.calls.reset()
+            subprocess.run(command, check=True, capture_output=True)
+            counts.append(Counter(call.api for call in sandbox.calls.last()))
+    added = counts[1] - counts[0]
+    print(
+        f"Each further rotation: {added['vault']} calls to Vault, {added['openrouter']} to OpenRouter"
+    )
 
 
 def timed(command: list[str], *, check: bool = True, **options: Any) -> tuple[float, float]:
@@ -91,6 +115,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=5)
     chosen = parser.parse_args()
     vault_calls()
+    calls_for_each_rotation()
     names = [f"target-{number:04}" for number in range(chosen.targets)]
     with servers() as place:
         rotate = [*place.configure(names), "rotate", "--all"]

@@ -38,6 +38,8 @@ CONSTANTS = {
     "response from OpenRouter": "adapters.openrouter.client:LONGEST_ANSWER",
     "pages in the key listing of one workspace": "adapters.openrouter.listing:MOST_PAGES",
     "keys in a BYOK or logging allowlist": "core.account.attachments:MOST",
+    "targets whose guardrail policies `plan` and `check` look up": "cli.show.overview:MOST_POLICY_LOOKUPS",
+    "replaced keys whose guardrail policies one resync compares": "engine.observing.attached:MOST_COMPARED",
     "audit line that rotator writes": "adapters.audit.line:LONGEST",
     "line that `audit verify` reads": "adapters.audit.line:LONGEST_READ",
     "end of the audit file that is searched for interrupted changes": "adapters.audit.trail:_SEARCHED",
