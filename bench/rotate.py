@@ -13,7 +13,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -21,6 +21,7 @@ from typing import Any
 import hvac
 
 from bench.servers import FIELD, Servers, servers
+from rotator.adapters.clock import SystemClock
 from sandbox.config import write_config
 from sandbox.server import Sandbox
 
@@ -57,7 +58,7 @@ def calls_for_each_rotation() -> None:
             command = [sys.executable, "-m", "rotator", "--config", str(config), "rotate", "--all"]
             subprocess.run(command, check=True, capture_output=True)
             # Listings are repeated for a key that is less than a second old.
-            sandbox.vault.now = lambda: datetime.now(UTC) + timedelta(seconds=5)
+            sandbox.vault.now = lambda: SystemClock().now() + timedelta(seconds=5)
             sandbox.calls.reset()
             subprocess.run(command, check=True, capture_output=True)
             counts.append(Counter(call.api for call in sandbox.calls.last()))

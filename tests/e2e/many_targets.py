@@ -257,6 +257,10 @@ def _apart(place: Place, service: str, method: str, route: str) -> bool:
         ("GET", "/api/v1/key"),  # of the management key; others belong to a target
         ("GET", "/api/v1/keys"),
         ("GET", "/api/v1/guardrails/assignments/keys"),
+        *(
+            ("GET", f"/api/v1/guardrails/policies/{kind}")
+            for kind in ("budget", "model-availability", "moderation", "capacity")
+        ),
         ("GET", "/api/v1/byok"),
         ("GET", "/api/v1/observability/destinations"),
         ("GET", "/api/v1/workspaces"),
