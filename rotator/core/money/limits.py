@@ -10,6 +10,9 @@ spend twice its limit. This rule has a bound, and needs few changes:
 
 A limit that is never reset is for life. Then a new key gets only what is left of it.
 
+Limits that rotator computes are rounded down to whole cents, so that OpenRouter has no reason to round
+them up. Configured and inherited limits are sent unchanged.
+
 Keys that release 1 served keep the limits that they have, and count for nothing here.
 
 If no limit is configured, the served key's own limit is reported (`effective_budget`), but rotator
@@ -20,14 +23,45 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from decimal import ROUND_FLOOR, Decimal
 from math import fsum, inf
 
-from rotator.core.account.keys import SETTLING, IssuedKey, KeyLimit, attainable, window_start
+from rotator.core.account.keys import (
+    HIGHEST_LIMIT,
+    SETTLING,
+    IssuedKey,
+    KeyLimit,
+    attainable,
+    window_start,
+)
 from rotator.core.memory.ledger import KeyTerms, Ledger, RetiringKey, ServedKey, Spending
 from rotator.core.reasons import Reason
 from rotator.core.seen.changes import NeedLook, Plan, SetLimit
 from rotator.core.seen.snapshot import Snapshot
 from rotator.core.target import KeySettings, OverLimit
+
+_PRECISION = 9
+"""Decimals in OpenRouter's amounts. Any further digits are floating-point error."""
+
+
+def whole_cents(amount: float) -> float:
+    """Round an amount down to whole cents, but not below zero. 7.699999999999999 counts as 7.70."""
+    if amount <= 0 or amount > HIGHEST_LIMIT:  # a higher one is never sent
+        return max(0.0, amount)
+    exact = Decimal(f"{amount:.{_PRECISION}f}")
+    return float(exact.quantize(Decimal("0.01"), ROUND_FLOOR))
+
+
+def remainder(limit: float, spent: float) -> float:
+    """Return what is left of a limit in whole cents, or the unchanged limit if nothing was spent."""
+    return limit if round(spent, _PRECISION) <= 0 else whole_cents(limit - spent)
+
+
+def remainder_of(key: IssuedKey) -> float | None:
+    """Return what a key has left to pass on to its successor, or None if that is unknown."""
+    if key.limit is None or key.limit_remaining is None:
+        return None
+    return remainder(key.limit, key.limit - key.limit_remaining)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,12 +73,14 @@ class Budget:
         spent: by hash, what each key spent; None if OpenRouter does not say.
         deleted: what deleted keys spent; None if that is unknown.
         uncounted_byok: BYOK spending in the same period that the limit does not count.
+        served_is_exhausted: whether the served key was seen to have nothing left of its own limit.
     """
 
     limit: KeyLimit
     spent: Mapping[str, float | None]
     deleted: float | None = 0.0
     uncounted_byok: float = 0.0
+    served_is_exhausted: bool = False
 
     @property
     def whole(self) -> float:
@@ -61,7 +97,15 @@ class Budget:
         return None not in (self.deleted, *self.spent.values())
 
     def is_spent(self) -> bool:
-        return self.total >= self.whole
+        """Return whether the limit is reached, or all that is left is a fraction that no key gets."""
+        if self.total >= self.whole:
+            return True
+        return self.served_is_exhausted and remainder(self.whole, self.total) == 0
+
+    def rejects_requests(self) -> bool:
+        """Return whether the limit is spent, or the served key has nothing left and will get no more."""
+        is_never_raised = self.limit.reset is None and not self.is_known()
+        return self.is_spent() or (self.served_is_exhausted and is_never_raised)
 
     def is_exceeded_with_byok(self) -> bool:
         """Return whether BYOK spending that the limit does not count takes the total past it."""
@@ -71,18 +115,20 @@ class Budget:
         """Return the limit of a key that is made now. If nothing is left it is 0, and not null."""
         if self.is_spent():
             return self._limit(0.0)
-        return self._limit(self.whole - (self.total if self.limit.reset is None else 0.0))
+        return self._limit(remainder(self.whole, self.total if self.limit.reset is None else 0.0))
 
     def of_key(self, key: IssuedKey) -> KeyLimit:
         """Return the limit that a working key should have: the one that it has, if that will do."""
         present = inf if key.limit is None else key.limit
         own, least, most = self.spent.get(key.hash) or 0.0, self.whole, self.whole
         if self.is_spent():
-            least, most = 0.0, min(self.whole, own)
+            least, most = 0.0, min(self.whole, whole_cents(own))
+            if present <= min(self.whole, own):
+                most = present  # it is stopped already
         elif not self.is_known():
             least = 0.0  # the limit may be spent, so it is not raised
         elif self.limit.reset is None:
-            least = self.whole - (self.total - own)
+            least = remainder(self.whole, self.total - own)
         limit = self._limit(min(max(present, least), most))
         # OpenRouter may have taken a higher one in former times. That key keeps it.
         return limit if limit.is_of(key) else replace(limit, amount=attainable(limit.amount))
@@ -126,9 +172,11 @@ def budget_of(snapshot: Snapshot, like: IssuedKey | KeyTerms | None) -> Budget |
         seen for seen in (*readings.values(), gone) if seen and seen.seen_at >= reliable_from
     )
     byok = fsum(_uncounted_byok(limit, seen) for seen in current)
+    served = observed_served_key(snapshot)
+    exhausted = served is not None and served.hash in spent and served.has_nothing_left
     if limit.reset is None and not ledger.whole_life:
-        return Budget(limit, spent, None, byok)
-    return Budget(limit, spent, since_reset(gone) if gone is not None else 0.0, byok)
+        return Budget(limit, spent, None, byok, exhausted)
+    return Budget(limit, spent, since_reset(gone) if gone is not None else 0.0, byok, exhausted)
 
 
 def looks_for_new_key(snapshot: Snapshot, old: IssuedKey | None) -> tuple[NeedLook, ...]:
@@ -240,11 +288,11 @@ def is_over_limit(snapshot: Snapshot) -> bool:
         return False
     paused = ledger.paused
     if paused is None or paused.why is not Reason.OVER_LIMIT:
-        return snapshot.listing is not None and budget.is_spent()
+        return snapshot.listing is not None and budget.rejects_requests()
     if paused.at < window_start(budget.limit.reset, snapshot.safe_now):
         return False
     all_seen = all(snapshot.look(each.hash) is not None for each in ledger.known_keys())
-    return budget.is_spent() or snapshot.listing is None or not all_seen
+    return budget.rejects_requests() or snapshot.listing is None or not all_seen
 
 
 def plan_limits(snapshot: Snapshot) -> Plan | None:

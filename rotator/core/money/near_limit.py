@@ -44,6 +44,7 @@ class Use:
         left: what the served key can still spend until then: infinite without a limit, 0 if it is off.
         until: when the limit resets next, None for never.
         uncounted_byok: BYOK spending since the last reset that the limit does not count.
+        is_spent: whether the limit is reached, which it can be with less than a cent left.
     """
 
     month: float = 0.0
@@ -53,11 +54,12 @@ class Use:
     left: float = inf
     until: datetime | None = None
     uncounted_byok: float = 0.0
+    is_spent: bool = False
 
     @property
     def share(self) -> float:
         """How much of the limit is spent: 1.0 is all of it, 0.0 also means no limit."""
-        return self.counted / self.limit if self.limit else 0.0
+        return max(self.counted / self.limit, float(self.is_spent)) if self.limit else 0.0
 
     @property
     def allowance(self) -> Allowance | None:
@@ -79,7 +81,8 @@ def use_of(snapshot: Snapshot) -> Use:
     left = min(left, max(0.0, budget.whole - budget.total))
     reset = budget.limit.reset
     ends = window_end(reset, snapshot.safe_now)
-    return Use(0.0, budget.total, budget.whole, reset, left, ends, budget.uncounted_byok)
+    byok, is_spent = budget.uncounted_byok, budget.is_spent()
+    return Use(0.0, budget.total, budget.whole, reset, left, ends, byok, is_spent)
 
 
 def refusal(snapshot: Snapshot) -> str:
@@ -125,7 +128,8 @@ def _observed_warning(snapshot: Snapshot) -> Warned | None:
     # A configured limit of 0 is deliberate. A key's own may be what is left of a lifetime limit.
     if budget is None or (budget.whole == 0 and has_configured_limit(snapshot)):
         return None
-    passed = [share for share in SHARES if budget.total >= budget.whole * share / 100]
+    reached = budget.whole if budget.is_spent() else budget.total
+    passed = [share for share in SHARES if reached * 100 >= budget.whole * share]
     if not passed:
         return None
     reset = budget.limit.reset

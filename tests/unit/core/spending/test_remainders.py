@@ -1,0 +1,101 @@
+"""Limits that rotator computes are whole cents. Configured and inherited limits are sent unchanged."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from math import inf
+
+import pytest
+
+from rotator.core.life.rotation import new_key
+from rotator.core.money.limits import is_over_limit, plan_limits, remainder, remainder_of
+from rotator.core.money.near_limit import limit_is_spent, plan_warning, use_of
+from rotator.core.target import KeySettings, OverLimit
+from tests.unit.core.builders import A, B, issued, ledger
+from tests.unit.core.spending.test_limits import changes, key, seen
+
+LIFETIME = KeySettings(limit=10.0, over_limit=OverLimit.DISABLE)
+
+
+def lifetime_key(key_hash, spent, limit):
+    return key(key_hash, spent, limit, limit_reset=None, limit_remaining=max(0.0, limit - spent))
+
+
+@pytest.mark.parametrize(
+    ("limit", "spent", "left"),
+    [
+        (10.0, 2.3000000000000007, 7.7),
+        (10.0, 2.300000001, 7.69),
+        (0.3, 0.1, 0.2),
+        (999_999.99, 0.07, 999_999.92),
+        (10.0, 9.996, 0.0),
+        (10.0, 12.0, 0.0),
+        (10.125, 0.0, 10.125),
+        (0.005, 1e-17, 0.005),
+        (inf, 3.0, inf),
+        (1e300, 3.0, 1e300),
+    ],
+)
+def test_a_remainder_is_rounded_down_to_cents_unless_nothing_was_spent(limit, spent, left):
+    assert remainder(limit, spent) == left
+    if limit < inf:
+        assert remainder_of(issued(limit=limit, limit_remaining=limit - spent)) == left
+
+
+def test_rotations_lose_no_cent_to_floating_point_error():
+    left = 10.0
+    for _ in range(142):
+        left = remainder(left, 0.07)
+    assert left == 0.06
+
+
+@pytest.mark.parametrize(("spent", "limit"), [(0.0, 10.125), (2.304567, 7.82), (10.12, 0.0)])
+def test_a_new_key_gets_whole_cents_of_a_configured_lifetime_limit(spent, limit):
+    old = lifetime_key(A, spent, 10.125)
+    observed = seen(old, settings=KeySettings(limit=10.125), book=ledger(whole_life=True))
+    assert new_key(observed, old).limit == limit
+
+
+def test_a_raised_lifetime_limit_is_whole_cents_too():
+    keys = lifetime_key(A, 0.0, 1.0), replace(lifetime_key(B, 2.304567, 10.0), disabled=True)
+    assert changes(seen(*keys, settings=LIFETIME)) == {A: 7.69}
+
+
+@pytest.mark.parametrize(
+    ("spent", "limit"), [(12.345678912, 12.34), (12.299999999999999, 12.3), (0.004, 0.0)]
+)
+def test_a_key_is_stopped_with_one_write_that_openrouter_has_no_reason_to_round(spent, limit):
+    assert changes(seen(key(A, spent), key(B, 20.0))) == {A: limit}
+
+
+def test_a_key_that_an_earlier_release_stopped_at_its_exact_spending_is_left_alone():
+    assert plan_limits(seen(key(A, 12.345678, 12.345678), key(B, 20.0))) is None
+
+
+@pytest.mark.parametrize(
+    ("old", "spent", "limit", "is_over"),
+    [(9.996, 0.0, 0.0, True), (2.304, 7.69, 7.69, True), (2.304, 7.689, 7.69, False)],
+    ids=["new key got nothing", "new key spent its part", "a fraction is left on the key"],
+)
+def test_a_target_is_over_its_limit_if_no_key_gets_the_last_fraction(old, spent, limit, is_over):
+    keys = lifetime_key(A, spent, limit), replace(lifetime_key(B, old, 10.0), disabled=True)
+    observed = seen(*keys, settings=LIFETIME)
+    assert is_over_limit(observed) is is_over
+    assert (use_of(observed).share >= 1) is is_over
+    assert plan_warning(observed).change.edit.warned.share == (100 if is_over else 90)
+    finding = limit_is_spent(observed)
+    expected = "$10.00 limit reached. Requests are rejected" if is_over else None
+    assert (finding and finding.detail[: len(expected)]) == expected
+    assert not is_over or "higher" not in finding.detail
+    assert plan_limits(observed) is None
+
+
+def test_a_served_key_with_nothing_left_is_over_the_limit_if_earlier_spending_is_unknown():
+    assert is_over_limit(seen(lifetime_key(A, 0.0, 0.0), settings=LIFETIME, book=ledger()))
+    assert not is_over_limit(seen(lifetime_key(A, 0.0, 0.01), settings=LIFETIME, book=ledger()))
+
+
+def test_a_limit_of_one_cent_can_be_spent_in_full():
+    cent = replace(LIFETIME, limit=0.01)
+    observed = seen(lifetime_key(A, 0.001, 0.01), settings=cent, book=ledger(whole_life=True))
+    assert (is_over_limit(observed), plan_limits(observed)) == (False, None)
