@@ -240,3 +240,17 @@ def test_a_limit_that_two_keys_have_spent_does_not_come_back_with_a_third(*, lea
     reconcile(year.daemon.context, monthly, demand=Demand(compromised=leaked))
     assert served() != second
     assert year.account._keys[served()].limit == 0.0
+
+
+def test_a_key_that_was_stopped_at_a_limit_of_zero_gets_its_limit_back_after_the_reset() -> None:
+    daily = TARGETS[0]
+    year = Year((daily,), {daily.name: 0.0})
+    year.live(year.now + timedelta(hours=1))
+    year.account.spend(year.lab.served_hash(daily.secret.path) or "", 20.0)
+    year.live(year.now + timedelta(hours=1))
+    reconcile(year.daemon.context, daily, demand=Demand())
+    served = year.account._keys[year.lab.served_hash(daily.secret.path) or ""]
+    year.live(year.now + timedelta(hours=8))
+    assert served.limit == 0.0
+    year.live(window_start("daily", year.now) + timedelta(days=1, minutes=10))
+    assert served.limit == 20.0
