@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -282,10 +283,17 @@ class SimulatedIssuer(FakeIssuer):
         shown_at = self._shown_at()
         self._sim.judge.listed_at[self._shown.process.holder] = shown_at
         keys = self._sim.account.as_of(shown_at).values()
-        return tuple(each for each in keys if each.workspace_id == workspace)
+        return tuple(self._reported(key) for key in keys if key.workspace_id == workspace)
 
     def get(self, key_hash: str) -> IssuedKey | None:
-        return self._call("get", lambda: self._sim.account.as_of(self._shown_at()).get(key_hash))
+        key = self._call("get", lambda: self._sim.account.as_of(self._shown_at()).get(key_hash))
+        return None if key is None else self._reported(key)
+
+    def _reported(self, key: IssuedKey) -> IssuedKey:
+        """Return a key as OpenRouter reports it. The invariant checker sees its true last use."""
+        if self._sim.scenario.last_used_is_frozen and key.last_used_at is not None:
+            return replace(key, last_used_at=key.created_at)
+        return key
 
     def _shown_at(self) -> datetime:
         """Return as of when a look shows the account."""

@@ -359,6 +359,11 @@ class Scenario:
     lasts: float
     troubles: tuple[Trouble, ...]
 
+    @property
+    def last_used_is_frozen(self) -> bool:
+        """Whether OpenRouter stops updating `last_used_at`, so that only spending shows use."""
+        return self.seed % 5 == 2
+
     def without(self, troubles: frozenset[int]) -> Scenario:
         """Return the same life without some of its troubles, by their numbers."""
         kept = tuple(each for n, each in enumerate(self.troubles) if n not in troubles)

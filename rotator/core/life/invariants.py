@@ -11,6 +11,7 @@ and looks at nothing but the snapshot and the change. In short:
   whose grace, drain or quarantine is not over, while the value is foreign, while there is no live
   version (unless the target has ended), while the clocks disagree, or while a key is unexplained;
   nor the old key of a recreated secret, until an operator retires it; but one that leaked is disabled at once, unless it is served;
+* a key whose spending differs from the last reading is not disabled as unused;
 * a key is deleted only if a look shows it disabled;
 * a key is recorded as served only if the secret was seen to hold it;
 * a key's limit is set only if it is the target's, and never above what is configured;
@@ -47,7 +48,7 @@ from rotator.core.seen.changes import (
     Withdraw,
 )
 from rotator.core.seen.snapshot import VAULT_SECOND, Snapshot
-from rotator.core.target import Access
+from rotator.core.target import Access, AfterDeadline
 from rotator.core.times.schedule import shortest_life
 from rotator.errors import InvariantViolation
 
@@ -242,5 +243,8 @@ def _too_early(snapshot: Snapshot, entry: RetiringKey, change: Disable | Delete)
         return "its grace period is not over"
     if entry.secret_recreated:
         return "its secret was recreated, and no operator has retired it"
-    unused = stage_by_all(snapshot, entry, key).stage is Stage.DISABLE
-    return None if unused else "there is no proof that it is no longer used"
+    if stage_by_all(snapshot, entry, key).stage is not Stage.DISABLE:
+        return "there is no proof that it is no longer used"
+    spends = key is not None and snapshot.works(key.hash) and key.usage not in (0, entry.usage)
+    forced = policy.then is AfterDeadline.DISABLE and safe >= entry.deadline(policy)
+    return "its spending differs from the last reading" if spends and not forced else None

@@ -25,7 +25,8 @@ from rotator.core.rules.checks import (
     value_is_foreign,
 )
 from rotator.core.rules.elsewhere import used_elsewhere
-from rotator.core.rules.stages import Should, Wish, durations, quiet_since
+from rotator.core.rules.readings import has_grown, settlement_reading_at, with_reading
+from rotator.core.rules.stages import Should, Wish, durations
 from rotator.core.rules.wish import wish
 from rotator.core.seen.changes import Delete, Disable, Finding, NeedLook, Plan, Record
 from rotator.core.seen.snapshot import VAULT_SECOND, Snapshot
@@ -78,14 +79,53 @@ def _plan_entry(snapshot: Snapshot, entry: RetiringKey, standstill: Finding | No
         return _remove(snapshot, entry, wished, asked.key)
     findings = findings_about(snapshot, entry, wished.why)
     if used is not None:
-        since = quiet_since(entry, used, snapshot.late_now)
-        edit = edits.look_recorded(entry.hash, safe, used, since)
-        return Plan(wished.why, Record(edit), findings=findings)
+        return Plan(wished.why, _record_reading(snapshot, entry, used), findings=findings)
     until, deadline = wished.until, entry.deadline(durations(snapshot))
+    if until is not None and _takes_readings(snapshot, entry, wished, standstill):
+        settled_at = settlement_reading_at(entry, durations(snapshot), safe)
+        is_due = settled_at is not None and settled_at <= safe
+        if is_due and asked is None:
+            return Plan(wished.why, needs=(NeedLook(entry.hash),))
+        look = snapshot.look(entry.hash)
+        if look and look.key and (is_due or _is_worth_recording(snapshot, entry, look.key)):
+            return Plan(wished.why, _record_reading(snapshot, entry, look.key), findings=findings)
+        if settled_at is not None and not is_due:
+            until = min(until, settled_at)
     if until is not None and entry.first_since is not None and safe < deadline:
         until = min(until, deadline)  # the deadline can fall within a restarted grace period
     wake = _local(snapshot, until) if until is not None else None
     return Plan(wished.why, findings=findings, wake_at=wake)
+
+
+def _takes_readings(
+    snapshot: Snapshot, entry: RetiringKey, wished: Wish, standstill: Finding | None
+) -> bool:
+    """Return whether to record a waiting key's spending although no decision about it is due."""
+    if snapshot.demand is not None or not snapshot.may_read_values:
+        return False
+    if wished.should is not Should.LEFT_ALONE or entry.disabled_at is not None:
+        return False
+    # A key that another field serves spends for as long as it is served there.
+    return not (used_elsewhere(snapshot, entry) or _stopped(snapshot, entry, wished, standstill))
+
+
+def _is_worth_recording(snapshot: Snapshot, entry: RetiringKey, key: IssuedKey) -> bool:
+    """Return whether a reading that was not asked for, usually from a key listing, is news.
+
+    The wait for unchanged spending starts when growth is recorded, so growth is recorded early. An
+    equal or lower total is ignored, because a listing may be older than the recorded reading.
+    """
+    if entry.usage is None:
+        return bool(key.usage)
+    recorded_at = entry.looked_at or entry.since
+    # The pause grows with the key's age, so that a key in use for months does not flood its ledger.
+    pause = max(durations(snapshot).quiet_for / 2, (recorded_at - entry.since) / 8)
+    return has_grown(entry, key) and snapshot.safe_now >= recorded_at + pause
+
+
+def _record_reading(snapshot: Snapshot, entry: RetiringKey, key: IssuedKey) -> Record:
+    read = with_reading(entry, key, durations(snapshot), snapshot.late_now)
+    return Record(edits.look_recorded(read, snapshot.safe_now))
 
 
 def _plan_if_invalid(snapshot: Snapshot, entry: RetiringKey) -> Plan | None:

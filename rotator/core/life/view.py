@@ -18,6 +18,7 @@ from rotator.core.money.limits import budget_of, served_key_budget
 from rotator.core.money.near_limit import limit_is_spent
 from rotator.core.reasons import REJECTING, TONES, Reason, State, Tone
 from rotator.core.rules.checks import key_served_twice, value_is_foreign
+from rotator.core.rules.readings import with_reading
 from rotator.core.rules.stages import CurrentStage, Stage, durations, stage_by_all
 from rotator.core.rules.wish import wish
 from rotator.core.seen.changes import Finding, Plan
@@ -223,11 +224,11 @@ def _retiring(snapshot: Snapshot, entry: RetiringKey) -> RetiringView:
     grace_ends = entry.since + durations(snapshot).grace
     if place.stage is Stage.GRACE and place.until is not None:
         grace_ends = place.until
-    look = snapshot.look(entry.hash)  # the ledger hears of its use only after the grace period
-    used_at = look.key.last_used_at if look and look.key else None
-    return RetiringView(
-        replace(entry, last_used_at=used_at or entry.last_used_at), place, grace_ends
-    )
+    look = snapshot.look(entry.hash)  # newer than the reading in the ledger
+    if look is not None and look.key is not None:
+        read = with_reading(entry, look.key, durations(snapshot), snapshot.late_now)
+        entry = replace(entry, last_used_at=read.last_used_at)
+    return RetiringView(entry, place, grace_ends)
 
 
 def _limit(snapshot: Snapshot) -> KeyLimit | None:

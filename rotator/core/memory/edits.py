@@ -15,7 +15,7 @@ from types import MappingProxyType
 from typing import Any, ClassVar, Protocol
 
 from rotator.core.account.attachments import Attachment, joined
-from rotator.core.account.keys import IssuedKey, window_start
+from rotator.core.account.keys import window_start
 from rotator.core.memory.ledger import (
     DELETED_KEPT,
     Claim,
@@ -221,10 +221,10 @@ def note_unexplained(keys: tuple[str, ...]) -> Note:
     return Note("unexplained", {"unexplained": keys})
 
 
-def look_recorded(key: str, at: datetime, used: IssuedKey, quiet_since: datetime | None) -> Note:
-    """Remember what a look at an old key said of its use."""
-    seen = {"last_used_at": used.last_used_at, "usage": used.usage, "quiet_since": quiet_since}
-    return Note("look", {"looked_at": at, **seen}, key)
+def look_recorded(read: RetiringKey, at: datetime) -> Note:
+    """Record a reading of an old key's use, given the entry with that reading."""
+    seen = {"last_used_at": read.last_used_at, "usage": read.usage, "quiet_since": read.quiet_since}
+    return Note("look", {"looked_at": at, **seen}, read.hash)
 
 
 def enabled_by_hand(key: str) -> Note:

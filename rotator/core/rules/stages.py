@@ -13,6 +13,12 @@ from enum import StrEnum
 from rotator.core.account.keys import IssuedKey
 from rotator.core.memory.ledger import PolicyDurations, Removal, RetiringKey
 from rotator.core.reasons import Reason
+from rotator.core.rules.readings import (
+    late_use_silence,
+    spending_is_quiet_at,
+    unchanged_since,
+    with_reading,
+)
 from rotator.core.seen.snapshot import Snapshot
 from rotator.core.target import AfterDeadline, Evidence
 
@@ -122,6 +128,10 @@ def _looked_at(
         return CurrentStage(Should.LEFT_ALONE, deadline, Reason.STILL_USED, Stage.DRAIN)
     if policy.then is AfterDeadline.DISABLE and entry.minted_by_us:
         return CurrentStage(Should.OFF, now, Reason.DEADLINE, Stage.DISABLE)
+    read = replace(with_reading(entry, look, policy, now), looked_at=now)
+    if _only_awaits_reading(read, policy):
+        again = next_look_at(read, policy)
+        return CurrentStage(Should.LEFT_ALONE, again, Reason.STILL_USED, Stage.DRAIN)
     return CurrentStage(Should.LEFT_ALONE, None, Reason.BLOCKED, Stage.BLOCKED)
 
 
@@ -132,20 +142,33 @@ def _between_looks(entry: RetiringKey, policy: PolicyDurations, now: datetime) -
         again = min(again, deadline) if now <= deadline else now
     if now >= again:
         return CurrentStage(Should.LEFT_ALONE, now, Reason.STILL_USED, Stage.LOOK)
-    if now < deadline:
+    if now < deadline or _only_awaits_reading(entry, policy):
         return CurrentStage(Should.LEFT_ALONE, again, Reason.STILL_USED, Stage.DRAIN)
     return CurrentStage(Should.LEFT_ALONE, again, Reason.BLOCKED, Stage.BLOCKED)
 
 
+def _only_awaits_reading(entry: RetiringKey, policy: PolicyDurations) -> bool:
+    """Return whether no use after the grace period is known, and only a second reading is missing.
+
+    Such a key is not blocked, even after its deadline: a monthly cron job cannot read it any sooner.
+    """
+    quiet_at, used_at = spending_is_quiet_at(entry, policy), entry.last_used_at
+    if quiet_at is None or used_at is None or entry.looked_at is None or entry.first_since:
+        return False
+    return entry.looked_at < quiet_at and used_at <= entry.since + policy.grace
+
+
 def next_look_at(entry: RetiringKey, policy: PolicyDurations) -> datetime:
-    """Return when the key can be quiet at the earliest, but not before half of ``quiet_for``.
+    """Return when the key can be quiet at the earliest, or else half of ``quiet_for`` from the last look.
 
     The caller has made sure that the key was looked at before.
     """
     assert entry.looked_at is not None
     soonest = entry.looked_at + policy.quiet_for / 2
-    still = entry.quiet_since if policy.evidence is Evidence.USAGE else None
-    seen = [each for each in (entry.last_used_at, still) if each is not None]
+    quiet_at = spending_is_quiet_at(entry, policy)
+    if entry.usage and quiet_at is not None and quiet_at > entry.looked_at:
+        soonest = quiet_at
+    seen = [at for at in (entry.last_used_at, _usage_counts_from(entry, policy)) if at is not None]
     if not seen:
         return soonest
     # A use in the future is a clock's mistake, and must not put the next look off for years.
@@ -155,44 +178,43 @@ def next_look_at(entry: RetiringKey, policy: PolicyDurations) -> datetime:
 def _silence(
     entry: RetiringKey, last_used_at: datetime | None, policy: PolicyDurations
 ) -> timedelta:
-    """Return how long a key must be without use before it counts as unused.
-
-    Whoever used it after its successor was published still has it, such as a nightly job that reads
-    its key once. But the wait must not outlast the deadline for those who changed keys in time.
-    """
+    """Return how long a key must be without use before it counts as unused."""
     if last_used_at is None or last_used_at <= entry.since:
         return policy.quiet_for
-    return min(policy.grace + policy.quiet_for, policy.deadline)
+    return late_use_silence(policy)
 
 
 def is_quiet(entry: RetiringKey, look: IssuedKey, policy: PolicyDurations, now: datetime) -> bool:
-    """Tell whether a look proves that the key is no longer used.
+    """Return whether a lookup proves that the key is no longer used.
 
-    A recorded last use is proof if it is old enough, and so is an expiry, after which there can be
-    no use. A missing one proves nothing, unless OpenRouter says that a key that rotator made was
-    never used: uses before the end of 2025 were not recorded. A spending counter that does not move
-    proves nothing for free models, so it counts only if the policy accepts it.
+    An expiry is proof, because there can be no use after it. Any other key must have stopped spending.
+    That alone proves nothing for free models, so it is enough only if the policy accepts it. Otherwise
+    the last use must be old enough too. A missing last use proves nothing, unless OpenRouter says that
+    a key that rotator made was never used: uses before the end of 2025 were not recorded.
     """
     if look.expires_at is not None and now - look.expires_at >= policy.quiet_for:
         return True
+    read = with_reading(entry, look, policy, now)
+    quiet_at = spending_is_quiet_at(read, policy)
+    # Every key starts at zero, so a total of zero needs no earlier reading.
+    if look.usage != 0 and (quiet_at is None or now < quiet_at):
+        return False
     silence = _silence(entry, look.last_used_at, policy)
     if look.last_used_at is not None and now - look.last_used_at >= silence:
         return True
     if look.unused and entry.minted_by_us and now - entry.since >= policy.grace + policy.quiet_for:
         return True
-    if policy.evidence is not Evidence.USAGE:
-        return False
-    since = quiet_since(entry, look, now)
+    since = _usage_counts_from(read, policy)
     return since is not None and now - since >= silence
 
 
-def quiet_since(entry: RetiringKey, look: IssuedKey, now: datetime) -> datetime | None:
-    """Return since when the spending counter has not moved, as far as looks show."""
-    if look.usage is None:
-        return None
-    if entry.usage == look.usage and entry.quiet_since is not None:
-        return entry.quiet_since
-    return now
+def _usage_counts_from(entry: RetiringKey, policy: PolicyDurations) -> datetime | None:
+    """Return from when unchanged spending counts as proof by itself, or None if it does not.
+
+    Time within the grace period does not count, because the key may have served free models then.
+    """
+    since = unchanged_since(entry) if policy.evidence is Evidence.USAGE else None
+    return None if since is None else max(since, entry.since + policy.grace)
 
 
 def durations(snapshot: Snapshot) -> PolicyDurations:

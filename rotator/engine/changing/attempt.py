@@ -15,6 +15,7 @@ from rotator.core.memory.ledger import Claim, Failure, Ledger, PolicyDurations, 
 from rotator.core.memory.merge import merged
 from rotator.core.money.limits import leaving
 from rotator.core.reasons import Reason
+from rotator.core.rules.readings import with_first_reading
 from rotator.core.seen.failures import Cause
 from rotator.core.seen.snapshot import VAULT_SECOND, Draft, LedgerSeen, SecretSeen, Snapshot
 from rotator.core.target import HookEvent
@@ -227,6 +228,7 @@ class Attempt:
                 changed = edit.apply(ledger)  # type: ignore[arg-type]
                 if ledger is not None:
                     changed = leaving(self.snapshot, ledger, changed)
+                    changed = with_first_reading(self.snapshot, ledger, changed)
                 self._write(changed, edit)
             except CheckAndSetConflict:
                 self._read_again()

@@ -139,7 +139,7 @@ def goes(why: Reason) -> dict[str, Any]:
 
 
 def retiring(key_hash: str = B, why: Reason = Reason.SUPERSEDED, **changes: Any) -> RetiringKey:
-    """A predecessor whose grace is just over."""
+    """A predecessor whose grace is just over, and which had spent $1 when it was replaced."""
     base = RetiringKey(
         hash=key_hash,
         value_sha256=key_hash,
@@ -148,6 +148,7 @@ def retiring(key_hash: str = B, why: Reason = Reason.SUPERSEDED, **changes: Any)
         minted_at=NOW - 50 * DAY,
         secret=PATH,
         since=NOW - DAY,
+        usage=1.0,
         **goes(why),
     )
     return replace(base, **changes)

@@ -163,7 +163,8 @@ class World:
         if self.value is not None:
             self.last_served[self.value] = self.now
             if self.value in self.keys:
-                used = replace(self.keys[self.value], last_used_at=self.now)
+                key = self.keys[self.value]
+                used = replace(key, last_used_at=self.now, usage=(key.usage or 0.0) + 0.01)
                 self.keys[self.value] = used
 
     def run(self, *, listing: bool = False) -> Plan:
@@ -262,7 +263,7 @@ class World:
         """Make a key."""
         self.may_write()
         made = h(f"key {self.draw('key')}")
-        self.keys[made] = IssuedKey(made, new.name, disabled=False, created_at=self.now)
+        self.keys[made] = IssuedKey(made, new.name, disabled=False, created_at=self.now, usage=0.0)
         return self.keys[made]
 
     def publish(self, key_hash: str, claim: Claim) -> None:

@@ -33,7 +33,6 @@ from tests.unit.core.builders import (
     C,
     D,
     claim,
-    issued,
     ledger,
     quarantined,
     retiring,
@@ -59,7 +58,7 @@ ALL: tuple[Edit, ...] = (
     edits.KeyDisabled(B, NOW),
     edits.NoLongerThreatened(),
     edits.KeyRemoved(B),
-    edits.look_recorded(B, NOW, issued(B, last_used_at=NOW - DAY, usage=1.0), NOW - HOUR),
+    edits.look_recorded(retiring(B, last_used_at=NOW - DAY, quiet_since=NOW - HOUR), NOW),
     edits.enabled_by_hand(B),
     edits.expired_after_recreation(B),
     edits.ServedThere(B),
@@ -366,7 +365,7 @@ def test_what_was_never_served_is_not_remembered_once_it_is_gone() -> None:
     "edit",
     [
         edits.KeyDisabled(C, NOW),
-        edits.look_recorded(C, NOW, issued(C), None),
+        edits.look_recorded(retiring(C), NOW),
         edits.enabled_by_hand(C),
         edits.GraceAfresh(C, NOW),
         edits.RetireByHand(frozenset({C})),
@@ -379,7 +378,8 @@ def test_an_edit_of_a_key_that_is_gone_changes_no_other(edit: Edit) -> None:
 
 
 def test_a_look_is_remembered_with_its_evidence() -> None:
-    look = edits.look_recorded(B, NOW, issued(B, last_used_at=NOW - DAY, usage=2.5), NOW - HOUR)
+    read = retiring(B, last_used_at=NOW - DAY, usage=2.5, quiet_since=NOW - HOUR)
+    look = edits.look_recorded(read, NOW)
     (entry,) = look.apply(ledger(retiring=(retiring(B),))).retiring
     assert (entry.looked_at, entry.last_used_at) == (NOW, NOW - DAY)
     assert (entry.usage, entry.quiet_since) == (2.5, NOW - HOUR)

@@ -89,7 +89,7 @@ def test_nothing_else_is_done_to_it() -> None:
 def test_one_that_a_person_puts_there_again_waits_for_its_turn() -> None:
     """Otherwise each run of a pipeline that does so would have a key made."""
     book = ledger(installation=OWN, served=served(C))
-    keys = looks(issued(A, name=marked()), issued(C))
+    keys = looks(issued(A, name=marked()), issued(C, usage=0.0))
     observed = snapshot(book, identity=COPY, secret=seen(4, A), looks=keys)
     followed = the_edit(plan(observed), FollowValue)
     assert followed.served is not None

@@ -101,7 +101,7 @@ def test_a_grace_is_judged_by_the_earlier_clock() -> None:
 
 def test_several_predecessors_have_each_its_own_clock() -> None:
     entries = (
-        retiring(B, since=NOW),
+        retiring(B, since=NOW, usage=0.0),
         quarantined(C),
         retiring(D, since=NOW - DAY),
     )
@@ -178,9 +178,12 @@ def test_whoever_changed_keys_within_the_grace_blocks_nothing(evidence: Evidence
     key = issued(B, last_used_at=NOW + 7 * DAY)
     assert stage_of(entry, given, now, key).stage is Stage.DRAIN
     entry = replace(entry, looked_at=now, last_used_at=key.last_used_at, usage=1.0, quiet_since=now)
-    assert stage_of(entry, given, now).until == NOW + 8 * DAY
-    assert stage_of(entry, given, NOW + 8 * DAY).stage is Stage.LOOK
-    assert stage_of(entry, given, NOW + 8 * DAY, key).stage is Stage.DISABLE
+    second_reading = now + DAY  # a minute after the deadline
+    assert stage_of(entry, given, now).until == second_reading
+    assert stage_of(entry, given, NOW + 8 * DAY).stage is Stage.DRAIN
+    assert stage_of(entry, given, NOW + 8 * DAY, key).stage is Stage.DRAIN
+    assert stage_of(entry, given, second_reading).stage is Stage.LOOK
+    assert stage_of(entry, given, second_reading, key).stage is Stage.DISABLE
 
 
 def test_no_evidence_is_not_quiet() -> None:
@@ -266,10 +269,10 @@ def test_counters_that_do_not_move_prove_nothing() -> None:
 @pytest.mark.parametrize(
     ("usage", "quiet_since", "quiet"),
     [
-        (1.0, NOW - HOUR, True),
-        (1.0, NOW - HOUR + SECOND, False),
-        (1.5, NOW - 5 * HOUR, False),
-        (None, NOW - 5 * HOUR, False),
+        (1.0, NOW - SILENCE, True),
+        (1.0, NOW - SILENCE + SECOND, False),
+        (1.5, NOW - SILENCE, False),
+        (None, NOW - SILENCE, False),
         (1.0, None, False),
     ],
     ids=["still", "too briefly", "moved", "unknown", "first look"],
@@ -278,7 +281,7 @@ def test_counters_that_do_not_move_prove_it_where_the_policy_accepts_them(
     usage: float | None, quiet_since: Any, quiet: bool
 ) -> None:
     accepts = target(policy=policy(evidence=Evidence.USAGE))
-    entry = retiring(looked_at=NOW - 5 * HOUR, usage=1.0, quiet_since=quiet_since)
+    entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 5 * HOUR, quiet_since=quiet_since)
     found = looks(issued(B, last_used_at=None, usage=usage))
     chosen = plan(old(entry, target=accepts, looks=found))
     assert isinstance(chosen.change, Disable) is quiet
@@ -288,9 +291,45 @@ def test_a_counter_that_moved_starts_the_wait_afresh() -> None:
     accepts = target(policy=policy(evidence=Evidence.USAGE))
     entry = retiring(looked_at=NOW - HOUR, usage=1.0, quiet_since=NOW - HOUR)
     observed = old(entry, target=accepts, looks=looks(issued(B, last_used_at=None, usage=2.0)))
-    assert the_edit(plan(observed), Note) == look_recorded(
-        B, NOW, issued(B, last_used_at=None, usage=2.0), NOW
-    )
+    read = replace(entry, usage=2.0, quiet_since=NOW, last_used_at=NOW - HOUR - 15 * MINUTE)
+    assert the_edit(plan(observed), Note) == look_recorded(read, NOW)
+
+
+@pytest.mark.parametrize(("hours", "quiet"), [(0, False), (1, True)])
+def test_unchanged_spending_alone_counts_only_after_the_grace(hours: int, quiet: bool) -> None:
+    accepts = target(policy=policy(evidence=Evidence.USAGE))
+    entry = retiring(since=NOW - DAY - hours * HOUR)
+    chosen = plan(old(entry, target=accepts, looks=looks(issued(B, last_used_at=None))))
+    assert isinstance(chosen.change, Disable) is quiet
+
+
+@pytest.mark.parametrize(
+    "stored",
+    [
+        {"usage": None},
+        {"usage": 0.5, "looked_at": NOW - DAY, "quiet_since": NOW - DAY},
+        {"usage": 1.0, "looked_at": NOW - HOUR, "quiet_since": None},
+    ],
+    ids=["no reading", "spending grew", "grace restarted"],
+)
+def test_a_drain_that_an_earlier_release_began_waits_for_two_equal_readings(stored: Any) -> None:
+    observed = old(retiring(since=NOW - 3 * DAY, **stored))
+    book = after(observed, plan(observed))
+    (entry,) = book.retiring
+    assert (entry.disabled_at, book.claim, entry.usage) == (None, None, 1.0)
+    for at, quiet in ((NOW + 23 * HOUR, False), (NOW + SILENCE, True)):
+        chosen = plan(snapshot(book, looks=observed.looks, vault_now=at), at)
+        assert isinstance(chosen.change, Disable) is quiet
+
+
+def test_a_key_whose_spending_is_not_reported_is_blocked_at_the_deadline() -> None:
+    chosen = plan(old(retiring(since=NOW - 8 * DAY), looks=looks(issued(B, usage=None))))
+    assert (type(chosen.change), chosen.reason) == (Record, Reason.BLOCKED)
+
+
+def test_a_key_without_a_last_use_is_blocked_once_its_spending_has_stopped() -> None:
+    entry = retiring(since=NOW - 8 * DAY, last_used_at=NOW - 7 * DAY - HOUR)
+    assert plan(old(entry, looks=looks(issued(B, last_used_at=None)))).reason is Reason.BLOCKED
 
 
 def test_a_counter_stands_still_since_the_later_of_two_clocks() -> None:
@@ -323,14 +362,14 @@ def test_after_the_deadline_keep_blocks_the_target_and_says_so() -> None:
 
 
 def test_a_blocked_key_that_goes_quiet_is_disabled_after_all() -> None:
-    observed = old(retiring(since=NOW - 80 * DAY, looked_at=NOW - HOUR))
+    observed = old(retiring(since=NOW - 80 * DAY, looked_at=NOW - HOUR, quiet_since=NOW - SILENCE))
     assert isinstance(plan(observed).change, Disable)
 
 
 def test_a_blocked_key_is_reported_and_looked_at_again_between_its_looks() -> None:
     blocked = retiring(since=NOW - 80 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - 2 * MINUTE)
     chosen = plan(old(blocked, looks={}))
-    assert (chosen.change, chosen.wake_at) == (None, NOW - 2 * MINUTE + SILENCE + SECOND)
+    assert (chosen.change, chosen.wake_at) == (None, NOW - MINUTE + SILENCE + SECOND)
     assert chosen.findings == (still_used(NOW - 2 * MINUTE),)
 
 
@@ -627,8 +666,8 @@ def test_the_stages_of_a_life_come_in_order() -> None:
 
 
 MAY_DISABLE = PolicyDurations.of(policy(then=AfterDeadline.DISABLE))
-LOOKED = retiring(since=NOW - DAY, looked_at=NOW, last_used_at=NOW - MINUTE)
-"""In use at the look that came with the end of its grace; it can be quiet at QUIET."""
+LOOKED = retiring(since=NOW - DAY, looked_at=NOW, last_used_at=NOW - MINUTE, usage=0.0)
+"""In free use at the look that came with the end of its grace; it can be quiet at QUIET."""
 QUIET = NOW - MINUTE + SILENCE
 OVER = NOW + 7 * DAY
 """When its deadline is over."""
@@ -656,7 +695,7 @@ OVER = NOW + 7 * DAY
          OVER + MINUTE, CurrentStage(Should.LEFT_ALONE, OVER + SILENCE, Reason.BLOCKED, Stage.BLOCKED)),
         (replace(LOOKED, quiet_since=NOW - 9 * MINUTE), POLICY, NOW,
          CurrentStage(Should.LEFT_ALONE, QUIET, Reason.STILL_USED, Stage.DRAIN)),
-        (replace(LOOKED, quiet_since=NOW - 9 * MINUTE), replace(POLICY, evidence=Evidence.USAGE),
+        (replace(LOOKED, since=NOW - 2 * DAY, quiet_since=NOW - 9 * MINUTE), replace(POLICY, evidence=Evidence.USAGE),
          NOW, CurrentStage(Should.LEFT_ALONE, NOW - 9 * MINUTE + SILENCE, Reason.STILL_USED, Stage.DRAIN)),
         (replace(LOOKED, disabled_at=NOW), POLICY, NOW + HOUR,
          CurrentStage(Should.GONE, NOW + 3 * DAY, Reason.SUPERSEDED, Stage.QUARANTINE)),

@@ -1,0 +1,137 @@
+"""A key whose spending grows is in use, whatever OpenRouter says of its last use."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from rotator.core.account.keys import NewKey
+from rotator.core.reasons import Reason
+from rotator.core.seen.demand import Demand
+from rotator.core.target import Drain, Evidence, KeySettings, Policy
+from tests.unit.engine.harness import PATH, Lab, target
+from tests.unit.engine.invariants import FIELD
+
+MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
+
+
+class Drained:
+    """A target with the default waits, just rotated. Its old key's `last_used_at` never moves again."""
+
+    def __init__(self, evidence=Evidence.LAST_USED):
+        policy = Policy(every=365 * DAY, drain=Drain(evidence=evidence))
+        self.lab = lab = Lab((target(policy=policy, key=KeySettings()),))
+        lab.clock.on_advance = self._charge  # replaces the harness's applications
+        self.requests = []
+        lab.run()
+        self.old = lab.served_hash()
+        lab.account.use(self.old)
+        lab.clock.advance(2 * DAY)
+        lab.run(demand=Demand())
+        lab.clock.advance(timedelta(seconds=2))  # so that a run after one day is past the grace
+        self.published = lab.clock.now()
+        assert lab.served_hash() != self.old
+
+    def _charge(self):
+        while self.requests and self.published + self.requests[0] <= self.lab.clock.now():
+            at = self.requests.pop(0)
+            assert not self.is_disabled, f"the request {at} after the publication was rejected"
+            self.lab.account.change(self.old, usage=self.lab.account.keys[self.old].usage + 0.01)
+
+    @property
+    def is_disabled(self):
+        key = self.lab.account.keys.get(self.old)
+        return key is None or key.disabled
+
+    def run_until(self, age, *, cron=None):
+        """Run a daemon, or a new process at each interval, until so long after the publication."""
+        lab, end = self.lab, self.published + age
+        if cron is None:
+            lab.live(end - lab.clock.now())
+        while cron is not None and lab.clock.now() + cron <= end:
+            lab.clock.advance(cron)
+            lab.process.boot()
+            lab.run()
+
+    def findings(self):
+        return [finding.reason for finding in self.lab.reports["app"].seen.findings]
+
+
+RUNNERS = pytest.mark.parametrize("cron", [None, 6 * HOUR, DAY], ids=["daemon", "6h", "daily"])
+
+
+@RUNNERS
+@pytest.mark.parametrize("evidence", list(Evidence))
+@pytest.mark.parametrize(
+    ("first", "pause"),
+    [(MINUTE, 20 * MINUTE), (5 * MINUTE, DAY), (3 * HOUR, DAY), (23 * HOUR, DAY)],
+    ids=["busy", "nightly just after", "nightly", "nightly just before"],
+)
+def test_a_key_in_paid_use_is_disabled_only_after_its_use_ends(first, pause, evidence, cron):
+    drain = Drained(evidence)
+    drain.requests = [first + number * pause for number in range(3 * DAY // pause)]
+    last = drain.requests[-1]
+    drain.run_until(last + DAY, cron=cron)
+    assert not drain.requests
+    assert not drain.is_disabled
+    drain.run_until(last * 9 / 8 + 25 * HOUR + 2 * (cron or HOUR), cron=cron)
+    assert drain.is_disabled
+
+
+@RUNNERS
+def test_a_key_that_spent_nothing_since_the_rotation_is_disabled_when_grace_ends(cron):
+    drain = Drained()
+    drain.run_until(DAY + MINUTE, cron=cron)
+    assert drain.is_disabled
+
+
+def test_late_settlement_of_the_last_requests_is_not_use_after_the_publication():
+    drain = Drained()
+    drain.requests = [2 * MINUTE]
+    drain.run_until(DAY + 11 * MINUTE)
+    assert drain.is_disabled
+
+
+def test_a_key_that_still_spends_at_the_deadline_is_blocked_and_its_use_is_shown():
+    drain = Drained()
+    drain.requests = [HOUR + days * DAY for days in range(9)]
+    drain.run_until(9 * DAY, cron=DAY)
+    assert drain.findings() == [Reason.BLOCKED]
+    (shown,) = drain.lab.reports["app"].seen.retiring
+    assert shown.key.last_used_at == drain.published + 8 * DAY - 15 * MINUTE
+
+
+def test_a_key_that_keeps_spending_is_recorded_less_and_less_often():
+    drain = Drained()
+    drain.requests = [hours * HOUR for hours in range(1, 5 * 24)]
+    drain.run_until(4 * DAY)
+    recorded_at = set()
+    for hours in range(24):
+        drain.run_until(4 * DAY + hours * HOUR)
+        recorded_at.add(drain.lab.ledger().retiring[0].looked_at)
+    assert 2 <= len(recorded_at) <= 3
+
+
+def test_a_monthly_cron_job_reports_no_blocked_key_while_it_waits_for_the_second_reading():
+    drain = Drained()
+    drain.requests = [HOUR]
+    drain.run_until(30 * DAY, cron=30 * DAY)
+    assert (drain.is_disabled, drain.findings()) == (False, [])
+    drain.run_until(60 * DAY, cron=30 * DAY)
+    assert drain.is_disabled
+
+
+def test_a_key_that_was_replaced_manually_is_kept_while_it_spends():
+    drain = Drained()
+    lab = drain.lab
+    drain.old = lab.served_hash()
+    lab.account.use(drain.old)
+    lab.clock.advance(2 * HOUR)
+    other = lab.account.make(NewKey("made in the console"))
+    lab.vault.put(PATH, {FIELD: other.secret.reveal(), "OTHER": "stays"})
+    drain.published, drain.requests = lab.clock.now(), [7 * HOUR + days * DAY for days in range(3)]
+    drain.run_until(3 * DAY, cron=DAY)
+    assert not drain.is_disabled
+    drain.run_until(5 * DAY, cron=DAY)
+    assert drain.is_disabled
