@@ -158,6 +158,10 @@ def view(snapshot: Snapshot, plan: Plan, failure: Failure | None = None) -> Targ
     if failure is not None or plan.urgent:
         state = State.FAILING if failure is not None else State.DUE
     retiring = tuple(_retiring(snapshot, entry) for entry in (ledger.retiring if ledger else ()))
+    facts = tuple(_facts(snapshot, plan, retiring))
+    # The plan describes a blocked key by the ledger, whose last use may be older than the listing's.
+    blocked = {fact.key for fact in facts if fact.reason is Reason.BLOCKED}
+    planned = (f for f in plan.findings if f.reason is not Reason.BLOCKED or f.key not in blocked)
     seen = TargetView(
         target=replace(snapshot.target, access=snapshot.access),
         state=state,
@@ -172,7 +176,7 @@ def view(snapshot: Snapshot, plan: Plan, failure: Failure | None = None) -> Targ
         limit=_limit(snapshot),
         safe=_safe(snapshot),
         failure=failure,
-        findings=tuple(dict.fromkeys((*plan.findings, *_facts(snapshot, plan, retiring)))),
+        findings=tuple(dict.fromkeys((*planned, *facts))),
         looked_at=snapshot.now,
     )
     return seen.at(snapshot.now)
