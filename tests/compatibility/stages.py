@@ -209,6 +209,8 @@ class Scene:
         """Bring each target to its stage, and kill what is left of the program."""
         stand, account = self.stand, self.stand.sandbox.account
         first = {name: stand.served(name) for name in self.everyone if name != "foreign"}
+        # The wait after spending has grown starts by the later clock, so it would last `BEHIND` longer.
+        cost, account.completion_cost = account.completion_cost, 0.0
         daemon.send_signal(signal.SIGUSR1)
         for name, key in first.items():
             eventually(lambda: stand.served(name) != key, f"a second key of {name}", 120)  # noqa: B023
@@ -217,6 +219,7 @@ class Scene:
             account.spend(over, 2.0)
             eventually(lambda: not account.works(over), "a spent limit", 120)
         eventually(lambda: not account.works(first["in-quarantine"]), "a quarantine", 120)
+        account.completion_cost = cost
         for name in ("in-drain", "blocked"):
             eventually(partial(self.looked_at, name), f"a look at the old key of {name}", 120)
         self.configure(PATIENT, *TARGETS, FIRST, staying=True)
