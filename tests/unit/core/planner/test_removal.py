@@ -334,7 +334,7 @@ def test_a_key_without_a_last_use_is_blocked_once_its_spending_has_stopped() -> 
 
 def test_a_counter_stands_still_since_the_later_of_two_clocks() -> None:
     accepts = target(policy=policy(evidence=Evidence.USAGE))
-    entry = retiring(since=NOW - 2 * DAY, looked_at=NOW - 5 * HOUR, usage=1.0)
+    entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 26 * HOUR, usage=1.0)
     look = looks(issued(B, last_used_at=None, usage=2.0))
     for vault_now, since in ((NOW + 4 * MINUTE, NOW + 4 * MINUTE), (NOW - 4 * MINUTE, NOW)):
         observed = old(entry, target=accepts, looks=look, vault_now=vault_now)
