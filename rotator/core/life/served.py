@@ -125,7 +125,7 @@ def follow_value(snapshot: Snapshot) -> Plan | None:
         return Plan(Reason.VALUE_MOVED, needs=(NeedVersions(between),))
     value = snapshot.secret.value
     if value is None or value.sha256 is None:
-        recorded = ledger.served.secret_version if ledger.served is not None else 0
+        recorded = ledger.served.secret_version if ledger.served and snapshot.secret.live else 0
         if 0 < recorded < snapshot.secret.version and recorded not in snapshot.versions:
             return Plan(Reason.VALUE_MOVED, needs=(NeedVersions((recorded,)),))
         return _seen(snapshot, None, Reason.WITHDRAWN)

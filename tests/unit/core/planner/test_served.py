@@ -283,7 +283,7 @@ def test_a_grace_begins_by_the_later_clock_so_that_a_corrected_one_does_not_cut_
     ids=["destroyed", "deleted", "field removed"],
 )
 def test_if_the_value_vanished_the_key_retires_and_a_first_key_follows(secret: SecretSeen) -> None:
-    observed = snapshot(secret=secret)
+    observed = snapshot(secret=secret, versions={served().secret_version: A})
     chosen = plan(observed)
     book = after(observed, chosen)
     assert (chosen.reason, book.served) == (Reason.WITHDRAWN, None)
