@@ -11,7 +11,7 @@ from rotator.core.life.lost_limit import limit_lost_by
 from rotator.core.life.recovery import terms_of
 from rotator.core.memory.edits import Leaked
 from rotator.core.memory.ledger import Claim, ClaimKind, KeyTerms, KnownKey, ServedKey
-from rotator.core.money.limits import budget_of, counted
+from rotator.core.money.limits import budget_of, counted, remainder_of
 from rotator.core.reasons import EMERGENCIES, Reason
 from rotator.core.rules.wish import is_leaked
 from rotator.core.seen.changes import Finding, Rotate
@@ -217,7 +217,8 @@ def _lifetime_limit(
         return limit
     if old is None:
         return min(limit, terms.limit) if configured else None
-    return None if old.limit_remaining is None else min(limit, max(0.0, old.limit_remaining))
+    left = remainder_of(old)
+    return None if left is None else min(limit, left)
 
 
 EMERGENCY_CLAIM = timedelta(seconds=90)

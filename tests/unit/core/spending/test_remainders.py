@@ -56,6 +56,14 @@ def test_a_new_key_gets_whole_cents_of_a_configured_lifetime_limit(spent, limit)
     assert new_key(observed, old).limit == limit
 
 
+@pytest.mark.parametrize(
+    ("spent", "limit"), [(0.0, 10.125), (2.425000000000001, 7.7), (2.304567, 7.82), (10.12, 0.0)]
+)
+def test_a_new_key_gets_whole_cents_of_an_inherited_lifetime_limit(spent, limit):
+    old = lifetime_key(A, spent, 10.125)
+    assert new_key(seen(old, settings=KeySettings(), book=ledger()), old).limit == limit
+
+
 def test_a_raised_lifetime_limit_is_whole_cents_too():
     keys = lifetime_key(A, 0.0, 1.0), replace(lifetime_key(B, 2.304567, 10.0), disabled=True)
     assert changes(seen(*keys, settings=LIFETIME)) == {A: 7.69}
