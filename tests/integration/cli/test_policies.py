@@ -56,10 +56,7 @@ def test_an_opt_out_is_reported_before_during_and_after_a_rotation(stand: Stand)
     account.opt_out(account.add_policy("budget", default=True), old)
     output(stand, "run", "--once")
     assert "opted out of the default budget policy, but the next key" in output(stand, "check")
-    assert (
-        "opted out of the default budget policy"
-        in stand.run("--log-level", "warning", "rotate", "app").stderr
-    )
+    assert "opted out of the default budget policy" in output(stand, "rotate", "app")
     assert "but the served key is not" in output(stand, "check")
 
 
