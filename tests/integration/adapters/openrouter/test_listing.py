@@ -276,18 +276,18 @@ def test_workspaces_that_are_not_understood_are_none(
 @given(data=st.data())
 def test_no_key_that_was_there_throughout_is_missed(data: Any) -> None:
     """Whatever is made and deleted between two pages, a listing holds all that stayed, or is none."""
-    keys = list(range(data.draw(st.integers(0, 12), "keys")))
+    keys = list(range(data.draw(st.integers(0, 12), label="keys")))
     stayed, made = set(keys), 1000
     size = 4
 
     def page_at(offset: int) -> tuple[IssuedKey, ...]:
         nonlocal made
         page = keys[offset : offset + size]
-        for _ in range(data.draw(st.integers(0, 2), "made")):
+        for _ in range(data.draw(st.integers(0, 2), label="made")):
             keys.insert(0, made)
             made += 1
         for victim in (
-            data.draw(st.lists(st.sampled_from(keys), max_size=2), "deleted") if keys else []
+            data.draw(st.lists(st.sampled_from(keys), max_size=2), label="deleted") if keys else []
         ):
             if victim in keys:
                 keys.remove(victim)
