@@ -280,9 +280,9 @@ class RetiringKey(KnownKey):
         removal: how it goes.
         never_served: whether it can never have been served. It is deleted without quarantine.
         looked_at: when its use was last looked at.
-        last_used_at: what that look said of its last use.
-        usage: what that look said of its spending, in US dollars.
-        quiet_since: since when the spending has not moved.
+        last_used_at: its latest known use, as OpenRouter reported it or as growing spending proved it.
+        usage: its total spending at the latest reading, in US dollars.
+        quiet_since: the first reading with that total, or None if that was before its grace period.
         disabled_at: when it was disabled; its quarantine counts from there.
         enabled_by_hand: whether it was seen enabled again in its quarantine.
         spending: what it had spent when its delete was claimed, or when the target left it to others.
