@@ -161,8 +161,9 @@ class FakeAccount:
         if place.kind.is_list and place not in self.lists:
             raise Refused("openrouter", "attach a key", "there is no such thing", status=404)
         if not place.kind.is_list:
+            is_repeat = self.guardrails.get(key_hash) == place.id
             self.guardrails[key_hash] = place.id
-            for policy in self.mirrors.get(place.id, ()):
+            for policy in () if is_repeat else self.mirrors.get(place.id, ()):
                 self.assign_policy(key_hash, policy)
         elif listed := self.lists[place]:
             self._write(place, listed | {key_hash})

@@ -42,7 +42,7 @@ def due() -> Lab:
 def calls() -> tuple[str, ...]:
     """Return the names of all calls of the undisturbed rotation."""
     lab = due()
-    lab.run()
+    lab.run(full=True)  # as `Lab.live` begins, so that the numbers match
     return tuple(lab.faults.calls)
 
 
