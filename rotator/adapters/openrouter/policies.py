@@ -164,7 +164,7 @@ def _page(kind: Attachable, exchange: Exchange) -> tuple[list[PolicySummary], in
         # Without a count, assume that keys have the policy.
         affects_keys = row.get("api_key_count") != 0 or bool(row.get("is_workspace_default"))
         migrated_from = row.get("legacy_guardrail_ids")
-        in_sync = row.get("is_legacy_mapped") is not False
+        in_sync = row.get("is_legacy_mapped") is True  # in doubt, the policy is copied
         mirrors = frozenset(migrated_from if in_sync and is_text_list(migrated_from) else ())
         summaries.append(PolicySummary(Attachment(kind, row["id"]), affects_keys, mirrors))
     return summaries, total

@@ -730,6 +730,9 @@ class Guarded:
     """The served key is attached to what the old one was, for which applications could not wait.
 
     Or it has another guardrail, because the configuration names another one.
+
+    Attributes:
+        is_pending: the change is about to begin, and the key counts as unguarded until it is complete.
     """
 
     change: ClassVar[str] = "guarded"
@@ -737,13 +740,16 @@ class Guarded:
     key: str
     attached: tuple[Attachment, ...] = ()
     guardrail: str | None = None
+    is_pending: bool = False
 
     def apply(self, ledger: Ledger) -> Ledger:
         served, failure = ledger.served, ledger.failure
         if served is None or served.hash != self.key:
             return ledger
-        late = failure is not None and failure.reason is Reason.UNGUARDED
-        served = replace(served, attached=self.attached, guardrail=self.guardrail, unguarded=False)
+        late = failure is not None and failure.reason is Reason.UNGUARDED and not self.is_pending
+        served = replace(
+            served, attached=self.attached, guardrail=self.guardrail, unguarded=self.is_pending
+        )
         return replace(ledger, served=served, failure=None if late else failure)
 
 

@@ -6,7 +6,7 @@ works, they get the new one after three seconds in any case; then it gets the re
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 
@@ -59,7 +59,7 @@ def inherited(attempt: Attempt) -> Attachments:
     if (old := _living_predecessor(attempt)) is None:
         return _remembered(attempt)  # with the key it went
     readings = _read_listings(attempt, old, _READING, hurried=False)
-    return _next_has(attempt, readings, old, _read_policies(attempt, old, readings, _READING))
+    return _next_has(attempt, readings, _read_policies(attempt, old, readings, _READING))
 
 
 def _living_predecessor(attempt: Attempt) -> KnownKey | None:
@@ -91,8 +91,11 @@ def _read_listings(attempt: Attempt, old: KnownKey, seconds: float, *, hurried: 
 
 def _read_policies(
     attempt: Attempt, old: KnownKey, readings: Readings, seconds: float, *, hurried: bool = False
-) -> frozenset[Attachment]:
-    """Read the old key's guardrail policies, by the same rule, and report its opt-outs."""
+) -> dict[str, frozenset[Attachment]]:
+    """Read the old key's guardrail policies, by the same rule, and report its opt-outs.
+
+    Returns them by hash. For an unguarded key, those of the key before it are read too.
+    """
     has = of(readings, old.hash)
     lookup = read_key_policies(attempt.context, old, has, seconds)
     if lookup.refused is not None:
@@ -102,20 +105,34 @@ def _read_policies(
         )
         if policies(old.attached) - lookup.own or (may_ask and _is_guarded(attempt)):
             raise lookup.refused
+        if lookup.refused.status == 403 and readings[Attachable.GUARDRAIL].refused is None:
+            report_not_inherited(
+                attempt,
+                "The management key may not read guardrail policies, so the new key lacks any that "
+                "the old key has. Compare them in OpenRouter's console, and give the management key "
+                "write permission for guardrails.",
+            )
     if lookup.opted_out:
         report_not_inherited(
             attempt,
             f"The old key is opted out of {describe_opt_outs(lookup.opted_out)}, which OpenRouter's "
             "API cannot copy. Opt the new key out in OpenRouter's console.",
         )
-    return lookup.own
+    is_unguarded = isinstance(old, ServedKey) and old.unguarded
+    before = attempt.snapshot.ledger.last_retired() if is_unguarded else None
+    return {**look_up_policies(attempt.context, readings, [before], seconds), old.hash: lookup.own}
 
 
 def _next_has(
-    attempt: Attempt, readings: Readings, old: KnownKey, own: frozenset[Attachment]
+    attempt: Attempt, readings: Readings, own: Mapping[str, frozenset[Attachment]]
 ) -> Attachments:
-    attached = with_policies(of_keys(readings, attempt.snapshot.ledger), {old.hash: own})
-    return next_has(replace(attempt.snapshot, attached=attached))
+    attached = with_policies(of_keys(readings, attempt.snapshot.ledger), own)
+    snapshot, served = replace(attempt.snapshot, attached=attached), attempt.snapshot.served
+    if served is not None and served.unguarded:
+        # Its repair has not run yet, and would be forgotten with the rotation.
+        repaired = joined(lacking(snapshot), attached.get(served.hash, ()))
+        snapshot = replace(snapshot, attached={**attached, served.hash: repaired})
+    return next_has(snapshot)
 
 
 def _is_guarded(attempt: Attempt) -> bool:
@@ -202,22 +219,19 @@ def _inherit_at_once(attempt: Attempt) -> bool:
     attempt.attached = _remembered(attempt)
     if (old := _living_predecessor(attempt)) is None:
         return False
-    seconds, unsure = patience.for_one(_HURRIED), bool(attempt.attached)
+    seconds = patience.for_one(_HURRIED)
     ends = clock.monotonic() + seconds
     try:
         with patience.waiting(in_vain=True):
             readings = _read_listings(attempt, old, seconds, hurried=True)
             # If no time is left for the policies, the key still gets what the listings show.
-            attempt.attached, unsure = (
-                _next_has(attempt, readings, old, policies(old.attached)),
-                True,
-            )
+            attempt.attached = _next_has(attempt, readings, {old.hash: policies(old.attached)})
             left = max(_LEAST, ends - clock.monotonic())
             own = _read_policies(attempt, old, readings, left, hurried=True)
     except ServiceError as error:
         log.warning("target %s: %s", attempt.snapshot.target.name, error)
-        return unsure
-    attempt.attached = _next_has(attempt, readings, old, own)
+        return True
+    attempt.attached = _next_has(attempt, readings, own)
     return False
 
 
@@ -247,13 +261,15 @@ def guard(attempt: Attempt, edit: Guarded) -> None:
         for off in (each for each in ledger.retiring if each.disabled_at is not None):
             if lacks & of(readings, off.hash):
                 leave_lists(attempt, off)  # in an emergency it stayed: a full list takes no other
+        if (guardrails(lacks) or left) and (own_policies := policies(has)):
+            # A change of the guardrail can replace the key's own policies. They are recorded first,
+            # so that a retry after a failure or a crash does not take their loss for a person's choice.
+            recorded = tuple(sorted(joined(own_policies, served.attached)))
+            attempt.write(Guarded(edit.key, recorded, served.guardrail, is_pending=True))
+            lacks = joined(lacks, own_policies)
         if not guardrails(lacks):  # else it moves
             for each in left:
                 _detach(attempt, served.hash, each)
-        if (
-            guardrails(lacks) or left
-        ):  # a change of the guardrail can replace the key's own policies
-            lacks = joined(lacks, policies(has))
         gone = {place for place in _in_order(lacks) if not _is_attached(attempt, served, place)}
         has = lacks | (has - left)
         note_attached(context, served, has)  # a listing may lag behind

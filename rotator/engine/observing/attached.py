@@ -189,7 +189,7 @@ def missing_rights(context: Context) -> str | None:
         return None
     return (
         "The management key lacks a right, so a new key may lack what the old one has: at OpenRouter, let it "
-        "read and write guardrails, provider keys and log destinations"
+        "read and write guardrails (including policies), provider keys and log destinations"
     )
 
 

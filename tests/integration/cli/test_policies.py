@@ -136,3 +136,9 @@ def test_check_warns_of_a_log_destination_that_filters_by_key_name(stand: Stand)
     printed = output(stand, "check")
     assert f"changes with every rotation: {by_name}" in printed
     assert by_prefix not in printed
+
+
+def test_a_rotation_says_so_if_it_may_read_guardrails_but_not_policies(stand):
+    stand.sandbox.account.add_policy("model_availability", adopt(stand), allowed_models=["a/b"])
+    stand.sandbox.account.withheld.add("/guardrails/policies")
+    assert "may not read guardrail policies" in output(stand, "rotate", "app")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import count
 
 import pytest
 
@@ -136,7 +137,7 @@ def test_an_emergency_does_not_wait_and_the_policy_follows(calls: tuple[str, ...
     assert not lab.account.accepts(old)
     assert lab.clock.monotonic() - began <= EMERGENCY
     assert attached(lab) == set()
-    assert calls == READS or Reason.UNGUARDED in findings(lab)
+    assert Reason.UNGUARDED in findings(lab)
     lab.process.boot()
     recover(lab)
     assert attached(lab) == {BUDGET}
@@ -280,3 +281,41 @@ def test_a_crash_after_an_emergency_publish_does_not_lose_policies() -> None:
     recover(lab)
     lab.run(demand=NOW)
     assert attached(lab) == {BUDGET}
+
+
+@pytest.mark.parametrize("calls", [READS, ("attach",)])
+@pytest.mark.parametrize("emergency", [False, True])
+def test_the_successor_of_an_unguarded_key_gets_what_that_key_should_have_had(calls, emergency):
+    lab = adopted(GUARDRAIL, BUDGET)
+    fail(lab, *calls)
+    leak(lab)
+    assert attached(lab) == set()
+    lab.faults.choose = lambda *_: None
+    lab.clock.advance(HOUR / 60)
+    leak(lab) if emergency else lab.run(demand=NOW)
+    assert lab.account.minted == 3
+    assert attached(lab) == {GUARDRAIL, BUDGET}
+
+
+@pytest.mark.parametrize("kind", [Kind.ERROR, Kind.DIE_AFTER])
+def test_a_fault_during_a_change_of_the_guardrail_does_not_lose_the_keys_own_policy(kind):
+    lab = configured(STRICT)
+    put(lab, served(lab), GUARDRAIL, MIRROR, BUDGET)
+    lab.account.policies |= {REPLACED_MIRROR: frozenset()}
+    lab.account.mirrors = {STRICT: frozenset({MIRROR}), OTHER: frozenset({REPLACED_MIRROR})}
+    lab.clock.advance(HOUR / 20)
+    lab.run(demand=NOW)
+    lab.live(8 * HOUR)
+    attaches = count(1)
+
+    def after_the_guardrail(_service, name, _number):
+        if name != "attach":
+            return None
+        is_first = next(attaches) == 1
+        return kind if is_first == (kind is Kind.DIE_AFTER) else None
+
+    lab.faults.choose = after_the_guardrail
+    configured(OTHER, lab)
+    assert BUDGET not in attached(lab)
+    recover(lab)
+    assert BUDGET in attached(lab)
