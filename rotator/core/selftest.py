@@ -96,11 +96,11 @@ _IMPACTS = {
     ),
     Check.ZERO_LIMIT: (
         "A target that has spent its whole lifetime limit fails to rotate, or gets a key that is "
-        'not limited. Set `over_limit = "disable"` for targets with such a limit.'
+        'not limited. Set `key.over_limit = "disable"` for targets with such a limit.'
     ),
     Check.ZERO_LIMIT_BLOCKS: (
         "A target that has spent its whole lifetime limit can spend again after a rotation. Set "
-        '`over_limit = "disable"` for targets with such a limit.'
+        '`key.over_limit = "disable"` for targets with such a limit.'
     ),
     Check.KEY_CREATOR: (
         "A target whose key has such a creator fails to rotate, or its new key loses the policies "

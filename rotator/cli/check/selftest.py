@@ -217,6 +217,11 @@ def _print_summary(report: Report) -> None:
         say(f"The test {cause} and is incomplete: run it again.")
     if failed:
         say("Please report the failure, with the output of `rotator selftest --json`.")
+    skipped_checks = {
+        result.check for result in report.results if result.verdict is Verdict.SKIPPED
+    }
+    if Check.LAST_USED_AT in skipped_checks:
+        say("The most important assumption, last_used_at, was not checked: see --free-model.")
     say("Three assumptions need a manual check: docs/selftest.md#manual-checks")
 
 

@@ -116,7 +116,7 @@ class ThrowawayKeys:
             response = self._probe.create_key(new)
             if response.had_no_effect:
                 self._pending.remove(pending)
-            elif is_hash(key_hash := response.data.get("hash")):
+            elif is_hash(key_hash := response.data.get("hash")) and self._is_own(response):
                 pending.hash = key_hash
                 self.created += 1
             return response
@@ -161,6 +161,11 @@ class ThrowawayKeys:
             LeftoverKey(pending.name, pending.hash, pending.expires_at, pending.reason)
             for pending in self._pending
         )
+
+    def _is_own(self, created: Response) -> bool:
+        """Return whether a create response is about this run's key. Any other key must never be deleted."""
+        has_hash = created.secret is not None and created.secret.sha256() == created.data["hash"]
+        return has_hash or self._run_id in str(created.data.get("name"))
 
     def _write(self, call: Call, creates: int = 0) -> Response:
         return self._calls.send_write(call, reserve=len(self._pending) + creates)
