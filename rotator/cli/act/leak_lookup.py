@@ -19,7 +19,7 @@ from rotator.cli.base.common import (
     Interrupt,
 )
 from rotator.cli.show.keys import every_key
-from rotator.core.account.keys import CallerKey, IssuedKey, cause_of_death
+from rotator.core.account.keys import ASSUMED_PROPAGATION, CallerKey, IssuedKey, cause_of_death
 from rotator.core.account.leaked import (
     Leak,
 )
@@ -151,6 +151,14 @@ def _look(
             raise Unidentified(found.if_unknown)
     # One witness is enough: a 401 can also be an outage.
     works = caller is not None or cause_of_death(key, context.clock.now()) is None
+    if found.secret is None and key is not None and key.disabled and key.updated_at is not None:
+        # A hash cannot be tested, and another command may have disabled the key moments ago.
+        age = (context.clock.now() - key.updated_at).total_seconds()
+        if abs(age) < ASSUMED_PROPAGATION:
+            context.propagation.record(
+                digest, ASSUMED_PROPAGATION - max(age, 0.0), context.clock.monotonic()
+            )
+            works = True
     leak = Leak(
         works,
         key is not None,

@@ -14,7 +14,7 @@ from rotator.cli.base.acting import GOOD
 from rotator.cli.base.common import (
     operator,
 )
-from rotator.core.account.keys import IssuedKey, cause_of_death
+from rotator.core.account.keys import ASSUMED_PROPAGATION, IssuedKey, cause_of_death
 from rotator.core.account.leaked import (
     BY_HAND,
     ByHand,
@@ -40,9 +40,6 @@ _PATIENCE = 15.0
 
 _PAUSES = (0.0, 0.5, 1.0, 2.0)
 """Seconds before each look at whether OpenRouter refuses the key."""
-
-ASSUMED_PROPAGATION = 60
-"""Seconds, if this process did not get OpenRouter's figure. OpenRouter publishes no usual value."""
 
 _PAUSED = frozenset({Reason.SUSPENDED, Reason.ENDED, Reason.OVER_LIMIT})
 
@@ -233,7 +230,7 @@ def _is_stopped(reach: Reach, found: FoundKey, pauses: tuple[float, ...] = _PAUS
     if not context.propagation.knows(found.hash):
         if found.secret is not None and is_rejected(reach, found, pauses[:1]):
             return True
-        # A daemon may have disabled the key first, or the response with the figure was lost.
+        # A daemon may have disabled the key first.
         if cause_of_death(context.issuer.get(found.hash), context.clock.now()) is not None:
             context.propagation.record(found.hash, ASSUMED_PROPAGATION, context.clock.monotonic())
     return remaining_propagation(reach, found) > 0 or is_rejected(reach, found, pauses)

@@ -19,6 +19,12 @@ MANAGEMENT = "https://openrouter.ai/settings/management-keys"
 SETTLING = timedelta(minutes=15)
 """For how long after midnight OpenRouter may still show what was spent before it."""
 
+ASSUMED_PROPAGATION = 60.0
+"""Seconds for which a disabled key may still work if rotator did not get OpenRouter's figure.
+
+OpenRouter publishes no usual value.
+"""
+
 HIGHEST_LIMIT = 999_999.99
 """US dollars. OpenRouter takes only limits below a million."""
 
@@ -148,6 +154,7 @@ class IssuedKey:
         creator_user_id: the member it belongs to, or None.
         external_user: the partner's customer it is for, or None.
         label: its beginning and end, with a mask between them, or "".
+        updated_at: when a disabled key was last changed, or None.
         propagation_seconds: in the response to a disable, for how long the key may still be accepted.
         tags: its tags.
         unknown_settings: its fields that may be settings of a newer OpenRouter feature.
@@ -172,6 +179,7 @@ class IssuedKey:
     creator_user_id: str | None = None
     external_user: str | None = None
     label: str = ""
+    updated_at: datetime | None = field(default=None, compare=False)
     propagation_seconds: float | None = field(default=None, compare=False)
     tags: tuple[Tag, ...] = ()
     unknown_settings: frozenset[UnknownSetting] = frozenset()

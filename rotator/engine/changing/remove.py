@@ -58,7 +58,8 @@ def disable(attempt: Attempt, change: Disable) -> None:
         lambda: attempt.context.issuer.set_disabled(entry.hash, disabled=True),
         guard=lambda: _assert_still_fresh(attempt, read_at),
     )
-    note_propagation(attempt.context, intent, disabled.propagation_seconds)
+    seconds, was_enabled = disabled.propagation_seconds, attempt.snapshot.works(entry.hash)
+    note_propagation(attempt.context, intent, seconds, was_enabled=was_enabled)
     read = attempt.context.secrets.read(change.secret.path)
     if _serves(change.secret, entry, read) or _served_where_configured(
         attempt, change, entry, read

@@ -88,7 +88,7 @@ def delete(context: Context, key: IssuedKey, target: str | None) -> None:
         phase=Phase.INTENT, op=f"{context.draw()}/delete", key_hash=key.hash, target=target
     )
     seconds = audited(context, intent, lambda: context.issuer.delete(key.hash))
-    note_propagation(context, intent, seconds)
+    note_propagation(context, intent, seconds, was_enabled=not key.disabled)
 
 
 def switch(
@@ -125,4 +125,4 @@ def switch(
     intent = event(phase=Phase.INTENT, op=f"{op}/{word}", key_hash=key.hash)
     changed = audited(context, intent, change)
     if off:
-        note_propagation(context, intent, changed.propagation_seconds)
+        note_propagation(context, intent, changed.propagation_seconds, was_enabled=not key.disabled)

@@ -4,23 +4,30 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from rotator.core.account.keys import ASSUMED_PROPAGATION
 from rotator.engine.context import Context, log
 from rotator.engine.records.audit import append
 from rotator.errors import AuditUnavailable
 from rotator.events import Event, KeyPropagation, Phase, Result
 
 
-def note_propagation(context: Context, change: Event, seconds: float | None) -> None:
+def note_propagation(
+    context: Context, change: Event, seconds: float | None, *, was_enabled: bool = True
+) -> None:
     """Remember, log and audit the `propagation_seconds` of a disable or delete.
 
     Args:
         change: the intent of the disable or delete, which has succeeded.
         seconds: the figure in OpenRouter's response, or None if it had none or was lost.
+        was_enabled: whether the key was enabled before. If so, a missing figure is replaced by an
+            assumed one: OpenRouter omits it when a request is repeated after a lost response.
     """
     assert change.key_hash is not None
-    if seconds is None:
-        return
-    context.propagation.record(change.key_hash, seconds, context.clock.monotonic())
+    propagation, now = context.propagation, context.clock.monotonic()
+    if seconds is not None:
+        propagation.record(change.key_hash, seconds, now)
+    elif was_enabled and not propagation.knows(change.key_hash):
+        propagation.record(change.key_hash, ASSUMED_PROPAGATION, now)
     if not seconds:
         return
     log.info(

@@ -8,11 +8,17 @@ from datetime import timedelta
 import pytest
 
 from rotator.cli.act.leak_propagation import MAX_WAIT
-from rotator.cli.act.leak_stop import ASSUMED_PROPAGATION
+from rotator.core.account.keys import ASSUMED_PROPAGATION
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.test_members import GROUP, patch
 
 NAMES = ("billing-api", "search", "chat")
+LOST_DISABLE = {
+    "kind": FaultKind.TRUNCATE,
+    "api": "openrouter",
+    "method": "PATCH",
+    "path": "*/keys/*",
+}
 
 
 @pytest.fixture
@@ -64,9 +70,7 @@ def test_leaked_reports_a_propagation_that_is_too_long_to_wait_for(stand, leaked
 
 def test_leaked_assumes_a_delay_if_the_response_to_the_disable_is_lost(stand, leaked):
     key = stand.served()
-    stand.sandbox.faults.add(
-        Fault(kind=FaultKind.TRUNCATE, api="openrouter", method="PATCH", path="*/keys/*")
-    )
+    stand.sandbox.faults.add(Fault(**LOST_DISABLE))
     result = leaked([key])
     assert result.exit_code == 0, result.output
     assert not stand.sandbox.account.works(key)
@@ -108,3 +112,18 @@ def test_other_commands_that_disable_a_key_print_the_delay_too(stand):
             True,
         ), command
     assert len(audited(stand)) == 3
+
+
+def test_leaked_does_not_call_the_hash_of_a_key_rejected_that_was_just_disabled(stand, leaked):
+    key = stand.served()
+    stand.call("rotate", "billing-api", "--compromised")
+    result = leaked([key])
+    assert (result.exit_code, "refuses the key already" in result.output) == (0, False)
+    assert not stand.sandbox.account.works(key)
+    assert "refuses the key already" in leaked([key]).output
+
+
+def test_rotate_compromised_assumes_a_delay_if_the_response_to_the_disable_is_lost(stand, leaked):
+    stand.sandbox.faults.add(Fault(**LOST_DISABLE))
+    (target,) = stand.document("rotate", "billing-api", "--compromised")["targets"]
+    assert target["propagation_seconds"] > ASSUMED_PROPAGATION - 10
