@@ -18,6 +18,7 @@ from sandbox.demo.targets import CACHE_FOR, NAMES, POLICY
 from sandbox.demo.trail import SHORT, Moment
 
 _BAR = 10
+_OLD_KEYS_WIDTH = 78
 _NAME = max(len(name) for name in NAMES)
 _STYLES = {
     "born": "cyan",
@@ -143,7 +144,16 @@ def _target(name: str, target: Any, report: Report, now: datetime) -> list[Text]
         old.append(
             f"{key['hash'][:SHORT]} {key['stage']}" + (f" {left:.0f}s" if left > 0.5 else "")
         )
-    return [first, Text(" " * (_NAME + 2) + ("└ " if old else "") + "  ".join(old), "dim")]
+    return [first, Text(_fitted(" " * (_NAME + 2) + ("└ " if old else ""), old), "dim")]
+
+
+def _fitted(prefix: str, keys: list[str]) -> str:
+    """Return a line of old keys for a narrow terminal. Those that do not fit are only counted."""
+    for shown in range(len(keys), 0, -1):
+        more = [f"+{len(keys) - shown}"] if shown < len(keys) else []
+        if len(line := prefix + "  ".join((*keys[:shown], *more))) <= _OLD_KEYS_WIDTH:
+            return line
+    return prefix
 
 
 def _seconds(since: str | None, now: datetime) -> float:
