@@ -282,16 +282,18 @@ def _many(count: int, spent: Spent) -> tuple[dict[str, Ledger], dict[str, Issued
 
 
 @pytest.mark.slow
-def test_five_thousand_customers_with_limits_take_two_writes() -> None:
+def test_five_thousand_customers_with_limits_take_three_writes() -> None:
+    """One for the public figures, and two for the books, whose six decimals do not fit into 1 MiB."""
     lab = Lab()
     books, keys = _many(5000, Spent(1234.123456, 1.123456, 12.123456, 123.123456))
     keep(lab.context, books, keys, limit=250.0)
-    assert lab.faults.calls.count("vault.write_ledger") == 2
+    assert lab.faults.calls.count("vault.write_ledger") == 3
     lab.clock.advance(timedelta(hours=1))
     keep(lab.context, books, keys, limit=250.0)
-    assert lab.faults.calls.count("vault.write_ledger") == 2, "nobody has spent anything since"
+    assert lab.faults.calls.count("vault.write_ledger") == 3, "nobody has spent anything since"
     written = lab.vault.current("state/spend/so-far") or {}
     assert len(written["allowances"]) == 5000
+    assert len(lab.vault.current("state/spend/keys")["parts"]) == 1
 
 
 def test_on_consul_a_long_list_is_in_parts() -> None:
