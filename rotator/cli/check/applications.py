@@ -158,11 +158,6 @@ def _trouble(row: Row) -> Result | None:
         return Result(
             _NAME, False, detail, f"`rotator status {name}` says what to do", attention=True
         )
-    is_leaked = any(finding.reason is Reason.PUT_BACK_COMPROMISED for finding in seen.findings)
-    if seen.served is not None and (is_leaked or seen.served.compromised) and not seen.rejections:
-        detail = f"{name}: its served key is compromised, and is not replaced yet"
-        hint = f"`rotator rotate {name} --compromised` replaces it; `rotator leaked` stops it even without a replacement"
-        return Result(_NAME, False, detail, hint, attention=True)
     if row.state is State.UNREADABLE and row.works is False:
         detail = f"{name}: its key does not work, and rotator cannot read its own ledger of it"
         return Result(_NAME, False, detail, more, attention=True)
@@ -171,6 +166,11 @@ def _trouble(row: Row) -> Result | None:
         detail = f"{name}: its field is empty, so applications get no key"
         hint = "`rotator run --once` makes one" if acts else more
         return Result(_NAME, False, detail, hint, attention=True)
+    is_leaked = any(finding.reason is Reason.PUT_BACK_COMPROMISED for finding in seen.findings)
+    if seen.served is not None and (is_leaked or seen.served.compromised) and not seen.rejections:
+        detail = f"{name}: its served key is compromised, and is not replaced yet"
+        hint = f"`rotator rotate {name} --compromised` replaces it; `rotator leaked` stops it even without a replacement"
+        return Result(_NAME, True, detail, hint, warning=True)
     if row.plan.reason is Reason.EXPIRING and seen.served and (ends := seen.served.expires_at):
         detail = f"{name}: its key ends on {ends:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
         return Result(_NAME, True, detail, "`rotator run --once` does it now", warning=True)

@@ -177,5 +177,5 @@ def test_every_command_says_that_a_leaked_key_without_a_replacement_may_still_wo
     first = next(line for line in failed.stderr.splitlines() if "billing-api: " in line)
     assert "may still work" in first
     assert "compromised and may still work" in " ".join(stand.call("status").stdout.split())
-    check = stand.call("check")
-    assert (check.exit_code, "compromised, and is not replaced yet" in check.stdout) == (3, True)
+    check = stand.call("check", "--strict")
+    assert (check.exit_code, "compromised, and is not replaced yet" in check.stdout) == (1, True)
