@@ -13,9 +13,10 @@ It does not matter when these looks were, or what was rotated or deleted in betw
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import astuple, dataclass, field, replace
 from datetime import datetime, timedelta
+from itertools import pairwise
 from typing import Any, Literal
 
 from rotator.core.account.common import once
@@ -371,6 +372,8 @@ def looked_at(
             for total in (ledger.deleted_spending, ledger.uncounted):
                 if total is not None:
                     more[name] = total + more[name]
+        for name, duplicate in _counted_twice(ledgers):
+            more[name] -= duplicate
     for key_hash, (spent, over) in _figures(at, keys, ledgers, recent).items():
         former, made, key = base.of_key(key_hash), made_for.get(key_hash), keys.get(key_hash)
         if former is not None and key is None and former.spent.seen_at >= spent.seen_at:
@@ -401,6 +404,22 @@ def looked_at(
     current = {each.target for each in known.values()}
     kept = {name: x for name, x in targets.items() if name in current or x.seen_at >= recent}
     return Books(at, kept, keys=known, sharing=sharing)
+
+
+def _counted_twice(ledgers: Mapping[str, Ledger]) -> Iterator[tuple[str, Spending]]:
+    """Yield what a ledger's deleted keys spent that another ledger includes too, by target.
+
+    Each target that shared a key records the key's total from when it let go of the key.
+    """
+    shares: dict[str, list[tuple[str, Spending]]] = defaultdict(list)
+    for name, ledger in sorted(ledgers.items()):
+        for key in ledger.deleted:
+            if key.spending is not None:
+                shares[key.hash].append((name, key.spending))
+    for holders in shares.values():
+        holders.sort(key=lambda holder: holder[1].credits.total or 0.0)
+        for (_, earlier), (name, _) in pairwise(holders):
+            yield name, earlier
 
 
 def _is_ahead(stored: Spending, listed: Spending) -> bool:

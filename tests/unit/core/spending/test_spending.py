@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.account.keys import Spent
+from rotator.core.memory.ledger import Spending
 from rotator.core.money.spending import Books, last, looked_at
 from rotator.core.reasons import Reason
 from tests.unit.core.builders import NOW, A, B, issued, ledger, retiring, served
@@ -86,3 +87,17 @@ def test_a_deleted_key_makes_the_sum_a_lower_bound_only_if_it_can_have_been_used
     before = looked_at(None, NOW, keys, ledgers, {"app": [A, B]})
     after = looked_at(before, NOW + timedelta(hours=1), {A: keys[A]}, ledgers, {"app": [A]})
     assert bool(after.with_unseen(ledgers).at_least(NOW - timedelta(days=90))) is at_least
+
+
+def test_the_first_books_count_a_deleted_key_that_two_targets_shared_once():
+    def deleted_with(dollars, *, by_us):
+        spent = Spending(NOW, Spent(dollars, dollars, dollars, dollars), Spent())
+        key = retiring(B, spending=spent, delete_claimed=by_us)
+        return ledger(deleted=(key,), deleted_spending=spent)
+
+    ledgers = {"left": deleted_with(3.0, by_us=False), "stayed": deleted_with(10.0, by_us=True)}
+    books = looked_at(None, NOW, {}, ledgers, {})
+    assert {name: books.of(name).credits.monthly for name in ledgers} == {
+        "left": 3.0,
+        "stayed": 7.0,
+    }
