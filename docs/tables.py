@@ -189,7 +189,7 @@ def words() -> dict[str, str]:
         for kind in (State, Stage, What, Role)
     }
     del kinds["State"][State.UNSEEN]  # only the page and the metrics have that
-    kinds["Change"] = dict.fromkeys(each.__name__ for each in get_args(Change))
+    kinds["Change"] = dict.fromkeys(action.code for action in get_args(Change))
     return {
         kind: ", ".join(f"`{word}` ({text})" if text else f"`{word}`" for word, text in of.items())
         for kind, of in kinds.items()

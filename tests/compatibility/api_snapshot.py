@@ -177,7 +177,7 @@ def served(stand: Stand) -> tuple[dict[str, Any], list[str]]:
 
 
 def words(package: str, *names: str) -> list[str]:
-    """Return the words of an enumeration, or the names of the classes in a union."""
+    """Return the words of an enumeration, or the codes of the classes in a union."""
     parent = import_module(f"rotator.{package}")
     below = walk_packages(getattr(parent, "__path__", ()), f"{parent.__name__}.")
     for module in [parent, *(import_module(each.name) for each in below)]:
@@ -186,7 +186,7 @@ def words(package: str, *names: str) -> list[str]:
             if isinstance(found, type) and issubclass(found, Enum):
                 return sorted(each.value for each in found)
             if typing.get_args(found):
-                return sorted(each.__name__ for each in typing.get_args(found))
+                return sorted(member.code for member in typing.get_args(found))
     return []
 
 

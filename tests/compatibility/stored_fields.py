@@ -1,7 +1,6 @@
 """The field names of every document that rotator stores in Vault, for the API snapshot.
 
-Several encoders take these names from dataclass fields, so a rename in Python would change the
-stored format. Recorded state cannot reveal that for a field that no fixture happens to set.
+Recorded state cannot reveal a changed name for a field that no fixture happens to set.
 Therefore each document is written here by its real encoder, with every optional field present.
 """
 

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Annotated
+
+from rotator.core.stored import Stored
 
 MOST = 100
 """Keys that a list takes."""
@@ -47,8 +50,8 @@ LISTED = tuple(kind for kind in Attachable if not kind.is_policy)
 class Attachment:
     """One thing that a key is attached to."""
 
-    kind: Attachable
-    id: str
+    kind: Annotated[Attachable, Stored("kind")]
+    id: Annotated[str, Stored("id")]
 
     def __str__(self) -> str:
         return f"{self.kind.replace('_', ' ')} {self.id}"

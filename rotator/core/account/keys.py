@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from typing import Annotated
 
 from rotator.core.reasons import Reason
+from rotator.core.stored import Stored
 from rotator.core.target import LimitReset
 
 MANAGEMENT = "https://openrouter.ai/settings/management-keys"
@@ -62,10 +64,10 @@ class Spent:
         monthly: since the first of the month.
     """
 
-    total: float | None = None
-    daily: float | None = None
-    weekly: float | None = None
-    monthly: float | None = None
+    total: Annotated[float | None, Stored("total")] = None
+    daily: Annotated[float | None, Stored("daily")] = None
+    weekly: Annotated[float | None, Stored("weekly")] = None
+    monthly: Annotated[float | None, Stored("monthly")] = None
 
     def within(self, reset: LimitReset | None) -> float | None:
         """Return what counts against a limit that starts afresh so often, None for never."""
@@ -113,8 +115,8 @@ class Spent:
 class Tag:
     """A user-defined label of a key, by which OpenRouter filters listings and reports."""
 
-    key: str
-    value: str | None = None
+    key: Annotated[str, Stored("key")]
+    value: Annotated[str | None, Stored("value")] = None
 
 
 @dataclass(frozen=True, slots=True)

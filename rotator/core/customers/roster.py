@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from itertools import accumulate
 from typing import Any
@@ -158,7 +158,7 @@ def encode_roster(roster: Roster, version: int = 0, largest: int = LARGEST) -> d
     if roster.writes or old is not None:
         room = min(_FOR_WRITES, largest - _FOR_STOPS - size_of(members))
         if old is not None and size_of(old.names) < room:
-            document["old"] = {**asdict(old), "at": _second(old.at)}
+            document["old"] = {"version": old.version, "at": _second(old.at), "names": old.names}
             room -= size_of(document["old"])
         sizes = accumulate(size_of(each) + 1 for each in reversed(roster.writes))
         if fitting := sum(size < room for size in sizes):

@@ -61,7 +61,7 @@ def assert_safe(snapshot: Snapshot, change: Change | None) -> None:
     """
     broken = _broken_promise(snapshot, change) if change is not None else None
     if broken is not None:
-        name = type(change).__name__
+        name = change.code
         raise InvariantViolation(f"{snapshot.target.name}: {name}: {broken}")
 
 

@@ -16,7 +16,7 @@ from datetime import UTC, datetime, timedelta
 from enum import Enum
 from functools import cache
 from math import isfinite
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from rotator.core.account.attachments import Attachment, policies
 from rotator.core.account.common import once
@@ -30,6 +30,7 @@ from rotator.core.memory.ledger import (
     Removal,
 )
 from rotator.core.reasons import Reason
+from rotator.core.stored import Stored
 from rotator.core.target import AfterDeadline, Evidence, LimitReset
 from rotator.core.times.durations import LONGEST
 from rotator.core.times.instants import read_instant
@@ -173,12 +174,39 @@ def _encode(value: Any) -> Any:
         # Release 4 rejects unknown kinds in `attached` even in an emergency, but skips unknown fields.
         rest = tuple(place for place in value.attached if place not in own)
         return {**_encode(replace(value, attached=rest)), _POLICIES: _encode(tuple(sorted(own)))}
-    found = ((each, getattr(value, each.name)) for each in fields(value))
+    values = ((field, getattr(value, field.attribute)) for field in _stored_fields(type(value)))
     return {
-        each.name: _encode(inner)
-        for each, inner in found
-        if not (each.metadata.get("later") and inner == each.default)
+        field.stored.name: _encode(inner)
+        for field, inner in values
+        if not (field.stored.omit_if_default and inner == field.default)
     }
+
+
+class _StoredField(NamedTuple):
+    """A dataclass field together with its `Stored` annotation."""
+
+    attribute: str
+    kind: Any
+    default: Any
+    stored: Stored
+
+
+@cache
+def _stored_fields(kind: Any) -> tuple[_StoredField, ...]:
+    """Return the fields of a dataclass that is part of a ledger.
+
+    Raises:
+        TypeError: a field has no `Stored` annotation.
+    """
+    hints = typing.get_type_hints(kind, include_extras=True)
+    stored_fields = []
+    for field in fields(kind):
+        match typing.get_args(hints[field.name]):
+            case (inner, Stored() as stored):
+                stored_fields.append(_StoredField(field.name, inner, field.default, stored))
+            case _:
+                raise TypeError(f"{kind.__name__}.{field.name} needs a Stored annotation")
+    return tuple(stored_fields)
 
 
 Decoder = Callable[[Any], Any]
@@ -241,10 +269,12 @@ def _many(decode: Decoder, place: str) -> Decoder:
 
 def _object(kind: Any, place: str, *, lenient: bool) -> Decoder:
     """Decode a JSON object as a dataclass; a field that has a default may be missing."""
-    hints = typing.get_type_hints(kind)
-    names = [each.name for each in fields(kind)]
-    decoders = {name: _decoder(hints[name], f"{place}.{name}", lenient=lenient) for name in names}
-    needed = {each.name for each in fields(kind) if each.default is MISSING}
+    by_name = {field.stored.name: field for field in _stored_fields(kind)}
+    decoders = {
+        name: _decoder(field.kind, f"{place}.{name}", lenient=lenient)
+        for name, field in by_name.items()
+    }
+    needed = {name for name, field in by_name.items() if field.default is MISSING}
 
     def decoded(value: Any) -> Any:
         if not isinstance(value, Mapping):
@@ -255,7 +285,7 @@ def _object(kind: Any, place: str, *, lenient: bool) -> Decoder:
         if missing := needed - value.keys():
             raise Undecodable(f"{place} lacks: {_listed(missing)}")
         known = ((name, each) for name, each in value.items() if name not in unknown)
-        found = kind(**{name: decoders[name](each) for name, each in known})
+        found = kind(**{by_name[name].attribute: decoders[name](each) for name, each in known})
         return once(found) if kind in _COMMON else found
 
     return decoded

@@ -4,22 +4,23 @@ One document per target in Vault, written only by check-and-set. It never holds 
 it is compared with Vault's secret and OpenRouter's keys before it is believed. All instants
 are aware and in UTC.
 
-`rotator.core.memory.codec` turns it into JSON. To add a field, give it `later(…)` with a default that means
-"as before": then older versions go on reading the ledgers of all targets that do not use it. No
-default may ever change.
+`rotator.core.memory.codec` turns it into JSON. Each field has an explicit stored name. A new field needs
+`omit_if_default=True` and a default that means "as before", so that older releases can still read
+the ledgers of all targets that do not use it. Stored names and defaults never change.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, fields, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Annotated, Any
 
 from rotator.core.account.attachments import Attachment
 from rotator.core.account.keys import Spent, Tag
 from rotator.core.reasons import Reason
+from rotator.core.stored import Stored
 from rotator.core.target import AfterDeadline, Evidence, LimitReset, Policy, SecretRef
 
 ABANDONED_KEPT = 20
@@ -33,14 +34,6 @@ HEADS_KEPT = 4
 
 ELSEWHERE_KEPT = 20
 """How many other fields are remembered that hold the same key."""
-
-
-T = TypeVar("T")
-
-
-def later(default: T) -> T:
-    """Return a field that came after version 2. It is written only if it does not have its default."""
-    return field(default=default, metadata={"later": True})
 
 
 class ClaimKind(StrEnum):
@@ -64,10 +57,10 @@ class LostLimit:
         reported_at: when the loss was reported, or None if the report is pending.
     """
 
-    key: str
-    limit: float
-    reset: LimitReset | None
-    reported_at: datetime | None = None
+    key: Annotated[str, Stored("key")]
+    limit: Annotated[float, Stored("limit")]
+    reset: Annotated[LimitReset | None, Stored("reset")]
+    reported_at: Annotated[datetime | None, Stored("reported_at")] = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,20 +86,20 @@ class Claim:
         lost_limit: the limit that the target loses if the claimed key is served, or None.
     """
 
-    kind: ClaimKind
-    op: str
-    holder: str
-    started_at: datetime
-    timeout: timedelta
-    reason: Reason
-    base_version: int
-    base_created_time: datetime | None
-    nonce: str | None = None
-    key: str | None = None
-    value_sha256: str | None = None
-    workspace: str | None = None
-    written_at: datetime | None = None
-    lost_limit: LostLimit | None = later(None)
+    kind: Annotated[ClaimKind, Stored("kind")]
+    op: Annotated[str, Stored("op")]
+    holder: Annotated[str, Stored("holder")]
+    started_at: Annotated[datetime, Stored("started_at")]
+    timeout: Annotated[timedelta, Stored("timeout")]
+    reason: Annotated[Reason, Stored("reason")]
+    base_version: Annotated[int, Stored("base_version")]
+    base_created_time: Annotated[datetime | None, Stored("base_created_time")]
+    nonce: Annotated[str | None, Stored("nonce")] = None
+    key: Annotated[str | None, Stored("key")] = None
+    value_sha256: Annotated[str | None, Stored("value_sha256")] = None
+    workspace: Annotated[str | None, Stored("workspace")] = None
+    written_at: Annotated[datetime | None, Stored("written_at")] = None
+    lost_limit: Annotated[LostLimit | None, Stored("lost_limit", omit_if_default=True)] = None
 
     def is_based_on(self, version: int, created_time: datetime | None) -> bool:
         """Tell whether a version of the secret is the one that the change is based on."""
@@ -125,11 +118,11 @@ class KeyTerms:
         tags: its tags.
     """
 
-    limit: float | None
-    limit_reset: LimitReset | None
-    include_byok_in_limit: bool
-    creator_user_id: str | None
-    tags: tuple[Tag, ...] = later(())
+    limit: Annotated[float | None, Stored("limit")]
+    limit_reset: Annotated[LimitReset | None, Stored("limit_reset")]
+    include_byok_in_limit: Annotated[bool, Stored("include_byok_in_limit")]
+    creator_user_id: Annotated[str | None, Stored("creator_user_id")]
+    tags: Annotated[tuple[Tag, ...], Stored("tags", omit_if_default=True)] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,9 +135,9 @@ class Spending:
         byok: on own provider keys.
     """
 
-    seen_at: datetime
-    credits: Spent
-    byok: Spent
+    seen_at: Annotated[datetime, Stored("seen_at")]
+    credits: Annotated[Spent, Stored("credits")]
+    byok: Annotated[Spent, Stored("byok")]
 
     def current(self, now: datetime) -> Spending:
         """Return what of it counts now."""
@@ -206,22 +199,22 @@ class KnownKey:
         guardrail: which one was configured when that was last applied to it.
     """
 
-    hash: str
-    value_sha256: str
-    minted_by_us: bool
-    workspace: str | None
-    minted_at: datetime | None
-    expires_at: datetime | None = None
-    terms: KeyTerms | None = None
-    disable_claimed: bool = False
-    delete_claimed: bool = False
-    compromised: bool = False
-    limit_kept: bool = later(False)
-    lifetime_kept: bool = later(False)
-    temporary: bool = later(False)
-    elsewhere: tuple[SecretRef, ...] = later(())
-    attached: tuple[Attachment, ...] = later(())
-    guardrail: str | None = later(None)
+    hash: Annotated[str, Stored("hash")]
+    value_sha256: Annotated[str, Stored("value_sha256")]
+    minted_by_us: Annotated[bool, Stored("minted_by_us")]
+    workspace: Annotated[str | None, Stored("workspace")]
+    minted_at: Annotated[datetime | None, Stored("minted_at")]
+    expires_at: Annotated[datetime | None, Stored("expires_at")] = None
+    terms: Annotated[KeyTerms | None, Stored("terms")] = None
+    disable_claimed: Annotated[bool, Stored("disable_claimed")] = False
+    delete_claimed: Annotated[bool, Stored("delete_claimed")] = False
+    compromised: Annotated[bool, Stored("compromised")] = False
+    limit_kept: Annotated[bool, Stored("limit_kept", omit_if_default=True)] = False
+    lifetime_kept: Annotated[bool, Stored("lifetime_kept", omit_if_default=True)] = False
+    temporary: Annotated[bool, Stored("temporary", omit_if_default=True)] = False
+    elsewhere: Annotated[tuple[SecretRef, ...], Stored("elsewhere", omit_if_default=True)] = ()
+    attached: Annotated[tuple[Attachment, ...], Stored("attached", omit_if_default=True)] = ()
+    guardrail: Annotated[str | None, Stored("guardrail", omit_if_default=True)] = None
 
     @property
     def removed_by_us(self) -> bool:
@@ -249,14 +242,14 @@ class ServedKey(KnownKey):
         unguarded: whether it may still lack some of that, because applications could not wait for it.
     """
 
-    minted_at: datetime
-    claimed_at: datetime | None
-    published_at: datetime
-    due_from: datetime
-    secret_version: int
-    secret_created_time: datetime | None
-    borrowed: bool = later(False)
-    unguarded: bool = later(False)
+    minted_at: Annotated[datetime, Stored("minted_at")]
+    claimed_at: Annotated[datetime | None, Stored("claimed_at")]
+    published_at: Annotated[datetime, Stored("published_at")]
+    due_from: Annotated[datetime, Stored("due_from")]
+    secret_version: Annotated[int, Stored("secret_version")]
+    secret_created_time: Annotated[datetime | None, Stored("secret_created_time")]
+    borrowed: Annotated[bool, Stored("borrowed", omit_if_default=True)] = False
+    unguarded: Annotated[bool, Stored("unguarded", omit_if_default=True)] = False
 
     @property
     def is_left_alone(self) -> bool:
@@ -292,20 +285,20 @@ class RetiringKey(KnownKey):
             been moved, so the key is not disabled until an operator retires it.
     """
 
-    secret: SecretRef
-    since: datetime
-    why: Reason
-    removal: Removal = Removal.AFTER_GRACE
-    never_served: bool = False
-    looked_at: datetime | None = None
-    last_used_at: datetime | None = None
-    usage: float | None = None
-    quiet_since: datetime | None = None
-    disabled_at: datetime | None = None
-    enabled_by_hand: bool = False
-    spending: Spending | None = None
-    first_since: datetime | None = later(None)
-    secret_recreated: bool = later(False)
+    secret: Annotated[SecretRef, Stored("secret")]
+    since: Annotated[datetime, Stored("since")]
+    why: Annotated[Reason, Stored("why")]
+    removal: Annotated[Removal, Stored("removal")] = Removal.AFTER_GRACE
+    never_served: Annotated[bool, Stored("never_served")] = False
+    looked_at: Annotated[datetime | None, Stored("looked_at")] = None
+    last_used_at: Annotated[datetime | None, Stored("last_used_at")] = None
+    usage: Annotated[float | None, Stored("usage")] = None
+    quiet_since: Annotated[datetime | None, Stored("quiet_since")] = None
+    disabled_at: Annotated[datetime | None, Stored("disabled_at")] = None
+    enabled_by_hand: Annotated[bool, Stored("enabled_by_hand")] = False
+    spending: Annotated[Spending | None, Stored("spending")] = None
+    first_since: Annotated[datetime | None, Stored("first_since", omit_if_default=True)] = None
+    secret_recreated: Annotated[bool, Stored("secret_recreated", omit_if_default=True)] = False
 
     def deadline(self, policy: PolicyDurations) -> datetime:
         """Return the drain deadline. Restarting the grace period does not postpone it."""
@@ -329,11 +322,11 @@ class ForeignValue:
         manages: whether it is a management key.
     """
 
-    secret_version: int
-    secret_created_time: datetime | None
-    since: datetime
-    several: bool = later(False)
-    manages: bool = later(False)
+    secret_version: Annotated[int, Stored("secret_version")]
+    secret_created_time: Annotated[datetime | None, Stored("secret_created_time")]
+    since: Annotated[datetime, Stored("since")]
+    several: Annotated[bool, Stored("several", omit_if_default=True)] = False
+    manages: Annotated[bool, Stored("manages", omit_if_default=True)] = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -345,8 +338,8 @@ class PutBack:
         at: when it was noticed.
     """
 
-    hash: str
-    at: datetime
+    hash: Annotated[str, Stored("hash")]
+    at: Annotated[datetime, Stored("at")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -361,11 +354,11 @@ class Hold:
         until: when it ends by itself, or None if only a release ends it.
     """
 
-    reason: Reason
-    why: str
-    by: str
-    at: datetime
-    until: datetime | None = None
+    reason: Annotated[Reason, Stored("reason")]
+    why: Annotated[str, Stored("why")]
+    by: Annotated[str, Stored("by")]
+    at: Annotated[datetime, Stored("at")]
+    until: Annotated[datetime | None, Stored("until")] = None
 
     def is_over(self, now: datetime) -> bool:
         """Tell whether it has ended by itself."""
@@ -384,10 +377,10 @@ class Paused:
         locked: whether only that person's word counts, whatever the settings say.
     """
 
-    why: Reason
-    at: datetime
-    by: str = later("")
-    locked: bool = later(False)
+    why: Annotated[Reason, Stored("why")]
+    at: Annotated[datetime, Stored("at")]
+    by: Annotated[str, Stored("by", omit_if_default=True)] = ""
+    locked: Annotated[bool, Stored("locked", omit_if_default=True)] = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -402,11 +395,11 @@ class Warned:
         since: when it last did.
     """
 
-    share: int
-    spent: float
-    limit: float
-    reset: LimitReset | None
-    since: datetime | None
+    share: Annotated[int, Stored("share")]
+    spent: Annotated[float, Stored("spent")]
+    limit: Annotated[float, Stored("limit")]
+    reset: Annotated[LimitReset | None, Stored("reset")]
+    since: Annotated[datetime | None, Stored("since")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -421,11 +414,11 @@ class Failure:
         next_try: when it is tried again.
     """
 
-    reason: Reason
-    detail: str
-    since: datetime
-    count: int
-    next_try: datetime
+    reason: Annotated[Reason, Stored("reason")]
+    detail: Annotated[str, Stored("detail")]
+    since: Annotated[datetime, Stored("since")]
+    count: Annotated[int, Stored("count")]
+    next_try: Annotated[datetime, Stored("next_try")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -441,12 +434,12 @@ class PolicyDurations:
         quarantine: how long a disabled key is kept.
     """
 
-    grace: timedelta
-    quiet_for: timedelta
-    deadline: timedelta
-    then: AfterDeadline
-    evidence: Evidence
-    quarantine: timedelta
+    grace: Annotated[timedelta, Stored("grace")]
+    quiet_for: Annotated[timedelta, Stored("quiet_for")]
+    deadline: Annotated[timedelta, Stored("deadline")]
+    then: Annotated[AfterDeadline, Stored("then")]
+    evidence: Annotated[Evidence, Stored("evidence")]
+    quarantine: Annotated[timedelta, Stored("quarantine")]
 
     @classmethod
     def of(cls, policy: Policy) -> PolicyDurations:
@@ -470,8 +463,8 @@ class AuditHead:
         digest: the line's SHA-256, as hex.
     """
 
-    trail: str
-    digest: str
+    trail: Annotated[str, Stored("trail")]
+    digest: Annotated[str, Stored("digest")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -513,31 +506,31 @@ class Ledger:
         installation: the id of the installation if that is a copy, and has made this ledger its own.
     """
 
-    secret: SecretRef
-    policy: PolicyDurations
-    first_seen: datetime
-    claim: Claim | None
-    audit_heads: tuple[AuditHead, ...] = ()
-    served: ServedKey | None = None
-    foreign: ForeignValue | None = None
-    retiring: tuple[RetiringKey, ...] = ()
-    abandoned: tuple[str, ...] = ()
-    deleted: tuple[RetiringKey, ...] = ()
-    deleted_spending: Spending | None = None
-    whole_life: bool = False
-    put_back: PutBack | None = None
-    hold: Hold | None = None
-    paused: Paused | None = None
-    warned: Warned | None = None
-    failure: Failure | None = None
-    announced: str | None = None
-    vacant: int | None = later(None)
-    uncounted: Spending | None = later(None)
-    unread_since: datetime | None = later(None)
-    unexplained: tuple[str, ...] = later(())
-    installation: str = later("")
-    byok_warned: Warned | None = later(None)
-    lost_limit: LostLimit | None = later(None)
+    secret: Annotated[SecretRef, Stored("secret")]
+    policy: Annotated[PolicyDurations, Stored("policy")]
+    first_seen: Annotated[datetime, Stored("first_seen")]
+    claim: Annotated[Claim | None, Stored("claim")]
+    audit_heads: Annotated[tuple[AuditHead, ...], Stored("audit_heads")] = ()
+    served: Annotated[ServedKey | None, Stored("served")] = None
+    foreign: Annotated[ForeignValue | None, Stored("foreign")] = None
+    retiring: Annotated[tuple[RetiringKey, ...], Stored("retiring")] = ()
+    abandoned: Annotated[tuple[str, ...], Stored("abandoned")] = ()
+    deleted: Annotated[tuple[RetiringKey, ...], Stored("deleted")] = ()
+    deleted_spending: Annotated[Spending | None, Stored("deleted_spending")] = None
+    whole_life: Annotated[bool, Stored("whole_life")] = False
+    put_back: Annotated[PutBack | None, Stored("put_back")] = None
+    hold: Annotated[Hold | None, Stored("hold")] = None
+    paused: Annotated[Paused | None, Stored("paused")] = None
+    warned: Annotated[Warned | None, Stored("warned")] = None
+    failure: Annotated[Failure | None, Stored("failure")] = None
+    announced: Annotated[str | None, Stored("announced")] = None
+    vacant: Annotated[int | None, Stored("vacant", omit_if_default=True)] = None
+    uncounted: Annotated[Spending | None, Stored("uncounted", omit_if_default=True)] = None
+    unread_since: Annotated[datetime | None, Stored("unread_since", omit_if_default=True)] = None
+    unexplained: Annotated[tuple[str, ...], Stored("unexplained", omit_if_default=True)] = ()
+    installation: Annotated[str, Stored("installation", omit_if_default=True)] = ""
+    byok_warned: Annotated[Warned | None, Stored("byok_warned", omit_if_default=True)] = None
+    lost_limit: Annotated[LostLimit | None, Stored("lost_limit", omit_if_default=True)] = None
 
     def spent_by_deleted(self, back: Container[str]) -> Spending | None:
         """Return what deleted keys had spent, without those that came back and count by themselves."""

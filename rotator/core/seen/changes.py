@@ -1,7 +1,9 @@
 """What a plan consists of: needs, findings and at most one change, as values that can be printed.
 
 Each change has one function in `rotator.engine` that carries it out. If that fails half-way, the
-next pass observes and plans anew.
+next pass observes and plans again.
+
+The `code` of a need or a change is its released name in ``--json`` output.
 """
 
 from __future__ import annotations
@@ -21,10 +23,14 @@ from rotator.core.target import SecretRef
 class NeedValue:
     """The value of the target's field must be read."""
 
+    code: ClassVar[str] = "NeedValue"
+
 
 @dataclass(frozen=True, slots=True)
 class NeedVersions:
     """Older versions of the secret must be read, as far as that can be done."""
+
+    code: ClassVar[str] = "NeedVersions"
 
     versions: tuple[int, ...]
 
@@ -33,6 +39,8 @@ class NeedVersions:
 class NeedLook:
     """A key must be asked for at OpenRouter (GET)."""
 
+    code: ClassVar[str] = "NeedLook"
+
     key: str
 
 
@@ -40,10 +48,14 @@ class NeedLook:
 class NeedListing:
     """A complete listing must be made now."""
 
+    code: ClassVar[str] = "NeedListing"
+
 
 @dataclass(frozen=True, slots=True)
 class NeedProbe:
     """The served value must be asked about itself (``GET /key``)."""
+
+    code: ClassVar[str] = "NeedProbe"
 
 
 Need = NeedValue | NeedVersions | NeedLook | NeedListing | NeedProbe
@@ -53,6 +65,7 @@ Need = NeedValue | NeedVersions | NeedLook | NeedListing | NeedProbe
 class Record:
     """Change the ledger, and nothing else."""
 
+    code: ClassVar[str] = "Record"
     to_do: ClassVar[str] = "update the ledger"
     done: ClassVar[str] = ""
 
@@ -68,6 +81,7 @@ class Rotate:
         leaked: which keys go at once, if this is an emergency. It is written with the claim.
     """
 
+    code: ClassVar[str] = "Rotate"
     to_do: ClassVar[str] = "rotate"
     done: ClassVar[str] = "rotated"
 
@@ -86,6 +100,7 @@ class RollBack:
         enable: whether the key is disabled.
     """
 
+    code: ClassVar[str] = "RollBack"
     to_do: ClassVar[str] = "serve the old key again"
     done: ClassVar[str] = ""
 
@@ -98,6 +113,7 @@ class RollBack:
 class Disable:
     """Disable an old key: `claim.key`, which was served at `secret`."""
 
+    code: ClassVar[str] = "Disable"
     to_do: ClassVar[str] = "disable the old key"
     done: ClassVar[str] = "disabled an old key"
 
@@ -109,6 +125,7 @@ class Disable:
 class Delete:
     """Delete a disabled key: `claim.key`, which was served at `secret`."""
 
+    code: ClassVar[str] = "Delete"
     to_do: ClassVar[str] = "delete the old key"
     done: ClassVar[str] = "deleted an old key"
 
@@ -120,6 +137,7 @@ class Delete:
 class Enable:
     """Enable the served key, which rotator itself had disabled. This needs no claim."""
 
+    code: ClassVar[str] = "Enable"
     to_do: ClassVar[str] = "enable the served key"
     done: ClassVar[str] = "enabled the served key"
 
@@ -130,6 +148,7 @@ class Enable:
 class SetLimit:
     """Set what a key of the target may spend. This needs no claim."""
 
+    code: ClassVar[str] = "SetLimit"
     to_do: ClassVar[str] = "change the limit of a key"
     done: ClassVar[str] = "changed the limit of a key"
 
@@ -141,6 +160,7 @@ class SetLimit:
 class SwitchOff:
     """Disable a key of a paused target, served or not: `claim.key`."""
 
+    code: ClassVar[str] = "SwitchOff"
     to_do: ClassVar[str] = "disable a key"
     done: ClassVar[str] = "disabled a key"
 
@@ -151,6 +171,7 @@ class SwitchOff:
 class Withdraw:
     """Remove the field of a target that has ended from its secret."""
 
+    code: ClassVar[str] = "Withdraw"
     to_do: ClassVar[str] = "remove the key from Vault"
     done: ClassVar[str] = "removed the key from Vault"
 
@@ -161,6 +182,7 @@ class Withdraw:
 class Announce:
     """Run the hooks for the served key. This needs no claim: to run twice does no harm."""
 
+    code: ClassVar[str] = "Announce"
     to_do: ClassVar[str] = "run the hooks"
     done: ClassVar[str] = ""
 
@@ -171,6 +193,7 @@ class Announce:
 class Fence:
     """Write the secret again unchanged, so that a late publish fails; then record something."""
 
+    code: ClassVar[str] = "Fence"
     to_do: ClassVar[str] = "write the secret again"
     done: ClassVar[str] = ""
 
@@ -188,6 +211,7 @@ class Settle:
         fence: whether the secret is written again unchanged before, so that a late publish fails.
     """
 
+    code: ClassVar[str] = "Settle"
     to_do: ClassVar[str] = "repair an interrupted change"
     done: ClassVar[str] = ""
 

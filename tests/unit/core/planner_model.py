@@ -177,7 +177,7 @@ class World:
             if chosen.change is None:
                 return chosen
             self.carry_out(chosen.change)
-            self.done.append(type(chosen.change).__name__)
+            self.done.append(chosen.change.code)
         raise AssertionError(f"no end of plans: {self.done[-12:]}")
 
     def settle(self, snapshot: Snapshot) -> Plan:

@@ -6,7 +6,7 @@ import copy
 import json
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta, timezone
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -29,9 +29,9 @@ from rotator.core.memory.ledger import (
     Removal,
     Spending,
     Warned,
-    later,
 )
 from rotator.core.reasons import Reason
+from rotator.core.stored import Stored
 from rotator.core.target import AfterDeadline, Evidence
 from rotator.core.times.durations import LONGEST
 from tests.unit.core.builders import (
@@ -220,15 +220,29 @@ def test_an_emergency_reads_no_damaged_ledger(document: dict[str, Any]) -> None:
         decode_ledger(document, lenient=True)
 
 
-def test_a_later_field_is_written_only_if_it_is_not_at_its_default() -> None:
-    @dataclass(frozen=True)
-    class Book:
-        first: int = 0
-        second: int = later(0)
+@dataclass(frozen=True)
+class Example:
+    renamed: Annotated[int, Stored("first")] = 0
+    added: Annotated[int, Stored("second", omit_if_default=True)] = 0
 
-    assert _encode(Book()) == {"first": 0}
-    assert _encode(Book(1, 2)) == {"first": 1, "second": 2}
-    assert _decoder(Book, "book")({}) == Book()
+
+def test_a_field_is_written_and_read_under_its_stored_name() -> None:
+    assert _encode(Example(1, 2)) == {"first": 1, "second": 2}
+    assert _decoder(Example, "example")({"first": 1, "second": 2}) == Example(1, 2)
+
+
+def test_an_optional_field_is_omitted_while_it_has_its_default() -> None:
+    assert _encode(Example()) == {"first": 0}
+    assert _decoder(Example, "example")({}) == Example()
+
+
+def test_a_field_without_a_stored_name_is_a_programming_error() -> None:
+    @dataclass(frozen=True)
+    class Unnamed:
+        count: int = 0
+
+    with pytest.raises(TypeError, match=r"Unnamed\.count needs a Stored annotation"):
+        _encode(Unnamed())
 
 
 def test_a_missing_field_is_refused() -> None:

@@ -287,7 +287,7 @@ def test_a_broken_promise_is_named(observed: Snapshot, change: Change, promise: 
     with pytest.raises(InvariantViolation) as raised:
         assert_safe(observed, change)
     assert promise in str(raised.value)
-    assert str(raised.value).startswith(f"billing: {type(change).__name__}: ")
+    assert str(raised.value).startswith(f"billing: {change.code}: ")
 
 
 KEPT: list[tuple[str, Snapshot, Change | None]] = [

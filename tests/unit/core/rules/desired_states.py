@@ -221,7 +221,7 @@ def outcome(told: Snapshot, keys: dict[str, Any], key: str) -> str:
             case _:
                 more = " and enable" if getattr(change, "enable", False) else ""
                 other = "" if about == key else " another key"
-                steps.append(f"{type(change).__name__}{more}{other} ({chosen.reason})")
+                steps.append(f"{change.code}{more}{other} ({chosen.reason})")
         return ", ".join(steps)
     return "no end"
 
