@@ -28,17 +28,17 @@ from pydantic.fields import FieldInfo
 from pydantic.json_schema import GenerateJsonSchema
 
 from rotator.adapters.audit.schema import models
+from rotator.config.errors import nested
 from rotator.config.load import TABLES, Head
-from rotator.config.problems import nested
 from rotator.config.schema import Listen, SecretSource, Table
-from rotator.core.account.owner import Role
-from rotator.core.memory.history import What
+from rotator.core.keys.owner import Role
+from rotator.core.ledger.history import What
+from rotator.core.model.actions import Change
 from rotator.core.reasons import NEEDS_A_PERSON, Reason, State
-from rotator.core.rules.stages import Stage
-from rotator.core.seen.changes import Change
+from rotator.core.rules.drain import Stage
+from rotator.core.scheduling.durations import format_duration
 from rotator.core.target import AtMost
-from rotator.core.times.durations import format_duration
-from rotator.engine.commands import Verdict
+from rotator.engine.operations import Verdict
 from rotator.events import CATALOGUE
 from rotator.web.metrics import DESCRIBED
 

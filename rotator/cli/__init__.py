@@ -25,7 +25,7 @@ def main() -> None:
     # Or pydantic opens a file of each installed package, to find plugins that we do not use.
     os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")
     try:
-        from rotator.cli.root import start
+        from rotator.cli.app import start
 
         start()
     except KeyboardInterrupt:

@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from rotator.cli.released import add_released_fields
+from rotator.cli.compat import add_released_fields
 from rotator.redaction import printable
 
 _LEAST_WIDTH = 8

@@ -6,9 +6,12 @@ secret and opens no connection; `References` reads a secret when it is needed.
 
 from __future__ import annotations
 
+from rotator.compat import released_names
 from rotator.config.files import read_secret
 from rotator.config.load import Config, load, parse
 from rotator.config.schema import HttpConfig, SecretSource
 from rotator.config.secrets import References
 
 __all__ = ["Config", "HttpConfig", "References", "SecretSource", "load", "parse", "read_secret"]
+
+__getattr__ = released_names(__name__)

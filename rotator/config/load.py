@@ -12,10 +12,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from rotator.config import checks, text
+from rotator.config import parsers, validation
+from rotator.config.errors import Model, Problem, say, unknown, validate
 from rotator.config.files import read_regular, unreadable
-from rotator.config.locate import Path as Place
-from rotator.config.problems import Model, Problem, say, unknown, validate
 from rotator.config.schema import (
     AuditConfig,
     DaemonConfig,
@@ -30,6 +29,7 @@ from rotator.config.schema import (
     VaultConfig,
 )
 from rotator.config.targets import STANDARD, GroupTable, HookTable, PolicyTable, TargetTable
+from rotator.config.toml_positions import Path as Place
 from rotator.core.customers.group import Group, in_one_field
 from rotator.core.target import Policy, Target
 from rotator.errors import ConfigurationError
@@ -296,7 +296,7 @@ class _Reading:
         not give them for their second key what they have for their first.
         """
         above = self._document["group"][:index]
-        return None not in above and checks.leads(self._groups[index], self._groups)
+        return None not in above and validation.leads(self._groups[index], self._groups)
 
     def warnings(self) -> Iterator[Problem]:
         yield from self._harmless
@@ -307,15 +307,15 @@ class _Reading:
             yield Problem(("notify", "to"), "is empty, so no message is sent")
         for name, table in self._policies.items():
             if table is not None:
-                yield from checks.policy_warnings(("policy", name), table)
-        yield from checks.target_warnings(self._targets)
-        yield from checks.limit_warnings("target", self._targets)
-        yield from checks.period_warnings(self._targets)
-        yield from checks.limit_warnings("group", self._groups)
-        yield from checks.group_warnings(self._groups)
+                yield from validation.policy_warnings(("policy", name), table)
+        yield from validation.target_warnings(self._targets)
+        yield from validation.limit_warnings("target", self._targets)
+        yield from validation.period_warnings(self._targets)
+        yield from validation.limit_warnings("group", self._groups)
+        yield from validation.group_warnings(self._groups)
         own = [each.vault.path for _, each in self._sources() if each.vault is not None]
-        yield from checks.template_warnings(self._groups, own)
-        yield from checks.hook_warnings(self._hooks, self._targets, self._groups)
+        yield from validation.template_warnings(self._groups, own)
+        yield from validation.hook_warnings(self._hooks, self._targets, self._groups)
         for path, secret in self._sources():
             if secret.file is not None and _others_may_read(secret.file):
                 yield Problem(path, f"everybody can read {secret.file}: run chmod o= {secret.file}")
@@ -343,7 +343,7 @@ class _Reading:
                 self.problems.append(Problem(("policy", name), message))
                 continue
             try:
-                text.name(name)
+                parsers.name(name)
             except ValueError as error:
                 self.problems.append(Problem(("policy", name), str(error)))
             policies[name] = validate(PolicyTable, value, ("policy", name), self.problems)
@@ -372,25 +372,27 @@ class _Reading:
         refused = {name for name, table in self._policies.items() if table is None}
         for name, table in self._policies.items():
             if table is not None:
-                found = list(checks.policy_problems(("policy", name), table))
+                found = list(validation.policy_problems(("policy", name), table))
                 self.problems.extend(found)
                 refused |= {name} if found else set()
         if self._head and self._vault and self._vault.copy_of == self._head.instance:
             message = "is this instance itself: give the copy an `instance` of its own"
             self.problems.append(Problem(("vault", "copy_of"), message))
-        self.problems.extend(checks.service_problems(self._openrouter, self._vault, self._daemon))
+        self.problems.extend(
+            validation.service_problems(self._openrouter, self._vault, self._daemon)
+        )
         usable = {
             name: None if name in refused else policy
             for name, policy in self._core_policies().items()
         }
         self.problems.extend(
-            checks.target_problems(self._targets, usable, self._vault, self._openrouter)
+            validation.target_problems(self._targets, usable, self._vault, self._openrouter)
         )
         self.problems.extend(
-            checks.group_problems(self._groups, self._targets, usable, self._vault)
+            validation.group_problems(self._groups, self._targets, usable, self._vault)
         )
         self.problems.extend(
-            checks.hook_problems(self._hooks, notifies=bool(self._notify and self._notify.to))
+            validation.hook_problems(self._hooks, notifies=bool(self._notify and self._notify.to))
         )
         told = {problem.path for problem in self.problems}
         self.problems.extend(
@@ -410,7 +412,7 @@ class _Reading:
             yield ("openrouter", "management_key"), self._openrouter.management_key
         # Kubernetes writes a service account's token, and only the pod can read it.
         if self._vault is not None and not isinstance(self._vault.auth, KubernetesAuth):
-            yield from checks.auth_sources(self._vault.auth)
+            yield from validation.auth_sources(self._vault.auth)
         for index, hook in self._hooks.items():
             if hook.secret is not None:
                 yield ("hook", index, "secret"), hook.secret

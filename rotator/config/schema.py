@@ -1,6 +1,6 @@
 """The tables of the configuration file, with every key and its default.
 
-A model checks its own settings. `rotator.config.checks` checks those that depend on each other.
+A model checks its own settings. `rotator.config.validation` checks those that depend on each other.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from pydantic import (
     model_validator,
 )
 
-from rotator.config import text
+from rotator.config import parsers
+from rotator.core.scheduling.durations import LEGAL, parse_duration
 from rotator.core.target import NEVER, NO_END, AtMost, Blackout, SecretRef, Window
-from rotator.core.times.durations import LEGAL, parse_duration
 
 SERVICE_ACCOUNT_TOKEN = Path("/var/run/secrets/kubernetes.io/serviceaccount/token")
 """Where Kubernetes puts a pod's own token by default.
@@ -118,7 +118,7 @@ def money(value: object) -> float:
 
 
 def _audit_path(value: str) -> Path | None:
-    return None if value == "-" else text.absolute_path(value)
+    return None if value == "-" else parsers.absolute_path(value)
 
 
 def one_line_cron(value: str) -> str:
@@ -131,12 +131,12 @@ def one_line_cron(value: str) -> str:
 
 Duration = Annotated[timedelta, reads(_duration, "1h30m")]
 Positive = Annotated[timedelta, reads(_positive, "1h30m")]
-Text = Annotated[str, reads(text.plain, "text")]
-Name = Annotated[str, reads(text.name, "prod")]
-Url = Annotated[str, reads(text.url, "https://vault.example.com:8200")]
-File = Annotated[Path, reads(text.absolute_path, "/etc/rotator/ca.pem")]
-Mount = Annotated[str, reads(text.mount, "approle")]
-VaultPath = Annotated[str, reads(text.vault_path, "secret/apps/billing")]
+Text = Annotated[str, reads(parsers.plain, "text")]
+Name = Annotated[str, reads(parsers.name, "prod")]
+Url = Annotated[str, reads(parsers.url, "https://vault.example.com:8200")]
+File = Annotated[Path, reads(parsers.absolute_path, "/etc/rotator/ca.pem")]
+Mount = Annotated[str, reads(parsers.mount, "approle")]
+VaultPath = Annotated[str, reads(parsers.vault_path, "secret/apps/billing")]
 
 
 class Table(BaseModel):
@@ -158,11 +158,11 @@ class SecretSource(Table):
     """A reference to a secret, never the secret itself. Exactly one key is set."""
 
     file: File | None = None
-    env: Annotated[str, reads(text.environment_name, "MANAGEMENT_KEY")] | None = None
-    credential: Annotated[str, reads(text.credential_name, "management-key")] | None = None
-    vault: Annotated[SecretRef, reads(text.vault_field, "rotator/root#management_key")] | None = (
-        None
-    )
+    env: Annotated[str, reads(parsers.environment_name, "MANAGEMENT_KEY")] | None = None
+    credential: Annotated[str, reads(parsers.credential_name, "management-key")] | None = None
+    vault: (
+        Annotated[SecretRef, reads(parsers.vault_field, "rotator/root#management_key")] | None
+    ) = None
 
     @model_validator(mode="before")
     @classmethod
@@ -190,7 +190,7 @@ def _kind(value: object) -> str:
 
 
 Proxy = Annotated[
-    Annotated[str, reads(text.proxy, "http://proxy.example.com:3128"), Tag("text")]
+    Annotated[str, reads(parsers.proxy, "http://proxy.example.com:3128"), Tag("text")]
     | Annotated[SecretSource, Tag("reference")],
     Discriminator(_kind),
 ]
@@ -314,7 +314,7 @@ class DaemonConfig(Table):
 
 class HttpConfig(Table):
     listen: Annotated[
-        Listen, reads(lambda value: Listen(*text.listen_address(value)), "127.0.0.1:9464")
+        Listen, reads(lambda value: Listen(*parsers.listen_address(value)), "127.0.0.1:9464")
     ] = Listen("127.0.0.1", 9464)
     """Host and port."""
     page: StrictBool = False

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from rotator.config.files import SECRET, read_secret, unreadable
+from rotator.config.parsers import without_quotes
 from rotator.config.schema import SecretSource
-from rotator.config.text import without_quotes
 from rotator.core.target import SecretRef
 from rotator.errors import ConfigurationError, Unauthorised
 from rotator.secret import Secret

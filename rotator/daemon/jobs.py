@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable
 from math import inf
 
-from rotator.daemon.work.progress import Progress
+from rotator.daemon.controller.watchdog import Progress
 from rotator.errors import Stopping
 
 _log = logging.getLogger(__name__)

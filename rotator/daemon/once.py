@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
-from rotator.adapters.logs.lines import log_context
+from rotator.adapters.logs.format import log_context
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.reconcile import Report, reconcile

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from rotator.config import Config
-from rotator.daemon.work.state import State
-from rotator.daemon.work.table import Changes
-from rotator.engine.records.audit import append
+from rotator.daemon.controller.state import State
+from rotator.daemon.controller.target_registry import Changes
+from rotator.engine.storage.audit import append
 from rotator.errors import AuditUnavailable, ConfigurationError
 from rotator.events import Phase, ProcessReload, Result
 from rotator.wiring import draw

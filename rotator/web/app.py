@@ -11,13 +11,13 @@ from hmac import compare_digest
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl
 
+from rotator.core.formatting import moment
 from rotator.core.reasons import Tone
-from rotator.core.words import moment
-from rotator.daemon.work.state import State
+from rotator.daemon.controller.state import State
 from rotator.errors import ConfigurationError, ServiceError
 from rotator.secret import Secret
+from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.overview import Overviews
-from rotator.web.recorder import AuditRecorder
 
 if TYPE_CHECKING:
     from rotator.web.metrics import Metrics

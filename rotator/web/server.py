@@ -12,12 +12,12 @@ from contextlib import contextmanager
 from typing import Any
 
 from rotator.config import HttpConfig
-from rotator.config.text import is_loopback
-from rotator.daemon.work.state import State
+from rotator.config.parsers import is_loopback
+from rotator.daemon.controller.state import State
 from rotator.errors import AddressUnavailable
 from rotator.secret import Secret
 from rotator.web.app import App, Request
-from rotator.web.recorder import AuditRecorder
+from rotator.web.audit_recorder import AuditRecorder
 
 _log = logging.getLogger(__name__)
 

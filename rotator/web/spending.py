@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from heapq import nlargest
 
-from rotator.core.money.near_limit import Use
+from rotator.core.formatting import money, targets
 from rotator.core.reasons import Tone
-from rotator.core.words import money, targets
+from rotator.core.spending.thresholds import Use
 
 MOST = 8
 """How many spenders are shown, however many targets there are."""

@@ -9,10 +9,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from rotator.core.life.view import RetiringView, TargetView
-from rotator.core.memory.ledger import ServedKey
-from rotator.core.rules.stages import Stage
-from rotator.core.words import in_future, span
+from rotator.core.formatting import in_future, span
+from rotator.core.ledger.model import ServedKey
+from rotator.core.planner.status import RetiringView, TargetView
+from rotator.core.rules.drain import Stage
 
 LANES = 3
 """How many old keys are drawn; more are counted."""

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from rotator.compat import released_names
 from rotator.wiring.credentials import own_secrets, secrets_at_use
-from rotator.wiring.services import READ_ONLY, Services, connect, draw, settings_of
+from rotator.wiring.runtime import READ_ONLY, Services, connect, draw, settings_of
 
 __all__ = [
     "READ_ONLY",
@@ -14,3 +15,5 @@ __all__ = [
     "secrets_at_use",
     "settings_of",
 ]
+
+__getattr__ = released_names(__name__)

@@ -16,10 +16,10 @@ from rotator.adapters.vault.login import (
     Unwrapping,
 )
 from rotator.config import Config, References, SecretSource
-from rotator.config.checks import auth_sources
-from rotator.config.problems import place
+from rotator.config.errors import place
 from rotator.config.schema import AppRoleAuth, CertAuth, JwtAuth, KubernetesAuth, TokenAuth
-from rotator.engine.gate import Gate
+from rotator.config.validation import auth_sources
+from rotator.engine.rate_limiter import Gate
 from rotator.errors import ConfigurationError, Refused, Unauthorised
 from rotator.ports import Clock
 from rotator.secret import Secret

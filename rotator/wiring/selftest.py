@@ -10,7 +10,7 @@ from rotator.adapters.openrouter import OpenRouterSettings
 from rotator.config import Config, References
 from rotator.secret import Secret
 from rotator.wiring.credentials import proxy_url
-from rotator.wiring.services import connect
+from rotator.wiring.runtime import connect
 
 
 def configured_access(config: Config) -> tuple[OpenRouterSettings, Secret]:

@@ -15,14 +15,14 @@ from typing import Any
 
 import click
 
-from rotator.cli.root import cli
-from rotator.core.account.marker import parse_marker
+from rotator.cli.app import cli
+from rotator.core.keys.marker import parse_marker
 from sandbox.config import AUDIT, write_config
+from sandbox.demo.audit_events import DAEMON, SHORT, Moment, Trail
 from sandbox.demo.daemon import Daemon
+from sandbox.demo.result import judge, lives_are_over
 from sandbox.demo.screen import screen
 from sandbox.demo.targets import SETTINGS, applications, serve_hand_made_keys
-from sandbox.demo.trail import DAEMON, SHORT, Moment, Trail
-from sandbox.demo.verdict import judge, lives_are_over
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 

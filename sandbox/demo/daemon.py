@@ -58,7 +58,7 @@ def _end_with_the_demo() -> None:
 
 
 if __name__ == "__main__":
-    from rotator.cli.root import cli
+    from rotator.cli.app import cli
 
     threading.Thread(target=_end_with_the_demo, daemon=True).start()
     cli(["--config", sys.argv[1], "run"], prog_name="rotator")

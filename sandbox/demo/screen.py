@@ -14,8 +14,8 @@ from rich.text import Text
 
 from rotator.cli.output import safe
 from sandbox.consumers import Report
+from sandbox.demo.audit_events import SHORT, Moment
 from sandbox.demo.targets import CACHE_FOR, NAMES, POLICY
-from sandbox.demo.trail import SHORT, Moment
 
 _BAR = 10
 _OLD_KEYS_WIDTH = 78

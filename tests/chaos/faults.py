@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from rotator.cli import exits
+from rotator.cli import exit_codes
 from tests.chaos.harness import CLAIM, Stage
 from tests.chaos.tcp_proxy import Line
 from tests.e2e.harness import Place, Running, eventually
@@ -231,9 +231,9 @@ class Operator(Actor):
             running.kill()
             return
         done = running.wait(PATIENCE)
-        if done.code == exits.USAGE:
+        if done.code == exit_codes.USAGE:
             raise RuntimeError(f"rotator {command}: {done.err}")
-        if done.code != exits.DONE:
+        if done.code != exit_codes.DONE:
             return
         self.count["commands that succeeded"] += 1
         if command == "release":

@@ -24,13 +24,14 @@ from prometheus_client.parser import text_string_to_metric_families
 from pydantic import BaseModel
 
 import rotator
-from rotator.cli import exits
-from rotator.cli.root import cli
-from rotator.cli.run import run
-from rotator.cli.show.target import plan_document
+from rotator.cli import exit_codes
+from rotator.cli.app import cli
+from rotator.cli.commands.run import run
+from rotator.cli.common.target_format import plan_document
+from rotator.compat import ALIASES
 from rotator.config.load import TABLES, Head
-from rotator.core.life.view import view
-from rotator.core.seen.changes import Change, Need
+from rotator.core.model.actions import Change, Need
+from rotator.core.planner.status import view
 from rotator.web.metrics import DESCRIBED
 from sandbox.server import Sandbox
 from tests.compatibility.stored_fields import full_documents
@@ -45,7 +46,7 @@ OPEN_LABELS = {"group", "target", "version"}
 WORDS = {
     "state of a target": ("core", "State"),
     "stage of an old key": ("core", "Stage"),
-    "change": ("core", "Change", "Step"),
+    "change": ("core", "Action", "Change", "Step"),
     "claim": ("core", "ClaimKind"),
     "state of a customer": ("core", "Access"),
     "result of a command": ("engine", "Verdict"),
@@ -63,7 +64,7 @@ def snapshot(stand: Stand) -> dict[str, Any]:
     return {
         "commands": dict(commands(cli, "rotator")),
         "exit codes": {
-            str(code): [name] for name, code in vars(exits).items() if type(code) is int
+            str(code): [name] for name, code in vars(exit_codes).items() if type(code) is int
         },
         "signals": sorted(set(re.findall(r"SIG[A-Z0-9]+", run.help or ""))),
         "configuration": sorted(set(configuration())),
@@ -205,12 +206,16 @@ def plan_words() -> dict[str, list[str]]:
 
 
 def exports() -> dict[str, list[str]]:
-    """Return the names in each `__all__` that can really be imported, by module."""
+    """Return the exported names that can really be imported, by module."""
     names = [module.name for module in walk_packages(rotator.__path__, "rotator.")]
-    return {
-        module.__name__: sorted(name for name in module.__all__ if hasattr(module, name))
+    exported = {
+        module: {*getattr(module, "__all__", ()), *ALIASES.get(module.__name__, ())}
         for module in map(import_module, ["rotator", *names])
-        if hasattr(module, "__all__")
+    }
+    return {
+        module.__name__: sorted(name for name in declared if hasattr(module, name))
+        for module, declared in exported.items()
+        if declared
     }
 
 

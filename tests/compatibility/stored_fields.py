@@ -15,17 +15,17 @@ from datetime import UTC, datetime, timedelta
 from enum import Enum
 from typing import Any
 
-from rotator.core.customers.member import Member
 from rotator.core.customers.roster import Roster, encode_roster
-from rotator.core.memory.codec import encode_ledger
-from rotator.core.memory.ledger import Ledger
-from rotator.core.money.spending import Books, Period
-from rotator.core.seen.last_run import LastRun
-from rotator.core.seen.troubles import Told, encode_told
+from rotator.core.customers.settings import Member
+from rotator.core.ledger.codec import encode_ledger
+from rotator.core.ledger.model import Ledger
+from rotator.core.model.alerts import Told, encode_told
+from rotator.core.model.liveness import LastRun
+from rotator.core.spending.usage import Books, Period
 from rotator.engine.context import Context
-from rotator.engine.observing import installation
-from rotator.engine.records import quota
-from rotator.engine.records.parts import write_whole
+from rotator.engine.observation import installation
+from rotator.engine.storage import quota
+from rotator.engine.storage.chunking import write_whole
 from tests.unit.engine.harness import Lab
 
 NAME = "NAME"

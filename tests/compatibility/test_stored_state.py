@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 
 from rotator.config import load
-from rotator.core.customers.members import follow
 from rotator.core.customers.roster import decode_roster, encode_roster
-from rotator.core.memory.codec import decode_ledger, encode_ledger
-from rotator.core.memory.ledger import Hold
-from rotator.core.money.spending import Books, Period
+from rotator.core.customers.sync import follow
+from rotator.core.ledger.codec import decode_ledger, encode_ledger
+from rotator.core.ledger.model import Hold
+from rotator.core.model.alerts import decode_told, encode_told
+from rotator.core.model.liveness import LastRun
 from rotator.core.reasons import Reason, State
-from rotator.core.seen.last_run import LastRun
-from rotator.core.seen.troubles import decode_told, encode_told
+from rotator.core.spending.usage import Books, Period
 from rotator.core.target import KeySettings
 from tests.compatibility.stored_state import (
     FIXTURES,

@@ -9,9 +9,9 @@ from typing import Protocol
 
 import pytest
 
-from rotator.core.account.attachments import LISTED, Attachable, Attachment
-from rotator.core.account.keys import KeyLimit, NewKey, Tag
-from rotator.core.account.policies import PolicyAssignment, types_in_use
+from rotator.core.keys.attachments import LISTED, Attachable, Attachment
+from rotator.core.keys.model import KeyLimit, NewKey, Tag
+from rotator.core.keys.policies import PolicyAssignment, types_in_use
 from rotator.errors import OutcomeUnknown, Refused, Transient, Unauthorised
 from rotator.ports import KeyIssuer, MintedKey
 from rotator.secret import Secret

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 import pytest
 
-from rotator.core.memory.sizes import MOST_ENTRIES, in_parts
+from rotator.core.ledger.size_limits import MOST_ENTRIES, in_parts
 from rotator.errors import CheckAndSetConflict, OutcomeUnknown, Refused
 from rotator.ports import LedgerStore, Written
 from tests.contract.secret_store_contract import race

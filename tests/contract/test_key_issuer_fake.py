@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.core.account.attachments import Attachable, Attachment
+from rotator.core.keys.attachments import Attachable, Attachment
 from rotator.ports import KeyIssuer
 from tests.contract.key_issuer_contract import KeyIssuerBench, KeyIssuerContract
 from tests.support.fakes.clock import FakeClock

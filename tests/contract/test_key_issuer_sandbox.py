@@ -11,7 +11,7 @@ import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.adapters.openrouter.attachments import LISTED_AT
-from rotator.core.account.attachments import Attachable, Attachment
+from rotator.core.keys.attachments import Attachable, Attachment
 from rotator.errors import Refused
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret

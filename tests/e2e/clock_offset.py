@@ -53,11 +53,11 @@ def main() -> None:
     """Run the command line."""
     from rotator.adapters.clock import SystemClock
     from rotator.cli import main as rotator
-    from rotator.daemon.work import schedule
+    from rotator.daemon.controller import timers
 
     ahead, now = timedelta(seconds=float(sys.argv.pop(1))), SystemClock.now
     # APScheduler reads the system's clock by itself, so its jobs keep that.
-    patch.object(schedule, "SystemClock", type("Unmoved", (SystemClock,), {"now": now})).start()
+    patch.object(timers, "SystemClock", type("Unmoved", (SystemClock,), {"now": now})).start()
     patch.object(SystemClock, "now", lambda clock: now(clock) + ahead).start()
     rotator()
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from rotator.core.account.marker import parse_marker
+from rotator.core.keys.marker import parse_marker
 from tests.e2e.harness import Place
 from tests.e2e.proxy import Answer, Forward, Request, digest
 

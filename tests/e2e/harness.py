@@ -20,8 +20,8 @@ from urllib.parse import urlsplit
 from click.testing import CliRunner
 
 from rotator.adapters.audit.verify import read_lines, verify
-from rotator.cli.root import cli
-from rotator.core.account.marker import Marker, parse_marker
+from rotator.cli.app import cli
+from rotator.core.keys.marker import Marker, parse_marker
 from sandbox.consumers import ConsumerTarget
 from tests.e2e.proxy import IDLE, digest
 from tests.support.forkserver import ForkedCommand, can_fork

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from rotator.core.account.marker import parse_marker
+from rotator.core.keys.marker import parse_marker
 from sandbox.consumers import ConsumerFleet, Report
 from tests.e2e.harness import Place, eventually
 from tests.e2e.proxy import Exchange, Proxy, digest

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
-from rotator.core.account.marker import parse_marker
+from rotator.core.keys.marker import parse_marker
 from sandbox.server import Sandbox
 from tests.compatibility.history import HistoryMissingError, unpack
 from tests.e2e.harness import Client, Done, Running, eventually

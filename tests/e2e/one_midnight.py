@@ -17,7 +17,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from rotator.core.customers.dated import changing, midnight
+from rotator.core.customers.scheduled_settings import changing, midnight
 from tests.e2e.clock_offset import Times
 from tests.e2e.harness import eventually
 from tests.e2e.new_prices import PLANS, Program, Shop, Wanted, run_with_vault

@@ -18,7 +18,7 @@ import pytest
 from click.testing import CliRunner
 
 from rotator.cli import __path__ as cli_path
-from rotator.cli.root import cli
+from rotator.cli.app import cli
 from rotator.config import load
 from sandbox.server import Sandbox
 from tests.support.paths import ROOT

@@ -16,11 +16,11 @@ from rotator.adapters.hooks import _PASSED_ON
 from rotator.config.load import TABLES
 from rotator.config.schema import OpenRouterConfig, SecretSource
 from rotator.core.reasons import FAILED, NEEDS_A_PERSON, State
-from rotator.core.rules.stages import Stage
+from rotator.core.rules.drain import Stage
 from rotator.daemon.reload import _FIXED_TABLES
-from rotator.daemon.supervise import RELOAD, ROTATE, STOP
-from rotator.engine.changing.hooks import run_hooks
-from rotator.engine.gate import _SHARE_OF_SIGN_UPS
+from rotator.daemon.supervisor import RELOAD, ROTATE, STOP
+from rotator.engine.actions.hooks import run_hooks
+from rotator.engine.rate_limiter import _SHARE_OF_SIGN_UPS
 from tests.compatibility import api_snapshot
 from tests.support.paths import ROOT
 

@@ -26,9 +26,9 @@ from rotator.adapters.audit import FileAuditTrail
 from rotator.adapters.clock import SystemClock
 from rotator.events import Phase, ProcessStop, Result
 from sandbox.consumers import Report
+from sandbox.demo.audit_events import Trail
+from sandbox.demo.result import Verdict, judge
 from sandbox.demo.targets import NAMES, serve_hand_made_keys
-from sandbox.demo.trail import Trail
-from sandbox.demo.verdict import Verdict, judge
 from sandbox.server import Sandbox
 
 PATIENCE = 90.0

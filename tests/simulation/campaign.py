@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from rotator.core.memory.codec import decode_ledger
-from rotator.core.memory.ledger import Ledger
-from rotator.engine.observing import observe
+from rotator.core.ledger.codec import decode_ledger
+from rotator.core.ledger.model import Ledger
+from rotator.engine.observation import observe
 from tests.simulation.run import Simulation
 from tests.simulation.scenario import (
     CELLS,

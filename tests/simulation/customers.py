@@ -24,17 +24,17 @@ import click
 import pytest
 
 from rotator.adapters.hooks import ConfiguredHooks
-from rotator.cli.base import common
-from rotator.cli.customers.member import member
-from rotator.cli.root import Session
+from rotator.cli.app import Session
+from rotator.cli.commands.member.command import member
+from rotator.cli.common import session
 from rotator.config import Config, References, load
-from rotator.core.account.keys import NewKey, Spent
-from rotator.core.account.marker import parse_marker
-from rotator.daemon.work.table import Table
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import NewKey, Spent
+from rotator.daemon.controller.target_registry import Table
 from rotator.engine.context import Context, Fleet
-from rotator.engine.customers.members import Groups
-from rotator.engine.gate import Gate
-from rotator.engine.observing.watch import watch
+from rotator.engine.customers.registry import Groups
+from rotator.engine.observation.key_watch import watch
+from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import reconcile
 from rotator.engine.resync import resync, settle_interrupted
 from rotator.errors import RotatorError
@@ -298,7 +298,7 @@ class Life:
             BrokenPromiseError: a customer has not what the shop or a person wanted.
         """
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr(common, "connect", self._connect)
+            patched.setattr(session, "connect", self._connect)
             first = [Event("writes", GROUPS[0], name) for name in NAMES]
             for each in (*first, Event("rests"), *events, Event("rests")):
                 self._happen(each)

@@ -37,13 +37,13 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
-from rotator.core.account.keys import IssuedKey, NewKey
-from rotator.core.account.marker import parse_marker
-from rotator.core.memory.codec import Undecodable
-from rotator.core.memory.ledger import ClaimKind, Ledger, PolicyDurations
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey, NewKey
+from rotator.core.ledger.codec import Undecodable
+from rotator.core.ledger.model import ClaimKind, Ledger, PolicyDurations
 from rotator.core.reasons import Reason
+from rotator.core.scheduling.windows import opens_at
 from rotator.core.target import Access, AfterDeadline, Target
-from rotator.core.times.calendar import opens_at
 from rotator.events import (
     Event,
     KeyCreate,

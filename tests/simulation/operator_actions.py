@@ -9,11 +9,11 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-from rotator.core.account.keys import NewKey, Spent
-from rotator.core.memory.ledger import Ledger
-from rotator.core.seen.demand import Demand
+from rotator.core.keys.model import NewKey, Spent
+from rotator.core.ledger.model import Ledger
+from rotator.core.model.request import Demand
 from rotator.core.target import Access, Target
-from rotator.engine.commands import Command
+from rotator.engine.operations import Command
 from rotator.ports import MintedKey
 from tests.simulation.scenario import Trouble, policy_for
 from tests.support.fakes.vault import FakeLedgers

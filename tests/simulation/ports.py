@@ -13,7 +13,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from rotator.core.account.keys import CallerKey, IssuedKey, NewKey, Spent
+from rotator.core.keys.model import CallerKey, IssuedKey, NewKey, Spent
 from rotator.errors import AuditUnavailable, Refused, RotatorError, Transient, Unauthorised
 from rotator.ports import MintedKey, SecretVersion, Written
 from rotator.secret import Secret

@@ -16,21 +16,21 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import cast
 
-from rotator.core.account.marker import parse_marker
-from rotator.core.memory.ledger import Failure
+from rotator.core.keys.marker import parse_marker
+from rotator.core.ledger.model import Failure
+from rotator.core.model.request import Demand
+from rotator.core.model.snapshot import Identity, Settings, Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
-from rotator.core.seen.snapshot import Identity, Settings, Snapshot
+from rotator.core.scheduling.schedule import BACKOFF_CAP
 from rotator.core.target import Access, Target
-from rotator.core.times.schedule import BACKOFF_CAP
-from rotator.engine.books import take_stock
-from rotator.engine.commands import Command
 from rotator.engine.context import Context, Fleet
-from rotator.engine.gate import Gate
-from rotator.engine.observing.secrets import SecretWatch
-from rotator.engine.observing.watch import observe_with, watch
+from rotator.engine.observation.key_watch import observe_with, watch
+from rotator.engine.observation.secret_watch import SecretWatch
+from rotator.engine.operations import Command
+from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import Report, reconcile
 from rotator.engine.resync import resync, settle_interrupted
+from rotator.engine.usage import take_stock
 from rotator.errors import AuditUnavailable, RotatorError, ServiceError, Unauthorised
 from rotator.events import Phase, Result
 from rotator.ports import UnsettledIntent

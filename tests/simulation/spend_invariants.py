@@ -8,7 +8,7 @@ from __future__ import annotations
 from datetime import timedelta
 from math import fsum
 
-from rotator.core.money.spending import Books
+from rotator.core.spending.usage import Books
 from tests.support.fakes.issuer import FakeAccount
 from tests.support.fakes.vault import FakeLedgers, FakeVault
 from tests.unit.engine.invariants import BrokenPromiseError

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.life import plan as planning
+from rotator.core.planner import plan as planning
 from rotator.core.target import KeySettings
 from rotator.events import KeyCreate, Result
 from tests.simulation.campaign import ENOUGH_FOR_ALL, Totals, lived, run

@@ -19,7 +19,7 @@ from typing import Any
 
 from click.testing import CliRunner, Result
 
-from rotator.cli.root import cli
+from rotator.cli.app import cli
 from rotator.config import Config, load
 from sandbox.server import Sandbox
 from tests.support.forkserver import ForkedCommand, Process, can_fork

@@ -12,9 +12,9 @@ from collections.abc import Callable
 import click
 import pytest
 
-from rotator.cli.act import found_key
-from rotator.cli.act.found_key import FoundKey, HexDigits, MaskedKey, find_candidates
-from rotator.cli.act.leak_input import edit_lines
+from rotator.cli.commands.leaked import candidates
+from rotator.cli.commands.leaked.candidates import FoundKey, HexDigits, MaskedKey, find_candidates
+from rotator.cli.commands.leaked.input_reader import edit_lines
 
 
 def sha256(text: str) -> str:
@@ -126,7 +126,7 @@ def test_compressed_input_is_refused() -> None:
 
 @pytest.mark.parametrize("prefix", ["", "sk-or-v1-"])
 def test_too_many_keys_are_refused(monkeypatch: pytest.MonkeyPatch, prefix: str) -> None:
-    monkeypatch.setattr(found_key, "MAX_KEYS", 2)
+    monkeypatch.setattr(candidates, "MAX_KEYS", 2)
     text = "\n".join(prefix + sha256(seed) for seed in "abc")
     with pytest.raises(click.UsageError, match="names 3 keys, and the limit is 2"):
         find_candidates(text.encode())

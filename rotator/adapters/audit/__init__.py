@@ -3,6 +3,6 @@
 from __future__ import annotations
 
 from rotator.adapters.audit.emergency import EmergencyAuditTrail
-from rotator.adapters.audit.trail import FileAuditTrail, StreamAuditTrail
+from rotator.adapters.audit.writer import FileAuditTrail, StreamAuditTrail
 
 __all__ = ["EmergencyAuditTrail", "FileAuditTrail", "StreamAuditTrail"]

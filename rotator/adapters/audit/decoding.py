@@ -12,7 +12,7 @@ import io
 from collections.abc import Iterator
 from typing import Any, BinaryIO
 
-from rotator.adapters.audit.line import LONGEST_READ
+from rotator.adapters.audit.format import LONGEST_READ
 from rotator.core.encodings import wide_encoding
 
 _HEAD_BYTES = 64

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import BinaryIO
 
-from rotator.adapters.audit.trail import PATIENCE, FileAuditTrail, StreamAuditTrail
+from rotator.adapters.audit.writer import PATIENCE, FileAuditTrail, StreamAuditTrail
 from rotator.errors import AuditUnavailable
 from rotator.events import Event
-from rotator.patience import Patience
 from rotator.ports import Clock
+from rotator.wait_budget import Patience
 
 _PAUSE = 0.2
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
-from rotator.core.memory.edits import FollowValue, Promote, TakeClaim
-from rotator.core.memory.history import Entry, What, named, old_keys, replaced, replaced_at
-from rotator.core.memory.ledger import Ledger
+from rotator.core.formatting import limited
+from rotator.core.ledger.edits import FollowValue, Promote, TakeClaim
+from rotator.core.ledger.history import Entry, What, named, old_keys, replaced, replaced_at
+from rotator.core.ledger.model import Ledger
 from rotator.core.reasons import EMERGENCIES, FOR_ITS_AGE, Reason
-from rotator.core.words import limited
 from rotator.events import (
     AccountCredit,
     KeyLimitSet,

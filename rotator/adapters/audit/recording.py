@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from rotator.adapters.audit.line import BEGINNING, LONGEST_READ, parse
+from rotator.adapters.audit.format import BEGINNING, LONGEST_READ, parse
 
 _QUOTED_BEGINNING = re.compile(rb'\{\\+"ts\\+":')
 _REST_OF_STRING = re.compile(rb'(?:[^"\\]|\\.)*+"')

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal, get_type_hints
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, create_model
 
-from rotator.adapters.audit.line import dump, field_names
+from rotator.adapters.audit.format import dump, field_names
 from rotator.events import CATALOGUE, Event, Phase, Result
 
 _PLACE: dict[str, Any] = {

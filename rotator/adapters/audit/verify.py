@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
 from rotator.adapters.audit.decoding import decoded_lines
+from rotator.adapters.audit.event_extraction import FileReader, RecordingReader
 from rotator.adapters.audit.findings import IN_ORDER, Finding, Kind
-from rotator.adapters.audit.line import GENESIS, ChainEnd, digest, opened
-from rotator.adapters.audit.readers import FileReader, RecordingReader
+from rotator.adapters.audit.format import GENESIS, ChainEnd, digest, opened
 from rotator.adapters.audit.schema import complaint
 from rotator.events import CATALOGUE, Phase, Result, StepSettled
 
@@ -72,7 +72,15 @@ class Report:
         return {
             "ok": not self.problems,
             "lines": self.lines,
-            "chains": [{"file": chain.file, **asdict(chain.last)} for chain in self.chains],
+            "chains": [
+                {
+                    "file": chain.file,
+                    "chain": chain.last.chain,
+                    "seq": chain.last.seq,
+                    "head": chain.last.head,
+                }
+                for chain in self.chains
+            ],
             "problems": [each.to_json() for each in self.problems],
             "notes": [each.to_json() for each in self.findings if each.kind in IN_ORDER],
         }

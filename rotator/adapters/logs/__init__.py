@@ -20,9 +20,12 @@ import sys
 from contextlib import suppress
 from typing import Literal, TextIO
 
+from rotator.compat import released_names
 from rotator.errors import RotatorError
 from rotator.pipes import PIECE, has_room
 from rotator.redaction import redact_bytes
+
+__getattr__ = released_names(__name__)
 
 Format = Literal["auto", "json", "console"]
 
@@ -88,7 +91,7 @@ class _QuietHandler(logging.Handler):
 
     def format(self, record: logging.LogRecord) -> str:
         if self._rendering is None:  # most commands log nothing, and need no structlog
-            from rotator.adapters.logs.lines import rendering
+            from rotator.adapters.logs.format import rendering
 
             self._rendering = rendering(as_json=self._as_json, colours=self._terminal)
         return self._rendering.format(record)

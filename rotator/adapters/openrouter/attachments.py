@@ -15,8 +15,8 @@ from typing import Any, Protocol, TypeGuard, TypeVar
 from rotator.adapters.openrouter.errors import SERVICE, Exchange
 from rotator.adapters.openrouter.key_names import uses_key_name
 from rotator.adapters.openrouter.listing import FULL
-from rotator.core.account.attachments import MOST, Attachable, Attachment
-from rotator.core.account.keys import IssuedKey
+from rotator.core.keys.attachments import MOST, Attachable, Attachment
+from rotator.core.keys.model import IssuedKey
 from rotator.errors import Refused, TooLarge, Transient
 from rotator.ports import Clock
 

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import urlsplit
 
-from rotator.core.account.keys import MANAGEMENT
+from rotator.core.keys.model import MANAGEMENT
 from rotator.errors import OutcomeUnknown, Refused, ServiceError, Transient, Unauthorised
 from rotator.network import clean, http_date
 from rotator.secret import MASK, Secret

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from rotator.core.account.keys import IssuedKey
+from rotator.core.keys.model import IssuedKey
 
 FULL = 100
 """Entries of a page that is not the last."""

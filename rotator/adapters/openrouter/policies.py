@@ -10,9 +10,9 @@ from typing import Any
 from rotator.adapters.openrouter.attachments import Ask, countdown, is_id, is_text_list
 from rotator.adapters.openrouter.errors import SERVICE, Exchange
 from rotator.adapters.openrouter.listing import FULL
-from rotator.core.account.attachments import Attachable, Attachment
-from rotator.core.account.keys import IssuedKey
-from rotator.core.account.policies import PolicyAssignment, PolicySummary
+from rotator.core.keys.attachments import Attachable, Attachment
+from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.policies import PolicyAssignment, PolicySummary
 from rotator.errors import Refused, Transient
 from rotator.ports import Clock
 

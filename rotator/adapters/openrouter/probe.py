@@ -11,7 +11,7 @@ from rotator.adapters.openrouter.client import OpenRouterClient
 from rotator.adapters.openrouter.errors import SERVICE, Answer, NoAnswer
 from rotator.adapters.openrouter.issuer import OpenRouterSettings
 from rotator.adapters.openrouter.keys import creation_body
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
 from rotator.engine.selftest.probe import Fields, Response
 from rotator.network import WayOut, clean
 from rotator.ports import Clock

@@ -9,8 +9,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from rotator.core.account.common import once
-from rotator.core.account.keys import UnknownSetting
+from rotator.core.keys.interning import once
+from rotator.core.keys.model import UnknownSetting
 
 _KNOWN = frozenset(
     {

@@ -11,6 +11,7 @@ from rotator.adapters.vault.connection import VaultSettings
 from rotator.adapters.vault.errors import kv1_advice
 from rotator.adapters.vault.kv import VaultLedgerStore, VaultSecretStore, as_meant
 from rotator.adapters.vault.search import PER_SECOND, VaultSearch
+from rotator.compat import released_names
 
 __all__ = [
     "PER_SECOND",
@@ -24,3 +25,5 @@ __all__ = [
     "as_meant",
     "kv1_advice",
 ]
+
+__getattr__ = released_names(__name__)

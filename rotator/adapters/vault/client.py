@@ -18,8 +18,8 @@ from rotator.adapters.vault.login import AppRoleLogin, Login, TokenLogin, lifeti
 from rotator.adapters.vault.token import Held, VaultToken
 from rotator.errors import Refused, ServiceError, Transient, Unauthorised
 from rotator.network import clean
-from rotator.patience import Patience
 from rotator.ports import Clock
+from rotator.wait_budget import Patience
 
 ASSUMED_FOR = 300.0
 """Seconds for which the first part of a path counts as its mount because Vault would not say."""

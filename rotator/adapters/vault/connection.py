@@ -33,9 +33,9 @@ from rotator.adapters.vault.errors import (
 )
 from rotator.errors import ConfigurationError, ServiceError
 from rotator.network import TRY_LAST, TimedResponse, WayOut, host_and_port, why
-from rotator.patience import Patience
 from rotator.ports import Clock
 from rotator.secret import Secret
+from rotator.wait_budget import Patience
 
 LONGEST_ANSWER = 4 * 1024 * 1024
 """Bytes. With Raft's default limit a KV secret has at most 1 MiB, and more as JSON."""

@@ -11,8 +11,8 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from rotator.patience import Patience
 from rotator.ports import Clock, StoredVersion
+from rotator.wait_budget import Patience
 
 V = TypeVar("V", bound=StoredVersion)
 

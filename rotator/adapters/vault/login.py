@@ -17,7 +17,7 @@ from hvac.utils import format_url
 
 from rotator.adapters.vault.connection import Call, Connection
 from rotator.adapters.vault.errors import SERVICE
-from rotator.core.times.durations import LONGEST
+from rotator.core.scheduling.durations import LONGEST
 from rotator.errors import Refused, Transient, Unauthorised
 from rotator.secret import Secret
 

@@ -9,9 +9,10 @@ from dataclasses import field as by_default
 from math import floor, inf
 from typing import Literal
 
-from rotator.core.customers.dated import steps
-from rotator.core.customers.member import AS_GROUP, Member, Mistake, Raise
 from rotator.core.customers.roster import Roster
+from rotator.core.customers.scheduled_settings import steps
+from rotator.core.customers.settings import AS_GROUP, Member, Mistake, Raise
+from rotator.core.formatting import limit_of
 from rotator.core.target import (
     NEVER,
     Access,
@@ -22,7 +23,6 @@ from rotator.core.target import (
     SecretRef,
     Target,
 )
-from rotator.core.words import limit_of
 
 MEMBER = "{member}"
 """Stands for a member's id in the path of its secret."""

@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any
 
-from rotator.core.customers.member import Mistake, as_settings
 from rotator.core.customers.roster import Followed
+from rotator.core.customers.settings import Mistake, as_settings
 from rotator.core.customers.vocabulary import (
     ALLOWED,
     EXPIRY,

@@ -9,11 +9,11 @@ from datetime import datetime, timedelta
 from itertools import accumulate
 from typing import Any
 
-from rotator.core.customers.dated import to_come, value_at
-from rotator.core.customers.member import AS_GROUP, SETTINGS, Member, Raise, written
-from rotator.core.memory.sizes import LARGEST, MOST_ENTRIES, size_of
+from rotator.core.customers.scheduled_settings import to_come, value_at
+from rotator.core.customers.settings import AS_GROUP, SETTINGS, Member, Raise, written
+from rotator.core.ledger.size_limits import LARGEST, MOST_ENTRIES, size_of
+from rotator.core.scheduling.timestamps import read_instant
 from rotator.core.target import NEVER, Access
-from rotator.core.times.instants import read_instant
 
 SCHEMA = 1
 """The version of the roster's format."""

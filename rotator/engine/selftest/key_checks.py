@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 from http import HTTPStatus
 from itertools import zip_longest
 
-from rotator.core.account.keys import NewKey
-from rotator.core.account.marker import LONGEST_NAME, parse_marker
+from rotator.core.keys.marker import LONGEST_NAME, parse_marker
+from rotator.core.keys.model import NewKey
 from rotator.core.selftest import Check, Result
 from rotator.engine.selftest.account_checks import PAGE_SIZE
 from rotator.engine.selftest.calls import InconclusiveError

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from http import HTTPStatus
 from typing import Protocol
 
-from rotator.core.account.keys import MANAGEMENT
+from rotator.core.keys.model import MANAGEMENT
 from rotator.core.selftest import Check, LeftoverKey, Options, Report, Result
 from rotator.engine.selftest import account_checks, key_checks, timing_checks
 from rotator.engine.selftest.calls import Calls, InconclusiveError

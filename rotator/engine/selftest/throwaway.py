@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from http import HTTPStatus
 
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
 from rotator.core.selftest import LeftoverKey
 from rotator.engine.selftest.calls import Call, Calls, InconclusiveError
 from rotator.engine.selftest.probe import Fields, Probe, Response, is_hash

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
 from rotator.core.selftest import Check, Result
 from rotator.engine.selftest.calls import InconclusiveError
 from rotator.engine.selftest.key_checks import wait_until_accepted

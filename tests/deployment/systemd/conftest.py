@@ -9,7 +9,7 @@ from typing import Any
 import hvac
 import pytest
 
-from rotator.core.words import targets
+from rotator.core.formatting import targets
 from sandbox.server import Sandbox
 from tests.deployment.guides import blocks, first_hour
 from tests.deployment.systemd.machine import SOURCE, Machine, unpacked

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from rotator.config.schema import DaemonConfig
-from rotator.core.times.durations import parse_duration
+from rotator.core.scheduling.durations import parse_duration
 from tests.support.paths import ROOT
 from tests.support.programs import find_program
 

@@ -17,7 +17,7 @@ from typing import Any, Literal
 import pytest
 from playwright.sync_api import Browser
 
-from rotator.daemon.work.state import State
+from rotator.daemon.controller.state import State
 from rotator.web.app import App
 from rotator.web.server import listening, running
 from tests.support.fakes.clock import FakeClock

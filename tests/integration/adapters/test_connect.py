@@ -15,7 +15,7 @@ from rotator.adapters.hooks import Hook
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
 from rotator.core.target import HookEvent
 from rotator.errors import Transient
 from rotator.network import connect

@@ -14,7 +14,7 @@ from tests.support.stand import FIELD, Stand
 FULL = """\
 import resource, sys
 sys.dont_write_bytecode = True  # Python would leave a cut file
-from rotator.cli.root import start
+from rotator.cli.app import start
 resource.setrlimit(resource.RLIMIT_FSIZE, ({size}, resource.RLIM_INFINITY))
 start()
 """
@@ -22,7 +22,7 @@ start()
 
 OF_ROOT = """\
 import os
-from rotator.cli.root import start
+from rotator.cli.app import start
 real = os.open
 def refused(path, *rest, **more):
     if str(path).endswith("audit.jsonl"):

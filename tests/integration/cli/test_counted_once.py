@@ -6,9 +6,9 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account import keys
-from rotator.core.money import limits, spending
-from rotator.engine import books
+from rotator.core.keys import model
+from rotator.core.spending import limits, usage
+from rotator.engine import usage as engine_usage
 from tests.integration.daemon.harness import resynced, running
 from tests.integration.daemon.test_limits import OFTEN
 from tests.integration.daemon.test_members import GROUP, key_of
@@ -20,7 +20,7 @@ SHARED = ("billing-api", "payroll", "search")
 @pytest.fixture(autouse=True)
 def at_any_hour(monkeypatch: pytest.MonkeyPatch) -> None:
     """Around midnight figures are unsure, and not kept: these tests must not depend on that."""
-    for module in (keys, limits, spending, books):
+    for module in (model, limits, usage, engine_usage):
         monkeypatch.setattr(module, "SETTLING", timedelta())
 
 
@@ -85,7 +85,7 @@ def test_what_only_the_daemon_had_seen_stays_in_the_report_if_somebody_deletes_t
 def test_the_report_says_at_least_if_a_key_was_deleted_before_anybody_saw_what_it_spent(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(spending, "_CLOCKS", timedelta())
+    monkeypatch.setattr(usage, "_CLOCKS", timedelta())
     stand.call("run", "--once")
     key = stand.served()
     stand.sandbox.account.spend(key, 7.0)

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from rotator.cli.base.daemon_output import config_of_daemon, daemon_output
-from rotator.cli.root import DEFAULT_CONFIG
+from rotator.cli.app import DEFAULT_CONFIG
+from rotator.cli.common.daemon_stdout import config_of_daemon, daemon_output
 from sandbox.vault import VaultError
 from tests.integration.adapters.audit.samples import judge
 from tests.support.paths import EXECUTABLE

@@ -24,10 +24,10 @@ import hvac
 import pytest
 from click.testing import CliRunner, Result
 
-from rotator.cli.root import cli
-from rotator.cli.show.management_key import VARIABLE
+from rotator.cli.app import cli
+from rotator.cli.common.standalone import VARIABLE
 from rotator.config import load
-from rotator.core.account.marker import Marker
+from rotator.core.keys.marker import Marker
 from sandbox.server import Sandbox
 from tests.support.paths import EXECUTABLE
 from tests.support.servers.vault_server import VaultServer

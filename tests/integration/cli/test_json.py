@@ -6,8 +6,8 @@ import json
 import re
 from typing import Any
 
-from rotator.cli import exits
-from rotator.cli.root import cli
+from rotator.cli import exit_codes
+from rotator.cli.app import cli
 from sandbox.faults import Fault, FaultKind
 from tests.compatibility import api_snapshot
 from tests.compatibility.stored_state import fixtures_of
@@ -59,7 +59,7 @@ def test_every_command_that_takes_json_is_shown_and_no_other() -> None:
 
 
 def test_the_table_of_exit_codes_has_each() -> None:
-    codes = {code for code in vars(exits).values() if type(code) is int}
+    codes = {code for code in vars(exit_codes).values() if type(code) is int}
     rows = re.findall(r"^\| (\d+) \|", PAGE.read_text(), re.MULTILINE)
     assert {int(code) for code in rows} == codes
 

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from rotator.cli.root import cli
-from rotator.cli.show.management_key import VARIABLE
-from rotator.core.account.marker import Marker
+from rotator.cli.app import cli
+from rotator.cli.common.standalone import VARIABLE
+from rotator.core.keys.marker import Marker
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 from tests.support.stand import Stand, Times, untouched_logs

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from rotator.adapters.audit import trail
+from rotator.adapters.audit import writer
 from rotator.adapters.clock import SystemClock
-from rotator.core.seen.last_run import EVERY, LastRun
-from rotator.engine.records.last_run import DOCUMENT, give_sign
+from rotator.core.model.liveness import EVERY, LastRun
+from rotator.engine.storage.liveness import DOCUMENT, give_sign
 from rotator.errors import AuditUnavailable
 from tests.integration.daemon.harness import running
 from tests.support.fakes.faults import Kind
@@ -130,14 +130,14 @@ def test_a_full_disk_and_a_lock_are_found_without_writing(
 ) -> None:
     stand.call("run", "--once")
     before = stand.audit.read_bytes()
-    monkeypatch.setattr(trail, "PATIENCE", 0.05)
-    sink = trail.FileAuditTrail(stand.audit, instance="test", clock=SystemClock())
+    monkeypatch.setattr(writer, "PATIENCE", 0.05)
+    sink = writer.FileAuditTrail(stand.audit, instance="test", clock=SystemClock())
     sink.check()
     with stand.audit.open("rb") as other:
         fcntl.flock(other, fcntl.LOCK_EX)
         with pytest.raises(AuditUnavailable, match="lock"):
             sink.check()
-    monkeypatch.setattr(trail, "is_full", lambda _: True)
+    monkeypatch.setattr(writer, "is_full", lambda _: True)
     with pytest.raises(AuditUnavailable, match="No space left"):
         sink.check()
     sink.close()

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from rotator.cli.show.management_key import VARIABLE
-from rotator.core.account.marker import Marker
+from rotator.cli.common.standalone import VARIABLE
+from rotator.core.keys.marker import Marker
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 from tests.integration.cli.test_outages import closed_port

@@ -6,7 +6,7 @@ import base64
 import json
 import re
 
-from rotator.cli.act.leak_input import MAX_BYTES
+from rotator.cli.commands.leaked.input_reader import MAX_BYTES
 from sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_leaked import hashed, leaked, on_a_terminal, works
 from tests.support.stand import Stand

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from rotator.core.customers.member import SETTINGS
+from rotator.core.customers.settings import SETTINGS
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand

@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from click.testing import CliRunner, Result
 
-from rotator.cli.root import cli
-from rotator.core.customers.member import SETTINGS
+from rotator.cli.app import cli
+from rotator.core.customers.settings import SETTINGS
 from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand, untouched_logs
 

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from rotator.adapters.audit.line import ChainEnd, digest, dump, new_chain
+from rotator.adapters.audit.format import ChainEnd, digest, dump, new_chain
 from tests.support.stand import CALM, DUE, Stand, eventually
 
 

@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.cli.act.leak_propagation import MAX_WAIT
-from rotator.core.account.keys import ASSUMED_PROPAGATION
+from rotator.cli.commands.leaked.propagation import MAX_WAIT
+from rotator.core.keys.model import ASSUMED_PROPAGATION
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.test_members import GROUP, patch
 
@@ -28,7 +28,9 @@ def leaked(stand, instant_sleep, monkeypatch):
     stand.sandbox.account.propagation_seconds = 30
 
     def run(texts, *options):
-        monkeypatch.setattr("rotator.cli.act.leaked.read_input", "\n".join(texts).encode)
+        monkeypatch.setattr(
+            "rotator.cli.commands.leaked.command.read_input", "\n".join(texts).encode
+        )
         return stand.call("leaked", "--yes", *options)
 
     return run

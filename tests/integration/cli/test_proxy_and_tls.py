@@ -18,7 +18,7 @@ from tests.support.stand import Stand
 
 TWO_ADDRESSES = """\
 import socket
-from rotator.cli.root import start
+from rotator.cli.app import start
 look_up = socket.getaddrinfo
 def two(host, *rest, **more):
     places = ("127.0.0.2", "127.0.0.1") if host == "two.test" else (host,)

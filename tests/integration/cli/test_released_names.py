@@ -7,7 +7,7 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from rotator.cli.root import cli
+from rotator.cli.app import cli
 from sandbox.faults import Fault, FaultKind
 from tests.support.stand import DUE, Stand, eventually
 

@@ -16,8 +16,8 @@ from click.testing import CliRunner
 
 from rotator.adapters.openrouter.client import OpenRouterClient
 from rotator.adapters.openrouter.probe import OpenRouterProbe
-from rotator.cli import root
-from rotator.cli.show import management_key
+from rotator.cli import app
+from rotator.cli.common import standalone
 from rotator.core.selftest import Check
 from sandbox.faults import Fault, FaultKind
 from sandbox.openrouter import key_hash
@@ -371,8 +371,8 @@ def without_configuration(stand: Stand, *words: str, given: str | None = None):
     arguments = ["selftest", "--base-url", stand.sandbox.openrouter_url, *words]
     with pytest.MonkeyPatch.context() as patch, untouched_logs():
         # The machine's own configuration must not be found.
-        patch.setattr(management_key, "os", NoFiles)
-        return CliRunner().invoke(root.cli, arguments, given, environment)
+        patch.setattr(standalone, "os", NoFiles)
+        return CliRunner().invoke(app.cli, arguments, given, environment)
 
 
 class NoFiles:

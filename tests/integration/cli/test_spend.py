@@ -21,9 +21,9 @@ import httpx
 import hvac
 import pytest
 
-from rotator.core.account.keys import window_end
-from rotator.core.money.spending import Amount, Books, Period, name_of
-from rotator.core.words import moment
+from rotator.core.formatting import moment
+from rotator.core.keys.model import window_end
+from rotator.core.spending.usage import Amount, Books, Period, name_of
 from sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_terminal import on_a_terminal
 from tests.integration.daemon.test_members import GROUP, key_of

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from rotator.cli.show.target import _lines
-from rotator.core.life.plan import plan
-from rotator.core.life.view import view
-from rotator.core.memory.ledger import KeyTerms
+from rotator.cli.common.target_format import _lines
+from rotator.core.ledger.model import KeyTerms
+from rotator.core.planner.plan import plan
+from rotator.core.planner.status import view
 from rotator.core.target import NO_END, KeySettings
 from sandbox.faults import Fault, FaultKind
 from tests.support.stand import QUICK, Stand, eventually

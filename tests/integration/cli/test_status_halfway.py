@@ -7,16 +7,16 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.cli.show.overview import Overview, Row
-from rotator.cli.show.status import _tell_first
-from rotator.cli.show.target import _lines
-from rotator.core.life.plan import plan
-from rotator.core.life.view import TargetView, view
-from rotator.core.memory.ledger import ClaimKind
+from rotator.cli.commands.status import _tell_first
+from rotator.cli.common.status_query import Overview, Row
+from rotator.cli.common.target_format import _lines
+from rotator.core.formatting import moment
+from rotator.core.ledger.model import ClaimKind
+from rotator.core.model.actions import Plan
+from rotator.core.planner.plan import plan
+from rotator.core.planner.status import TargetView, view
 from rotator.core.reasons import Reason, State
-from rotator.core.seen.changes import Plan
-from rotator.core.words import moment
-from rotator.engine.observing.observe import observe
+from rotator.engine.observation.observe import observe
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.faults import for_a_while, forbidden, new_keys_refused, nobody_let_in, sealed
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, target

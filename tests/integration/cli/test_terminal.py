@@ -14,10 +14,10 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from rotator.cli import exits
+from rotator.cli import exit_codes
+from rotator.cli.app import COMMANDS, cli
 from rotator.cli.output import folded, safe
-from rotator.cli.root import COMMANDS, cli
-from rotator.core.words import in_future, span
+from rotator.core.formatting import in_future, span
 from tests.integration.daemon.test_members import GROUP, PLANS
 from tests.support.forkserver import ForkedCommand
 from tests.support.paths import EXECUTABLE
@@ -217,7 +217,7 @@ def test_a_reader_that_goes_away_ends_the_command_quietly(stand: Stand) -> None:
     process.stdout.close()
     assert process.stderr is not None
     err = process.stderr.read()
-    assert process.wait(timeout=240) == exits.NO_READER == 141
+    assert process.wait(timeout=240) == exit_codes.NO_READER == 141
     assert "Traceback" not in err
     assert "BrokenPipe" not in err
 

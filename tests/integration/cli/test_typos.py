@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from rotator.cli.root import cli
+from rotator.cli.app import cli
 from tests.support.stand import Stand
 
 

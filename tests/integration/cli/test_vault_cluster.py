@@ -94,7 +94,7 @@ def test_each_leaked_key_has_its_own_time_for_stale_reads(stand, instant_sleep, 
     with Proxy(stand.sandbox.vault_url) as proxy:
         stand.write(names, vault=proxy.url)
         proxy.meddle = LaggingStandby(SystemClock().monotonic, 0.5)
-        monkeypatch.setattr("rotator.cli.act.leaked.read_input", keys.encode)
+        monkeypatch.setattr("rotator.cli.commands.leaked.command.read_input", keys.encode)
         result = stand.call("leaked", "--yes")
     assert result.exit_code == 0, result.output
 

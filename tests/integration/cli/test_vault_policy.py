@@ -14,8 +14,8 @@ import pytest
 
 from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
-from rotator.core.account.installation import DOCUMENT as INSTALLATION
-from rotator.engine.records.reports import read_period
+from rotator.core.keys.installation import DOCUMENT as INSTALLATION
+from rotator.engine.storage.usage_reports import read_period
 from rotator.errors import ServiceError
 from rotator.ports import Clock
 from rotator.secret import Secret

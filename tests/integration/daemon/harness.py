@@ -9,10 +9,10 @@ from datetime import datetime, timedelta
 
 from rotator.adapters.clock import SystemClock
 from rotator.daemon.loop import Daemon
+from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.metrics import Metrics
 from rotator.web.overview import Overviews
 from rotator.web.page import Page
-from rotator.web.recorder import AuditRecorder
 from rotator.wiring import connect
 from tests.support.stand import Stand, eventually
 

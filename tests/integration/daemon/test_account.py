@@ -8,9 +8,9 @@ from typing import cast
 
 import pytest
 
-from rotator.core.account.keys import NewKey
-from rotator.daemon.account import AccountWatch
-from rotator.daemon.work.reconciler import Reconciler
+from rotator.core.keys.model import NewKey
+from rotator.daemon.account_watch import AccountWatch
+from rotator.daemon.controller.reconciler import Reconciler
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.harness import Lab
 from tests.unit.web.samples import Sample

@@ -7,16 +7,16 @@ from math import inf
 
 import pytest
 
-from rotator.core.account.keys import Spent, window_start
-from rotator.core.life.plan import plan
-from rotator.core.memory.ledger import Spending
-from rotator.core.money.credit import Credit, per_day
-from rotator.core.money.runaway import runaways
-from rotator.core.money.spending import Amount, Books, Period, name_of
+from rotator.core.keys.model import Spent, window_start
+from rotator.core.ledger.model import Spending
+from rotator.core.planner.plan import plan
+from rotator.core.spending.anomalies import runaways
+from rotator.core.spending.credit import Credit, per_day
+from rotator.core.spending.usage import Amount, Books, Period, name_of
 from rotator.core.target import KeySettings
 from rotator.daemon.notifications import looks_at
 from rotator.engine.reconcile import Report
-from rotator.engine.records.credit import look_at_credit, look_for_runaways
+from rotator.engine.storage.credit import look_at_credit, look_for_runaways
 from rotator.events import AccountCredit, TargetAttention
 from rotator.web.summary import notices
 from tests.integration.daemon.harness import running
@@ -115,7 +115,7 @@ def test_byok_spending_that_a_limit_does_not_count_can_run_away(
 def test_status_names_a_runaway_program_without_a_message(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rotator.engine.books.is_unsure", lambda _: False)  # around midnight
+    monkeypatch.setattr("rotator.engine.usage.is_unsure", lambda _: False)  # around midnight
     stand.call("run", "--once")
     assert "It has no `limit`" not in stand.call("status").output
     now = datetime.now(UTC)

@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from rotator.adapters.clock import SystemClock
+from rotator.daemon.controller.timers import Schedule
+from rotator.daemon.controller.watchdog import BETWEEN_CALLS, Progress, watched
 from rotator.daemon.jobs import Job
-from rotator.daemon.work.progress import BETWEEN_CALLS, Progress, watched
-from rotator.daemon.work.schedule import Schedule
 
 
 class Hands(SystemClock):

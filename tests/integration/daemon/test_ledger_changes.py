@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.engine.records import ledger_changes
+from rotator.engine.storage import ledger_changes
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import resynced, running, web_views
 from tests.support.stand import eventually

@@ -16,8 +16,8 @@ from rotator.adapters import clock as clocks
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.logs import is_news
 from rotator.core.reasons import Reason
+from rotator.daemon.controller.timers import Schedule
 from rotator.daemon.loop import Daemon
-from rotator.daemon.work.schedule import Schedule
 from rotator.engine.reconcile import Report
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import Later, resynced, running, settled

@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 from rotator.adapters.notify import Notifier
-from rotator.core.memory.ledger import Warned
-from rotator.core.money.near_limit import current_warning
+from rotator.core.formatting import quoted
+from rotator.core.ledger.model import Warned
+from rotator.core.model.alerts import Seen, troubles_of
+from rotator.core.model.snapshot import LedgerSeen
 from rotator.core.reasons import Reason, Tone
-from rotator.core.seen.snapshot import LedgerSeen
-from rotator.core.seen.troubles import Seen, troubles_of
+from rotator.core.spending.thresholds import current_warning
 from rotator.core.target import KeySettings
-from rotator.core.words import quoted
 from rotator.daemon.notifications import Messages, Notifications, look_at_trail, looks_at
 from rotator.engine.context import Context
 from rotator.engine.reconcile import Report

@@ -70,7 +70,7 @@ def test_sighup_takes_another_configuration_and_sigusr1_rotates(stand: Stand) ->
 SIGNALLED = """\
 import atexit, os, signal, sys
 from rotator.cli import main
-from rotator.cli.root import Session
+from rotator.cli.app import Session
 
 def raised():
     for number in (signal.SIGHUP, signal.SIGUSR1):

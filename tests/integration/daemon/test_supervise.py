@@ -18,7 +18,7 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.daemon.loop import Daemon
-from rotator.daemon.supervise import Signals, supervise
+from rotator.daemon.supervisor import Signals, supervise
 
 
 class Left(Exception):
@@ -65,7 +65,7 @@ class Loop:
 @pytest.fixture(autouse=True)
 def as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """What a process that ends leaves ignored is not left so in this one."""
-    monkeypatch.setattr("rotator.daemon.supervise._CHECK_EVERY", 0.01)
+    monkeypatch.setattr("rotator.daemon.supervisor._CHECK_EVERY", 0.01)
     numbers = (signal.SIGHUP, signal.SIGUSR1)
     before = [signal.getsignal(number) for number in numbers]
     yield
@@ -103,7 +103,7 @@ def test_a_log_that_hangs_does_not_keep_the_process() -> None:
         def emit(self, record: logging.LogRecord) -> None:
             hangs.wait(60)
 
-    handler, log = Hanging(), logging.getLogger("rotator.daemon.supervise")
+    handler, log = Hanging(), logging.getLogger("rotator.daemon.supervisor")
     log.addHandler(handler)
     try:
         with pytest.raises(Left, match="1"):

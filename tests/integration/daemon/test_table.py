@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.seen.demand import Before, Demand
-from rotator.core.seen.snapshot import Snapshot
-from rotator.daemon.work.table import Table
+from rotator.core.model.request import Before, Demand
+from rotator.core.model.snapshot import Snapshot
+from rotator.daemon.controller.target_registry import Table
 from rotator.engine.reconcile import Report
 from tests.unit.core.builders import (
     FAILURE,

@@ -10,7 +10,7 @@ import pytest
 
 from rotator.adapters.logs import is_news
 from rotator.adapters.notify import Notifier
-from rotator.core.seen.troubles import Seen, after_telling, news
+from rotator.core.model.alerts import Seen, after_telling, news
 from rotator.daemon import notifications
 from rotator.daemon.loop import Daemon
 from rotator.daemon.notifications import Notifications

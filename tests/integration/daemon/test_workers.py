@@ -9,8 +9,8 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.core.target import Policy, SecretRef, Target
-from rotator.daemon.work.progress import Progress
-from rotator.daemon.work.workers import Workers
+from rotator.daemon.controller.watchdog import Progress
+from rotator.daemon.controller.workers import Workers
 
 PATIENCE = 30
 

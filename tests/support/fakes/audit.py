@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from rotator.core.memory.ledger import AuditHead
+from rotator.core.ledger.model import AuditHead
 from rotator.events import Event, Phase
 from rotator.ports import UnsettledIntent
 from tests.support.fakes.faults import Faults

@@ -9,9 +9,9 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import TypeVar
 
-from rotator.core.account.attachments import MOST, Attachable, Attachment
-from rotator.core.account.keys import CallerKey, IssuedKey, KeyLimit, NewKey, Workspace
-from rotator.core.account.policies import PolicyAssignment, PolicySummary
+from rotator.core.keys.attachments import MOST, Attachable, Attachment
+from rotator.core.keys.model import CallerKey, IssuedKey, KeyLimit, NewKey, Workspace
+from rotator.core.keys.policies import PolicyAssignment, PolicySummary
 from rotator.errors import Refused, TooLarge, Transient, Unauthorised
 from rotator.ports import MintedKey
 from rotator.secret import Secret

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from rotator.adapters.openrouter.keys import KeyReader, creation_body
-from rotator.core.account.attachments import Attachable, Attachment
-from rotator.core.account.keys import CallerKey, IssuedKey, KeyLimit, NewKey, Workspace
-from rotator.core.account.policies import PolicyAssignment, PolicySummary
+from rotator.core.keys.attachments import Attachable, Attachment
+from rotator.core.keys.model import CallerKey, IssuedKey, KeyLimit, NewKey, Workspace
+from rotator.core.keys.policies import PolicyAssignment, PolicySummary
 from rotator.errors import Refused
 from rotator.ports import MintedKey
 from rotator.secret import Secret

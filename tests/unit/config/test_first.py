@@ -11,11 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.config import SecretSource, parse
-from rotator.config.first import First, fits, written
-from rotator.core.account.discovery import FirstTarget, Place, discover
-from rotator.core.account.installation import Installation
-from rotator.core.account.keys import IssuedKey
-from rotator.core.account.marker import Marker
+from rotator.config.generator import First, fits, written
+from rotator.core.keys.discovery import FirstTarget, Place, discover
+from rotator.core.keys.installation import Installation
+from rotator.core.keys.marker import Marker
+from rotator.core.keys.model import IssuedKey
 
 NOW = datetime(2026, 12, 23, tzinfo=UTC)
 TEXT = st.text(min_size=1, max_size=12) | st.text(

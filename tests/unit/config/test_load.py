@@ -22,6 +22,8 @@ from rotator.config.schema import (
     Listen,
     TokenAuth,
 )
+from rotator.core.scheduling.durations import format_duration
+from rotator.core.scheduling.schedule import longest_gap, rotation_due_at
 from rotator.core.target import (
     AfterDeadline,
     AtMost,
@@ -35,8 +37,6 @@ from rotator.core.target import (
     Target,
     Window,
 )
-from rotator.core.times.durations import format_duration
-from rotator.core.times.schedule import longest_gap, rotation_due_at
 from rotator.errors import ConfigurationError
 
 MINIMAL = """\

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rotator.config.locate import Path, line_of, locate
+from rotator.config.toml_positions import Path, line_of, locate
 
 DOCUMENT = '''\
 # [not.a.table]

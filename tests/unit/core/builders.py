@@ -11,11 +11,10 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
-from rotator.core.account.keys import IssuedKey
-from rotator.core.account.marker import Marker
-from rotator.core.life.plan import plan as plan_of
-from rotator.core.memory.edits import Edit
-from rotator.core.memory.ledger import (
+from rotator.core.keys.marker import Marker
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger.edits import Edit
+from rotator.core.ledger.model import (
     Claim,
     ClaimKind,
     Failure,
@@ -28,9 +27,8 @@ from rotator.core.memory.ledger import (
     RetiringKey,
     ServedKey,
 )
-from rotator.core.reasons import Reason
-from rotator.core.seen.changes import Change, Fence, Plan, Record, Settle
-from rotator.core.seen.snapshot import (
+from rotator.core.model.actions import Change, Fence, Plan, Record, Settle
+from rotator.core.model.snapshot import (
     Draft,
     Identity,
     LedgerSeen,
@@ -41,6 +39,8 @@ from rotator.core.seen.snapshot import (
     Snapshot,
     ValueSeen,
 )
+from rotator.core.planner.plan import plan as plan_of
+from rotator.core.reasons import Reason
 from rotator.core.target import Drain, Policy, SecretRef, Target
 
 NOW = datetime(2026, 6, 10, 12, tzinfo=UTC)  # a Wednesday

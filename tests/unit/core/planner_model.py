@@ -11,15 +11,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
-from rotator.core.account.keys import IssuedKey, NewKey
-from rotator.core.account.marker import parse_marker
-from rotator.core.life.plan import plan
-from rotator.core.life.recovery import following, served_again, terms_of
-from rotator.core.memory import edits
-from rotator.core.memory.edits import FirstLedger
-from rotator.core.memory.ledger import Claim, Ledger, Removal, ServedKey
-from rotator.core.reasons import Reason
-from rotator.core.seen.changes import (
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey, NewKey
+from rotator.core.ledger import edits
+from rotator.core.ledger.edits import FirstLedger
+from rotator.core.ledger.model import Claim, Ledger, Removal, ServedKey
+from rotator.core.model.actions import (
     Change,
     Delete,
     Disable,
@@ -38,8 +35,8 @@ from rotator.core.seen.changes import (
     SetLimit,
     Settle,
 )
-from rotator.core.seen.demand import Demand
-from rotator.core.seen.snapshot import (
+from rotator.core.model.request import Demand
+from rotator.core.model.snapshot import (
     Draft,
     LedgerSeen,
     Listing,
@@ -48,6 +45,9 @@ from rotator.core.seen.snapshot import (
     Snapshot,
     ValueSeen,
 )
+from rotator.core.planner.plan import plan
+from rotator.core.planner.recovery import following, served_again, terms_of
+from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from tests.unit.core.builders import IDENTITY, INSTALLATION, NOW, SETTINGS, h
 

@@ -12,8 +12,8 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from rotator.core.account.keys import IssuedKey
-from rotator.core.memory.ledger import (
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger.model import (
     AuditHead,
     Claim,
     ClaimKind,
@@ -28,9 +28,8 @@ from rotator.core.memory.ledger import (
     RetiringKey,
     ServedKey,
 )
-from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Before, Demand, Rollback
-from rotator.core.seen.snapshot import (
+from rotator.core.model.request import Before, Demand, Rollback
+from rotator.core.model.snapshot import (
     Draft,
     LedgerSeen,
     Listing,
@@ -40,6 +39,7 @@ from rotator.core.seen.snapshot import (
     Snapshot,
     ValueSeen,
 )
+from rotator.core.reasons import Reason
 from rotator.core.target import (
     AfterDeadline,
     Blackout,

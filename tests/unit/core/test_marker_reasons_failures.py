@@ -10,14 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rotator.core.account.marker import Marker, parse_marker
-from rotator.core.memory.ledger import Failure
+from rotator.core.keys.marker import Marker, parse_marker
+from rotator.core.ledger.model import Failure
+from rotator.core.model.actions import Finding
+from rotator.core.model.backoff import Cause, failure_after, next_failure
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import Finding
-from rotator.core.seen.failures import Cause, failure_after, next_failure
+from rotator.core.scheduling.schedule import BACKOFF_BASE, BACKOFF_CAP, backoff
+from rotator.core.scheduling.timestamps import is_believable
 from rotator.core.target import SecretRef
-from rotator.core.times.instants import is_believable
-from rotator.core.times.schedule import BACKOFF_BASE, BACKOFF_CAP, backoff
 from tests.unit.core.builders import (
     DAY,
     FAILURE,

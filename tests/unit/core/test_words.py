@@ -6,7 +6,7 @@ from datetime import datetime, timedelta, timezone
 
 import pytest
 
-from rotator.core.words import in_future, in_past, moment, span, targets
+from rotator.core.formatting import in_future, in_past, moment, span, targets
 from tests.unit.core.builders import NOW
 
 

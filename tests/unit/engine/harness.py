@@ -12,13 +12,13 @@ import itertools
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
-from rotator.core.memory.ledger import Failure, Ledger
-from rotator.core.seen.demand import Demand
-from rotator.core.seen.snapshot import Identity, Settings
+from rotator.core.ledger.model import Failure, Ledger
+from rotator.core.model.request import Demand
+from rotator.core.model.snapshot import Identity, Settings
 from rotator.core.target import Drain, KeySettings, Policy, SecretRef, Target
-from rotator.engine.commands import Command
 from rotator.engine.context import Context, Fleet
-from rotator.engine.gate import Gate
+from rotator.engine.operations import Command
+from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import Report, reconcile
 from rotator.engine.resync import ResyncReport, resync, settle_interrupted
 from rotator.errors import AuditUnavailable, ServiceError

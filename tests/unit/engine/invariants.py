@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
-from rotator.core.account.keys import IssuedKey, NewKey
-from rotator.core.account.marker import parse_marker
-from rotator.core.memory.codec import decode_ledger
-from rotator.core.memory.ledger import Claim, ClaimKind, Ledger
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey, NewKey
+from rotator.core.ledger.codec import decode_ledger
+from rotator.core.ledger.model import Claim, ClaimKind, Ledger
 from rotator.core.target import Access, AfterDeadline, Evidence, Target
 from rotator.events import Event, KeyCreate, Phase, Result, SecretPublish, StepSettled
 from tests.support.fakes.audit import FakeTrail

@@ -21,26 +21,26 @@ from rotator.adapters.openrouter import (
     errors,
     listing,
 )
-from rotator.core.account.keys import IssuedKey, NewKey
-from rotator.core.account.marker import Marker, parse_marker
-from rotator.core.life import plan as planning
-from rotator.core.life import rotation, served
-from rotator.core.memory import edits
-from rotator.core.memory.ledger import ClaimKind, Ledger, ServedKey
-from rotator.core.rules import stages, wish
-from rotator.core.seen import snapshot as snapshots
-from rotator.core.seen.changes import Delete, Disable, Plan
-from rotator.core.seen.demand import Demand, Rollback
-from rotator.core.seen.snapshot import LedgerSeen, Look, SecretSeen, Snapshot
+from rotator.core.keys.marker import Marker, parse_marker
+from rotator.core.keys.model import IssuedKey, NewKey
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import ClaimKind, Ledger, ServedKey
+from rotator.core.model import snapshot as snapshots
+from rotator.core.model.actions import Delete, Disable, Plan
+from rotator.core.model.request import Demand, Rollback
+from rotator.core.model.snapshot import LedgerSeen, Look, SecretSeen, Snapshot
+from rotator.core.planner import drift, rotation
+from rotator.core.planner import plan as planning
+from rotator.core.rules import desired_state, drain
 from rotator.core.target import Access, AfterDeadline, Drain, KeySettings
 from rotator.engine import reconcile
-from rotator.engine.changing import attempt as attempts
-from rotator.engine.changing import remove, rotate, settle
-from rotator.engine.changing.attempt import Attempt, ChangeFailed
+from rotator.engine.actions import attempt as attempts
+from rotator.engine.actions import recover, retire, rotate
+from rotator.engine.actions.attempt import Attempt, ChangeFailed
 from rotator.engine.context import Context, Fleet
-from rotator.engine.observing import account, observe, settled
-from rotator.engine.observing.observe import Observation
-from rotator.engine.records import audit
+from rotator.engine.observation import key_listing, observe, resolve_plan
+from rotator.engine.observation.observe import Observation
+from rotator.engine.storage import audit
 from rotator.errors import OutcomeUnknown, Refused, Transient
 from rotator.ports import MintedKey, Written
 from rotator.secret import Secret, SecretFields
@@ -527,7 +527,7 @@ def delete_without_disable(patch: Patch) -> None:
         claim = replace(made.change.claim, kind=ClaimKind.DELETE)
         return replace(made, change=Delete(claim, made.change.secret))
 
-    patch.setattr(settled, "plan", plan)
+    patch.setattr(resolve_plan, "plan", plan)
 
 
 def create_sent_again(patch: Patch) -> None:
@@ -564,7 +564,7 @@ def null_for_nothing_left(patch: Patch) -> None:
 
 
 def otherwise_audited(patch: Patch, audited: Callable[..., Any]) -> None:
-    for module in (attempts, remove, rotate):
+    for module in (attempts, retire, rotate):
         patch.setattr(module, "audited", audited)
 
 
@@ -592,7 +592,7 @@ def claim_expired_too_early(patch: Patch) -> None:
 
 
 def no_read_before_a_disable(patch: Patch) -> None:
-    patch.setattr(remove, "_assert_unserved", lambda attempt, *_: attempt.context.clock.monotonic())
+    patch.setattr(retire, "_assert_unserved", lambda attempt, *_: attempt.context.clock.monotonic())
 
 
 def no_look_before_a_delete(patch: Patch) -> None:
@@ -610,7 +610,7 @@ def no_look_before_a_delete(patch: Patch) -> None:
         return None
 
     patch.setattr(observe, "look", look)
-    patch.setattr(remove, "look", look)
+    patch.setattr(retire, "look", look)
 
 
 def no_adoption_of_orphans(patch: Patch) -> None:
@@ -625,15 +625,13 @@ def abandoned_nonce_forgotten(patch: Patch) -> None:
 
 
 def no_quarantine(patch: Patch) -> None:
-    original = stages.durations
-    patch.setattr(
-        stages, "durations", lambda each: replace(original(each), quarantine=timedelta(0))
-    )
+    original = drain.durations
+    patch.setattr(drain, "durations", lambda each: replace(original(each), quarantine=timedelta(0)))
 
 
 def fence_before_takeover(patch: Patch) -> None:
     """Fence under the claim of the dead, and only then take it over."""
-    fence, take_over = settle._write_unchanged, Attempt.take_over
+    fence, take_over = recover._write_unchanged, Attempt.take_over
 
     def fence_and_take_over(attempt: Attempt) -> None:
         fence(attempt)
@@ -642,7 +640,7 @@ def fence_before_takeover(patch: Patch) -> None:
     # The holder's own check would stop it before the promise sees it.
     patch.setattr(Attempt, "assert_time_left", nothing)
     patch.setattr(Attempt, "take_over", nothing)
-    patch.setattr(settle, "_write_unchanged", fence_and_take_over)
+    patch.setattr(recover, "_write_unchanged", fence_and_take_over)
 
 
 def orphans_on_the_first_page_only(patch: Patch) -> None:
@@ -680,12 +678,12 @@ def one_slot(patch: Patch) -> None:
 
 
 def no_evidence_is_quiet(patch: Patch) -> None:
-    original = stages.is_quiet
+    original = drain.is_quiet
 
     def is_quiet(entry: Any, look: IssuedKey, policy: Any, now: datetime) -> bool:
         return look.last_used_at is None or original(entry, look, policy, now)
 
-    patch.setattr(stages, "is_quiet", is_quiet)
+    patch.setattr(drain, "is_quiet", is_quiet)
 
 
 def claimed_delete_forgotten(patch: Patch) -> None:
@@ -727,7 +725,7 @@ def misread(patch: Patch, mistake: Callable[[Marker], Marker]) -> None:
         found = parse_marker(name)
         return mistake(found) if found is not None else None
 
-    for module in (account, snapshots):
+    for module in (key_listing, snapshots):
         patch.setattr(module, "parse_marker", parse)
 
 
@@ -744,7 +742,7 @@ def local_clock_alone(patch: Patch) -> None:
 
 
 def all_dead_believed(patch: Patch) -> None:
-    patch.setattr(served, "too_many_dead", lambda *_: None)
+    patch.setattr(drift, "too_many_dead", lambda *_: None)
 
 
 def deleted_keys_forgotten(patch: Patch) -> None:
@@ -760,7 +758,7 @@ def other_targets_ignored(patch: Patch) -> None:
 
 def nothing_settled(patch: Patch) -> None:
     patch.setattr(harness, "settle_interrupted", nothing)
-    patch.setattr(settle, "append", nothing)
+    patch.setattr(recover, "append", nothing)
 
 
 def settings_ignored(patch: Patch) -> None:
@@ -783,7 +781,7 @@ class Bug:
 
 
 def nobody_asked_whether_a_key_leaked(patch: Patch) -> None:
-    for module in (wish, remove):
+    for module in (desired_state, retire):
         patch.setattr(module, "is_leaked", lambda *_: False)
 
 
@@ -811,12 +809,12 @@ BUGS = {
     "promote before publish": Bug(promote_before_publish, undisturbed, "without a claim"),
     "delete without disable": Bug(delete_without_disable, undisturbed, "deleted while enabled"),
     "no fence before an orphan is removed": Bug(
-        lambda patch: patch.setattr(settle, "_write_unchanged", nothing),
+        lambda patch: patch.setattr(recover, "_write_unchanged", nothing),
         a_publish_lands_late,
         "serves a",
     ),
     "no fence before an orphan is adopted": Bug(
-        lambda patch: patch.setattr(settle, "_write_unchanged", nothing),
+        lambda patch: patch.setattr(recover, "_write_unchanged", nothing),
         an_orphan_whose_publish_lands_late,
         "serves a",
     ),
@@ -842,7 +840,7 @@ BUGS = {
         no_read_before_a_disable, paste_back_when_a_disable_is_claimed, "disabled while served"
     ),
     "an old read before a disable": Bug(
-        lambda patch: patch.setattr(remove, "_freshness", lambda _: 1e9),
+        lambda patch: patch.setattr(retire, "_freshness", lambda _: 1e9),
         paste_back_while_the_trail_is_slow,
         "disabled while served",
     ),

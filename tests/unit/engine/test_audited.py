@@ -9,8 +9,8 @@ from typing import NoReturn
 import pytest
 
 from rotator.core.reasons import Reason
-from rotator.engine.changing.attempt import ChangeFailed
-from rotator.engine.records.audit import audited
+from rotator.engine.actions.attempt import ChangeFailed
+from rotator.engine.storage.audit import audited
 from rotator.errors import (
     AuditUnavailable,
     OutcomeUnknown,

@@ -9,7 +9,7 @@ import pytest
 
 from rotator.core.target import KeySettings
 from rotator.engine import reconcile
-from rotator.engine.gate import Gate
+from rotator.engine.rate_limiter import Gate
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, Lab, target
 

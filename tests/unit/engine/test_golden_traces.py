@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from rotator.core.account.keys import NewKey
-from rotator.core.seen.demand import Demand, Rollback
+from rotator.core.keys.model import NewKey
+from rotator.core.model.request import Demand, Rollback
 from rotator.engine.resync import settle_interrupted
 from rotator.events import Event, LedgerChange, Phase
 from rotator.secret import Secret

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from datetime import timedelta
 
-from rotator.core.seen.demand import Before, Demand
+from rotator.core.model.request import Before, Demand
 from rotator.events import Phase
 from tests.unit.engine.harness import Lab
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from rotator.core.life import plan as planning
+from rotator.core.planner import plan as planning
 from tests.unit.engine.invariants import BrokenPromiseError
 from tests.unit.engine.mutants import BUGS
 

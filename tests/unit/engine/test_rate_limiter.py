@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.engine.gate import LONGEST_WAIT, Gate, Rank
-from rotator.engine.records.quota import share_writes
+from rotator.engine.rate_limiter import LONGEST_WAIT, Gate, Rank
+from rotator.engine.storage.quota import share_writes
 from rotator.errors import Stopping, Transient
 from tests.support.fakes.clock import START, FakeClock
 from tests.unit.engine.harness import Lab

@@ -6,11 +6,11 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.memory.ledger import Failure
+from rotator.core.ledger.model import Failure
+from rotator.core.model.actions import Record, Rotate
+from rotator.core.model.backoff import Cause, cause_of
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import Record, Rotate
-from rotator.core.seen.failures import Cause, cause_of
-from rotator.engine.observing.observe import ledger_seen
+from rotator.engine.observation.observe import ledger_seen
 from rotator.engine.reconcile import reconcile
 from rotator.errors import (
     AuditUnavailable,

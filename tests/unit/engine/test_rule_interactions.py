@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.seen.demand import Demand
+from rotator.core.model.request import Demand
 from rotator.core.target import Access, KeySettings, SecretRef
 from rotator.secret import Secret
 from tests.unit.engine.actions.test_paused import turn, working

@@ -10,18 +10,18 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.core.account.keys import IssuedKey, Spent, window_start
-from rotator.core.account.marker import Marker
-from rotator.core.memory import edits
-from rotator.core.memory.ledger import ClaimKind, Ledger, Spending
-from rotator.core.money.spending import Amount, Books, KeySpending, name_of
+from rotator.core.keys.marker import Marker
+from rotator.core.keys.model import IssuedKey, Spent, window_start
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import ClaimKind, Ledger, Spending
+from rotator.core.spending.usage import Amount, Books, KeySpending, name_of
 from rotator.core.target import KeySettings
-from rotator.engine.books import keep_books
 from rotator.engine.context import Context
-from rotator.engine.observing.account import Account
-from rotator.engine.observing.observe import without_secret
-from rotator.engine.records.parts import read_whole
-from rotator.engine.records.reports import read_period
+from rotator.engine.observation.key_listing import Account
+from rotator.engine.observation.observe import without_secret
+from rotator.engine.storage.chunking import read_whole
+from rotator.engine.storage.usage_reports import read_period
+from rotator.engine.usage import keep_books
 from tests.support.fakes.faults import Kind, nth
 from tests.support.tiers import FULL
 from tests.unit.core.builders import (

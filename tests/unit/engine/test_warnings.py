@@ -7,8 +7,8 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.core.account.keys import window_start
-from rotator.core.money.near_limit import SHARES
+from rotator.core.keys.model import window_start
+from rotator.core.spending.thresholds import SHARES
 from rotator.events import Event, TargetSpending
 from tests.unit.engine.actions.test_limits import TARGETS, WANTS
 from tests.unit.engine.year import Year

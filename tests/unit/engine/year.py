@@ -9,13 +9,13 @@ from dataclasses import replace
 from datetime import date, datetime, time, timedelta
 from typing import Any
 
-from rotator.core.account.keys import window_start
-from rotator.core.seen.demand import Demand
+from rotator.core.keys.model import window_start
+from rotator.core.model.request import Demand
 from rotator.core.target import Target
-from rotator.engine.books import keep_books
-from rotator.engine.observing.watch import observe_with, watch
+from rotator.engine.observation.key_watch import observe_with, watch
 from rotator.engine.reconcile import Report, reconcile
 from rotator.engine.resync import resync
+from rotator.engine.usage import keep_books
 from sandbox.openrouter import OpenRouterAccount
 from tests.support.fakes.faults import Kind, ProcessDeath
 from tests.support.fakes.sandbox import SandboxIssuer

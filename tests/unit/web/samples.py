@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from rotator.config import Config
-from rotator.core.memory.ledger import (
+from rotator.core.ledger.model import (
     AuditHead,
     Failure,
     ForeignValue,
@@ -18,15 +18,15 @@ from rotator.core.memory.ledger import (
     RetiringKey,
     ServedKey,
 )
+from rotator.core.model.actions import Finding, Plan
+from rotator.core.model.snapshot import LedgerSeen, Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import Finding, Plan
-from rotator.core.seen.snapshot import LedgerSeen, Snapshot
 from rotator.core.target import SecretRef, Target
-from rotator.daemon.work.progress import Activity, Progress
-from rotator.daemon.work.state import State
-from rotator.daemon.work.table import Table
+from rotator.daemon.controller.state import State
+from rotator.daemon.controller.target_registry import Table
+from rotator.daemon.controller.watchdog import Activity, Progress
 from rotator.engine.context import Context, Fleet
-from rotator.engine.gate import Gate
+from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import Report
 from rotator.events import (
     KeyCreate,
@@ -40,7 +40,7 @@ from rotator.events import (
     TargetAttention,
 )
 from rotator.web.app import App
-from rotator.web.recorder import AuditRecorder
+from rotator.web.audit_recorder import AuditRecorder
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core import builders
 from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, plan

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from rotator.core.money.near_limit import Use
+from rotator.core.spending.thresholds import Use
 from rotator.secret import Secret
 from rotator.web.app import App, Request, Response
 from tests.support.fakes.clock import FakeClock

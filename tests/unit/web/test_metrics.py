@@ -13,12 +13,12 @@ import pytest
 from prometheus_client import ProcessCollector
 
 from rotator import __version__
+from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason, State
-from rotator.core.seen.changes import Finding
 from rotator.errors import AuditUnavailable
+from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.metrics import DESCRIBED, FORMER, MOST_TARGETS, STEPS, TYPE, Metrics
 from rotator.web.overview import Overviews
-from rotator.web.recorder import AuditRecorder
 from tests.support.fakes.clock import FakeClock
 from tests.support.paths import ROOT
 from tests.unit.core.builders import DAY, NOW, plan

@@ -10,9 +10,9 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from rotator.core.money.near_limit import Use
+from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import Finding
+from rotator.core.spending.thresholds import Use
 from rotator.core.target import SecretRef
 from rotator.web.app import App, Request
 from rotator.web.page import PER_PAGE, style, style_name

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.installation import Installation, Wanted, id_of_copy
-from rotator.core.account.marker import Marker
+from rotator.core.keys.installation import Installation, Wanted, id_of_copy
+from rotator.core.keys.marker import Marker
 from rotator.engine.context import Context
-from rotator.engine.observing.installation import adopt_all, open_installation, read_installation
+from rotator.engine.observation.installation import adopt_all, open_installation, read_installation
 from rotator.errors import OutcomeUnknown, Refused, Undecided
 from rotator.ports import LedgerStore, Written
 from rotator.wiring import connect

@@ -9,10 +9,10 @@ import pytest
 
 from rotator.adapters.audit import FileAuditTrail, StreamAuditTrail
 from rotator.engine.context import Context
-from rotator.engine.observing.installation import NONE_YET
+from rotator.engine.observation.installation import NONE_YET
 from rotator.errors import AuditUnavailable, ConfigurationError, Transient, Unauthorised
 from rotator.wiring import READ_ONLY, Services, connect
-from rotator.wiring.services import NoAudit
+from rotator.wiring.runtime import NoAudit
 from tests.integration.adapters.openrouter.raw_server import RawServer, answer
 from tests.support.stand import Stand
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from rotator.adapters.audit import FileAuditTrail
 from rotator.adapters.audit.findings import Kind
-from rotator.adapters.audit.line import GENESIS, ChainEnd, digest, encode
+from rotator.adapters.audit.format import GENESIS, ChainEnd, digest, encode
 from rotator.adapters.audit.verify import Report, verify
 from rotator.events import (
     AccountCredit,

@@ -9,9 +9,9 @@ import pytest
 
 from rotator.adapters.audit import EmergencyAuditTrail, FileAuditTrail
 from rotator.adapters.audit.findings import Kind
-from rotator.core.memory.ledger import AuditHead
+from rotator.core.ledger.model import AuditHead
 from rotator.errors import AuditUnavailable
-from rotator.patience import EMERGENCY, Patience
+from rotator.wait_budget import EMERGENCY, Patience
 from tests.integration.adapters.audit.samples import (
     TickingClock,
     intent,

@@ -21,9 +21,9 @@ import pytest
 
 from rotator.adapters.audit import FileAuditTrail
 from rotator.adapters.audit.findings import Kind
-from rotator.adapters.audit.line import GENESIS, LONGEST, ChainEnd, digest, dump, new_chain
+from rotator.adapters.audit.format import GENESIS, LONGEST, ChainEnd, digest, dump, new_chain
 from rotator.adapters.clock import SystemClock
-from rotator.core.memory.ledger import AuditHead
+from rotator.core.ledger.model import AuditHead
 from rotator.errors import AuditUnavailable
 from rotator.ports import AuditSink, UnsettledIntent
 from tests.integration.adapters.audit.samples import (
@@ -478,7 +478,7 @@ def test_only_the_end_of_a_very_long_file_is_searched(
     trail.append(intent("new/disable"))
     new = path.stat().st_size - cut
     for limit, found in ((new, ["new/disable"]), (new - 1, []), (new + 1, ["new/disable"])):
-        monkeypatch.setattr("rotator.adapters.audit.trail._SEARCHED", limit)
+        monkeypatch.setattr("rotator.adapters.audit.writer._SEARCHED", limit)
         assert [each.op for each in trail.unsettled()] == found
 
 

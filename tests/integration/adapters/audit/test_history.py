@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from rotator.adapters.audit.history import joined, tell
-from rotator.core.memory.history import Entry
-from rotator.core.memory.ledger import Ledger
+from rotator.core.ledger.history import Entry
+from rotator.core.ledger.model import Ledger
 from rotator.events import (
     Event,
     KeyCreate,

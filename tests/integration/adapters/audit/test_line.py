@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.adapters.audit import FileAuditTrail
-from rotator.adapters.audit.line import LONGEST, ChainEnd, digest, dump, encode, parse
+from rotator.adapters.audit.format import LONGEST, ChainEnd, digest, dump, encode, parse
 from rotator.errors import AuditUnavailable
 from rotator.events import Event, TargetAttention
 from tests.integration.adapters.audit.samples import CREATE, START, intent, notice

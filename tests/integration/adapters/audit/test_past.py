@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from rotator.adapters.audit.past import Past, past
+from rotator.adapters.audit.reader import Past, past
 from rotator.events import Event, KeyDisable
 from tests.integration.adapters.audit.samples import START, outcome, written
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 from click.testing import CliRunner
 
-from rotator.cli.root import cli
+from rotator.cli.app import cli
 from tests.integration.adapters.audit.samples import HISTORY, lines_of, notice, written
 
 INTACT = written().decode()

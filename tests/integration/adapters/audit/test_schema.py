@@ -9,7 +9,7 @@ from dataclasses import replace
 import jsonschema
 import pytest
 
-from rotator.adapters.audit.line import ChainEnd, encode, field_names, parse
+from rotator.adapters.audit.format import ChainEnd, encode, field_names, parse
 from rotator.adapters.audit.schema import complaint
 from rotator.events import CATALOGUE, Event, Phase, Result
 from tests.integration.adapters.audit.samples import SAMPLES, START, judge

@@ -12,7 +12,7 @@ import pytest
 
 from rotator.adapters.audit import StreamAuditTrail
 from rotator.adapters.audit.findings import Kind
-from rotator.adapters.audit.line import GENESIS
+from rotator.adapters.audit.format import GENESIS
 from rotator.adapters.clock import SystemClock
 from rotator.errors import AuditUnavailable
 from rotator.pipes import PIECE
@@ -102,7 +102,7 @@ def test_a_closed_pipe_stops_changes() -> None:
 def test_a_reader_who_takes_nothing_stops_changes_until_he_reads_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("rotator.adapters.audit.trail.PATIENCE", 0.05)
+    monkeypatch.setattr("rotator.adapters.audit.writer.PATIENCE", 0.05)
     reader, writer = os.pipe()
     fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIECE)
     with os.fdopen(writer, "wb") as stream:

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from rotator.adapters.audit import FileAuditTrail
 from rotator.adapters.audit.findings import Kind
-from rotator.adapters.audit.line import GENESIS, ChainEnd, digest, encode
+from rotator.adapters.audit.format import GENESIS, ChainEnd, digest, encode
 from rotator.adapters.audit.verify import read_lines, verify
 from rotator.events import CATALOGUE, Event, Result
 from tests.integration.adapters.audit.samples import (

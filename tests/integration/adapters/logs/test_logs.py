@@ -28,7 +28,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.adapters.logs import QUIET, configure_logging
-from rotator.adapters.logs.lines import log_context
+from rotator.adapters.logs.format import log_context
 from rotator.pipes import PIECE
 from rotator.secret import Secret
 

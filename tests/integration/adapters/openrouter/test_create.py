@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
 from rotator.errors import OutcomeUnknown, Refused, ServiceError, Transient, Unauthorised
 from tests.integration.adapters.openrouter.conftest import (
     HASH,

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.adapters.openrouter import OpenRouterIssuer, listing
-from rotator.core.account.keys import IssuedKey, Workspace
+from rotator.core.keys.model import IssuedKey, Workspace
 from rotator.errors import Refused, ServiceError, Transient, Unauthorised
 from tests.integration.adapters.openrouter.conftest import IssuerFor, StillClock, shown, told
 from tests.integration.adapters.openrouter.raw_server import RawServer, answer, cut, error, page

@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
-from rotator.core.account.keys import CallerKey, IssuedKey, NewKey
+from rotator.core.keys.model import CallerKey, IssuedKey, NewKey
 from rotator.errors import (
     ConfigurationError,
     OutcomeUnknown,

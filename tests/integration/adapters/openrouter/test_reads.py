@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer
-from rotator.core.account.attachments import Attachable
-from rotator.core.account.keys import CallerKey, IssuedKey, Spent
+from rotator.core.keys.attachments import Attachable
+from rotator.core.keys.model import CallerKey, IssuedKey, Spent
 from rotator.errors import Refused, ServiceError, Transient, Unauthorised
 from rotator.secret import Secret
 from tests.integration.adapters.openrouter.conftest import (

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
 from rotator.errors import OutcomeUnknown, Transient
 from tests.integration.adapters.openrouter.conftest import HASH, PLAINTEXT, IssuerFor, shown
 from tests.integration.adapters.openrouter.raw_server import RawServer, answer

@@ -6,7 +6,7 @@ import pytest
 
 from rotator.adapters.openrouter.key_names import uses_key_name
 from rotator.adapters.openrouter.keys import KeyReader
-from rotator.core.account.keys import Tag, lost_settings
+from rotator.core.keys.model import Tag, lost_settings
 
 KEY = {"hash": "a" * 64, "disabled": False}
 

@@ -14,8 +14,8 @@ from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.consistency import MAX_LAG
 from rotator.adapters.vault.login import AppRoleLogin, TokenLogin
 from rotator.errors import CheckAndSetConflict, OutcomeUnknown, Transient
-from rotator.patience import Patience
 from rotator.secret import Secret, SecretFields
+from rotator.wait_budget import Patience
 from sandbox.server import Sandbox
 from tests.e2e.proxy import Answer, Proxy
 from tests.integration.adapters.vault.conftest import Connect, HandClock

@@ -7,11 +7,11 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import Spent
 from rotator.core.customers.group import Group, MemberPlan
-from rotator.core.customers.members import follow
 from rotator.core.customers.roster import Followed, Roster, decode_roster, encode_roster
-from rotator.core.memory.ledger import Spending
+from rotator.core.customers.sync import follow
+from rotator.core.keys.model import Spent
+from rotator.core.ledger.model import Spending
 from tests.unit.core.builders import DAY, NOW
 from tests.unit.core.customers.test_members import GROUP
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from rotator.core.customers.group import MemberPlan
-from rotator.core.customers.member import patched
-from rotator.core.customers.members import follow
-from rotator.core.customers.old_list import put_back
+from rotator.core.customers.settings import patched
+from rotator.core.customers.stale_writes import put_back
+from rotator.core.customers.sync import follow
 from rotator.core.target import KeySettings
 from tests.unit.core.builders import NOW
 from tests.unit.core.customers.test_members import GROUP, after, targets

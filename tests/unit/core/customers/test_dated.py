@@ -8,12 +8,7 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.keys import Spent
-from rotator.core.customers.dated import changing, steps, to_come
 from rotator.core.customers.group import MemberPlan
-from rotator.core.customers.member import Mistake
-from rotator.core.customers.members import follow, lowers
-from rotator.core.customers.old_list import one_by_one
 from rotator.core.customers.roster import (
     Followed,
     Roster,
@@ -21,7 +16,12 @@ from rotator.core.customers.roster import (
     encode_roster,
     next_change,
 )
-from rotator.core.memory.ledger import Spending
+from rotator.core.customers.scheduled_settings import changing, steps, to_come
+from rotator.core.customers.settings import Mistake
+from rotator.core.customers.stale_writes import one_by_one
+from rotator.core.customers.sync import follow, lowers
+from rotator.core.keys.model import Spent
+from rotator.core.ledger.model import Spending
 from rotator.core.target import Access
 from tests.unit.core.builders import DAY, HOUR, NOW
 from tests.unit.core.customers.test_members import GROUP, MANY

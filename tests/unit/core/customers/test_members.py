@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.keys import Spent
-from rotator.core.account.marker import Marker, parse_marker
 from rotator.core.customers.group import Group, with_same_customers
-from rotator.core.customers.member import SETTINGS, Member
-from rotator.core.customers.members import follow
 from rotator.core.customers.roster import Followed, Roster, decode_roster, encode_roster
-from rotator.core.memory.ledger import Spending
+from rotator.core.customers.settings import SETTINGS, Member
+from rotator.core.customers.sync import follow
+from rotator.core.keys.marker import Marker, parse_marker
+from rotator.core.keys.model import Spent
+from rotator.core.ledger.model import Spending
 from rotator.core.target import Access, AtMost, KeySettings, Policy, Target
 from tests.support.paths import ROOT
 from tests.unit.core.builders import DAY, HOUR, NOW

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from rotator.core.customers.group import Group, MemberPlan
-from rotator.core.customers.member import Member
-from rotator.core.customers.members import follow
-from rotator.core.customers.old_list import put_back, remembered, taken_back
 from rotator.core.customers.roster import Roster
+from rotator.core.customers.settings import Member
+from rotator.core.customers.stale_writes import put_back, remembered, taken_back
+from rotator.core.customers.sync import follow
 from rotator.core.target import Access, AtMost, KeySettings, Policy
 
 NOW = datetime(2026, 12, 1, tzinfo=UTC)

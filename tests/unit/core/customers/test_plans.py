@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.attachments import Attachable, Attachment
-from rotator.core.account.keys import Spent
 from rotator.core.customers.group import Group, MemberPlan
-from rotator.core.customers.member import Member, Raise, patched
-from rotator.core.customers.members import follow, lowers
 from rotator.core.customers.roster import Followed, Roster, decode_roster, encode_roster
-from rotator.core.memory.ledger import Spending
-from rotator.core.rules.protection import next_has
+from rotator.core.customers.settings import Member, Raise, patched
+from rotator.core.customers.sync import follow, lowers
+from rotator.core.keys.attachments import Attachable, Attachment
+from rotator.core.keys.model import Spent
+from rotator.core.ledger.model import Spending
+from rotator.core.rules.guardrails import next_has
 from rotator.core.target import Access, KeySettings
 from tests.unit.core.builders import DAY, HOUR, NOW, A, ledger, served, snapshot
 from tests.unit.core.customers.test_members import FAST, GROUP

@@ -5,11 +5,11 @@ from __future__ import annotations
 import random
 from datetime import UTC, datetime, timedelta
 
-from rotator.config.text import name as as_name
-from rotator.core.account.discovery import Place, discover
-from rotator.core.account.installation import Installation
-from rotator.core.account.keys import IssuedKey
-from rotator.core.account.marker import Marker
+from rotator.config.parsers import name as as_name
+from rotator.core.keys.discovery import Place, discover
+from rotator.core.keys.installation import Installation
+from rotator.core.keys.marker import Marker
+from rotator.core.keys.model import IssuedKey
 
 NOW = datetime(2026, 12, 23, tzinfo=UTC)
 OURS = Installation("a" * 16, "prod")

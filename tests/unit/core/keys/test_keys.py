@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from rotator.core.account.keys import Spent, window_end, window_start
-from rotator.core.memory.ledger import Spending
+from rotator.core.keys.model import Spent, window_end, window_start
+from rotator.core.ledger.model import Spending
 from rotator.core.target import LimitReset
 
 SPENT = Spent(total=4.0, daily=1.0, weekly=2.0, monthly=3.0)

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.account.leaked import (
+from rotator.core.keys.leak_response import (
     ByHand,
     Disable,
     Leak,
@@ -18,9 +18,9 @@ from rotator.core.account.leaked import (
     way_to_stop,
     whose,
 )
-from rotator.core.account.owner import NOBODY, Owner, Role
-from rotator.core.memory.edits import OldKeyLeaked
-from rotator.core.memory.ledger import Removal
+from rotator.core.keys.owner import NOBODY, Owner, Role
+from rotator.core.ledger.edits import OldKeyLeaked
+from rotator.core.ledger.model import Removal
 from tests.unit.core.builders import A, B, C, ledger, retiring, served
 
 SERVED, OLD = Owner(Role.SERVED, "chat"), Owner(Role.OLD, "chat")

@@ -11,8 +11,8 @@ from typing import Annotated, Any
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from rotator.core.account.keys import Spent
-from rotator.core.memory.codec import (
+from rotator.core.keys.model import Spent
+from rotator.core.ledger.codec import (
     SCHEMA,
     Undecodable,
     _decoder,
@@ -20,7 +20,7 @@ from rotator.core.memory.codec import (
     decode_ledger,
     encode_ledger,
 )
-from rotator.core.memory.ledger import (
+from rotator.core.ledger.model import (
     AuditHead,
     ClaimKind,
     Ledger,
@@ -31,9 +31,9 @@ from rotator.core.memory.ledger import (
     Warned,
 )
 from rotator.core.reasons import Reason
+from rotator.core.scheduling.durations import LONGEST
 from rotator.core.stored import Stored
 from rotator.core.target import AfterDeadline, Evidence
-from rotator.core.times.durations import LONGEST
 from tests.unit.core.builders import (
     FAILURE,
     HELD,

@@ -8,11 +8,11 @@ from datetime import timedelta
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from rotator.core.account.attachments import Attachable, Attachment
-from rotator.core.account.keys import Spent
-from rotator.core.memory import edits
-from rotator.core.memory.edits import Edit
-from rotator.core.memory.ledger import ClaimKind, Ledger, Paused, PutBack, Removal, Spending, Warned
+from rotator.core.keys.attachments import Attachable, Attachment
+from rotator.core.keys.model import Spent
+from rotator.core.ledger import edits
+from rotator.core.ledger.edits import Edit
+from rotator.core.ledger.model import ClaimKind, Ledger, Paused, PutBack, Removal, Spending, Warned
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 from tests.unit.core.builders import (

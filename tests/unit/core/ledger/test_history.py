@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rotator.core.memory.history import remembered, replaced_at
-from rotator.core.memory.ledger import Failure, Hold
+from rotator.core.ledger.history import remembered, replaced_at
+from rotator.core.ledger.model import Failure, Hold
 from rotator.core.reasons import Reason
 from tests.unit.core.builders import DAY, HOUR, NOW, A, B, h, ledger, retiring, served
 

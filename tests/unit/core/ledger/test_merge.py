@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from rotator.core.memory import edits
-from rotator.core.memory.codec import Undecodable, decode_ledger, encode_ledger
-from rotator.core.memory.ledger import ClaimKind, Ledger
-from rotator.core.memory.merge import merged
+from rotator.core.ledger import edits
+from rotator.core.ledger.codec import Undecodable, decode_ledger, encode_ledger
+from rotator.core.ledger.model import ClaimKind, Ledger
+from rotator.core.ledger.unknown_fields import merged
 from rotator.core.reasons import Reason
 from tests.unit.core.builders import A, B, C, claim, ledger, quarantined, retiring, served
 from tests.unit.core.strategies import ledgers

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from rotator.core.life.rotation import due
-from rotator.core.memory.edits import Adopt, FollowValue
-from rotator.core.memory.ledger import Ledger
+from rotator.core.ledger.edits import Adopt, FollowValue
+from rotator.core.ledger.model import Ledger
+from rotator.core.model.actions import Finding, NeedLook, NeedValue, Plan, Record
+from rotator.core.model.request import Demand
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.rotation import due
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import Finding, NeedLook, NeedValue, Plan, Record
-from rotator.core.seen.demand import Demand
-from rotator.core.seen.snapshot import Snapshot
 from tests.unit.core.builders import (
     ABSENT,
     DAY,

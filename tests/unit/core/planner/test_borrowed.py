@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.memory.codec import decode_ledger, encode_ledger
-from rotator.core.memory.edits import FollowValue, Leaked, Promote
-from rotator.core.memory.ledger import Ledger, Paused
+from rotator.core.ledger.codec import decode_ledger, encode_ledger
+from rotator.core.ledger.edits import FollowValue, Leaked, Promote
+from rotator.core.ledger.model import Ledger, Paused
+from rotator.core.model.actions import Rotate
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import Rotate
 from rotator.core.target import Access
 from tests.unit.core.builders import (
     HELD,

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.memory.ledger import ClaimKind, ServedKey
+from rotator.core.ledger.model import ClaimKind, ServedKey
+from rotator.core.model.request import Before, Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Before, Demand
 from tests.unit.core.builders import NOW, WRITTEN, A, B, claim, ledger, retiring, served
 
 

@@ -7,12 +7,10 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.keys import KeyLimit, NewKey
-from rotator.core.life.invariants import assert_safe
-from rotator.core.memory.edits import Abandon, DropClaim, FirstLedger, Promote, set_hold
-from rotator.core.memory.ledger import ClaimKind
-from rotator.core.reasons import Reason
-from rotator.core.seen.changes import (
+from rotator.core.keys.model import KeyLimit, NewKey
+from rotator.core.ledger.edits import Abandon, DropClaim, FirstLedger, Promote, set_hold
+from rotator.core.ledger.model import ClaimKind
+from rotator.core.model.actions import (
     Change,
     Delete,
     Disable,
@@ -24,8 +22,10 @@ from rotator.core.seen.changes import (
     SetLimit,
     Settle,
 )
-from rotator.core.seen.demand import Demand
-from rotator.core.seen.snapshot import LedgerSeen, Snapshot
+from rotator.core.model.request import Demand
+from rotator.core.model.snapshot import LedgerSeen, Snapshot
+from rotator.core.planner.invariants import assert_safe
+from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.errors import InvariantViolation
 from tests.unit.core.builders import (

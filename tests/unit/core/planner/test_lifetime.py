@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from rotator.core.life.view import view
-from rotator.core.memory.edits import FirstLedger
-from rotator.core.memory.ledger import Ledger
+from rotator.core.ledger.edits import FirstLedger
+from rotator.core.ledger.model import Ledger
+from rotator.core.model.actions import Rotate
+from rotator.core.model.request import Before, Demand
+from rotator.core.model.snapshot import Look, Snapshot
+from rotator.core.planner.status import view
 from rotator.core.reasons import Reason, State
-from rotator.core.seen.changes import Rotate
-from rotator.core.seen.demand import Before, Demand
-from rotator.core.seen.snapshot import Look, Snapshot
 from rotator.core.target import NO_END, Access, KeySettings, Target
 from tests.unit.core.builders import (
     DAY,

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from hypothesis import HealthCheck, given, settings
 
-from rotator.core.life.plan import plan
-from rotator.core.memory.edits import FirstLedger
-from rotator.core.reasons import Reason
-from rotator.core.seen.changes import (
+from rotator.core.ledger.edits import FirstLedger
+from rotator.core.model.actions import (
     Enable,
     Fence,
     NeedListing,
@@ -18,7 +16,9 @@ from rotator.core.seen.changes import (
     RollBack,
     Settle,
 )
-from rotator.core.seen.snapshot import Snapshot
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.plan import plan
+from rotator.core.reasons import Reason
 from tests.support.tiers import FULL
 from tests.unit.core.builders import NOW, edit_of
 from tests.unit.core.strategies import snapshots

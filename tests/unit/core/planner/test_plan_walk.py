@@ -13,11 +13,11 @@ from datetime import timedelta
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from rotator.core.account.keys import IssuedKey
-from rotator.core.memory import edits
-from rotator.core.memory.ledger import Hold, Ledger
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import Hold, Ledger
+from rotator.core.model.request import Demand, Rollback
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand, Rollback
 from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, h, policy, target
 from tests.unit.core.planner_model import Cut, World, ours
 

@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from rotator.core.life.recovery import retiring_from, served_again, served_from
-from rotator.core.memory import edits
-from rotator.core.memory.edits import (
+from rotator.core.ledger import edits
+from rotator.core.ledger.edits import (
     Abandon,
     DropClaim,
     FollowValue,
@@ -17,10 +16,8 @@ from rotator.core.memory.edits import (
     Promote,
     RetireKeys,
 )
-from rotator.core.memory.ledger import ClaimKind, KeyTerms, Ledger, Removal, RetiringKey, ServedKey
-from rotator.core.reasons import Reason
-from rotator.core.rules.stages import Stage, stage_of
-from rotator.core.seen.changes import (
+from rotator.core.ledger.model import ClaimKind, KeyTerms, Ledger, Removal, RetiringKey, ServedKey
+from rotator.core.model.actions import (
     Delete,
     Disable,
     Enable,
@@ -34,8 +31,11 @@ from rotator.core.seen.changes import (
     Rotate,
     Settle,
 )
-from rotator.core.seen.demand import Demand
-from rotator.core.seen.snapshot import LedgerSeen, Look, Snapshot
+from rotator.core.model.request import Demand
+from rotator.core.model.snapshot import LedgerSeen, Look, Snapshot
+from rotator.core.planner.recovery import retiring_from, served_again, served_from
+from rotator.core.reasons import Reason
+from rotator.core.rules.drain import Stage, stage_of
 from tests.unit.core.builders import (
     ABSENT,
     DAY,

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rotator.core.memory.edits import (
+from rotator.core.ledger.edits import (
     KeyDisabled,
     KeyRemoved,
     Note,
@@ -17,11 +17,11 @@ from rotator.core.memory.edits import (
     enabled_by_hand,
     look_recorded,
 )
-from rotator.core.memory.ledger import ClaimKind, Paused, PolicyDurations, Removal, RetiringKey
+from rotator.core.ledger.model import ClaimKind, Paused, PolicyDurations, Removal, RetiringKey
+from rotator.core.model.actions import Delete, Disable, Finding, NeedLook, Plan, Record
+from rotator.core.model.snapshot import Outside, Snapshot, ValueSeen
 from rotator.core.reasons import Reason
-from rotator.core.rules.stages import CurrentStage, Should, Stage, stage_of
-from rotator.core.seen.changes import Delete, Disable, Finding, NeedLook, Plan, Record
-from rotator.core.seen.snapshot import Outside, Snapshot, ValueSeen
+from rotator.core.rules.drain import CurrentStage, Should, Stage, stage_of
 from rotator.core.target import Access, AfterDeadline, Blackout, Evidence, SecretRef, Window
 from tests.unit.core.builders import (
     DAY,

@@ -8,12 +8,9 @@ from typing import Any
 
 import pytest
 
-from rotator.core.life.recovery import served_again
-from rotator.core.life.rollback import OLDEST, choose
-from rotator.core.memory.edits import GraceAfresh, Promote
-from rotator.core.memory.ledger import ClaimKind, Ledger, RetiringKey
-from rotator.core.reasons import Reason
-from rotator.core.seen.changes import (
+from rotator.core.ledger.edits import GraceAfresh, Promote
+from rotator.core.ledger.model import ClaimKind, Ledger, RetiringKey
+from rotator.core.model.actions import (
     Finding,
     NeedLook,
     NeedValue,
@@ -22,8 +19,11 @@ from rotator.core.seen.changes import (
     RollBack,
     Settle,
 )
-from rotator.core.seen.demand import Demand, Rollback
-from rotator.core.seen.snapshot import LedgerSeen, Snapshot
+from rotator.core.model.request import Demand, Rollback
+from rotator.core.model.snapshot import LedgerSeen, Snapshot
+from rotator.core.planner.recovery import served_again
+from rotator.core.planner.rollback import OLDEST, choose
+from rotator.core.reasons import Reason
 from tests.unit.core.builders import (
     ABSENT,
     DAY,

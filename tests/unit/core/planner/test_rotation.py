@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.keys import IssuedKey, NewKey, completed, differences
-from rotator.core.life.rotation import EMERGENCY_CLAIM, new_key
-from rotator.core.memory.ledger import ClaimKind, KeyTerms
+from rotator.core.keys.model import IssuedKey, NewKey, completed, differences
+from rotator.core.ledger.model import ClaimKind, KeyTerms
+from rotator.core.model.actions import Disable, Finding, NeedLook, Rotate
+from rotator.core.model.request import Before, Demand
+from rotator.core.model.snapshot import LedgerSeen, Snapshot
+from rotator.core.planner.rotation import EMERGENCY_CLAIM, new_key
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import Disable, Finding, NeedLook, Rotate
-from rotator.core.seen.demand import Before, Demand
-from rotator.core.seen.snapshot import LedgerSeen, Snapshot
 from rotator.core.target import Blackout, KeySettings, Window
 from tests.unit.core.builders import (
     DAY,

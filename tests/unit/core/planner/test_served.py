@@ -7,13 +7,10 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import Spent
-from rotator.core.life.rotation import due
-from rotator.core.memory.edits import FirstLedger, FollowValue, Promote
-from rotator.core.memory.ledger import ClaimKind, ForeignValue, Hold, Ledger, PutBack
-from rotator.core.reasons import Reason
-from rotator.core.rules.stages import Stage, stage_of
-from rotator.core.seen.changes import (
+from rotator.core.keys.model import Spent
+from rotator.core.ledger.edits import FirstLedger, FollowValue, Promote
+from rotator.core.ledger.model import ClaimKind, ForeignValue, Hold, Ledger, PutBack
+from rotator.core.model.actions import (
     Disable,
     Enable,
     Finding,
@@ -25,10 +22,13 @@ from rotator.core.seen.changes import (
     Record,
     Rotate,
 )
-from rotator.core.seen.demand import Before, Demand
-from rotator.core.seen.snapshot import LedgerSeen, SecretSeen, Snapshot
+from rotator.core.model.request import Before, Demand
+from rotator.core.model.snapshot import LedgerSeen, SecretSeen, Snapshot
+from rotator.core.planner.rotation import due
+from rotator.core.reasons import Reason
+from rotator.core.rules.drain import Stage, stage_of
+from rotator.core.scheduling.schedule import Due
 from rotator.core.target import KeySettings, OnDisabled
-from rotator.core.times.schedule import Due
 from tests.unit.core.builders import (
     ABSENT,
     DAY,

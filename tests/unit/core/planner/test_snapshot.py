@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from rotator.core.memory.ledger import ClaimKind
+from rotator.core.ledger.model import ClaimKind
+from rotator.core.model.request import Demand
+from rotator.core.model.snapshot import LedgerSeen, Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
-from rotator.core.seen.snapshot import LedgerSeen, Snapshot
 from rotator.core.target import KeySettings
 from tests.unit.core.builders import (
     DELETED,

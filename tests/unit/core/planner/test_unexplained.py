@@ -7,11 +7,11 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.memory.edits import Note, RetireKeys
-from rotator.core.memory.ledger import Ledger, Paused
+from rotator.core.ledger.edits import Note, RetireKeys
+from rotator.core.ledger.model import Ledger, Paused
+from rotator.core.model.actions import Disable, Fence, NeedListing
+from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import Disable, Fence, NeedListing
-from rotator.core.seen.snapshot import Snapshot
 from rotator.core.target import Access
 from tests.unit.core.builders import (
     DAY,

@@ -8,14 +8,14 @@ from datetime import timedelta
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from rotator.core.life.rotation import overdue
-from rotator.core.life.view import RetiringView, TargetView, view
-from rotator.core.memory.ledger import Paused, PolicyDurations
+from rotator.core.formatting import moment
+from rotator.core.ledger.model import Paused, PolicyDurations
+from rotator.core.model.snapshot import LedgerSeen, Snapshot
+from rotator.core.planner.rotation import overdue
+from rotator.core.planner.status import RetiringView, TargetView, view
 from rotator.core.reasons import NEEDS_A_PERSON, Reason, State
-from rotator.core.rules.stages import CurrentStage, Should, Stage
-from rotator.core.seen.snapshot import LedgerSeen, Snapshot
+from rotator.core.rules.drain import CurrentStage, Should, Stage
 from rotator.core.target import AfterDeadline, Window
-from rotator.core.words import moment
 from tests.support.tiers import FULL
 from tests.unit.core.builders import (
     DAY,

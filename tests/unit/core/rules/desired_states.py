@@ -1,6 +1,6 @@
 """What a key in each state should be, and what the planner makes of it: ``python -m tests.unit.core.rules.desired_states``.
 
-Run it before and after a change of `rotator.core.rules.wish` or the planner: what differs is a change of
+Run it before and after a change of `rotator.core.rules.desired_state` or the planner: what differs is a change of
 behaviour. The first table is `desired_states.md`; a test compares them.
 """
 
@@ -10,14 +10,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from rotator.core.account.keys import Spent
-from rotator.core.life.plan import after, plan
-from rotator.core.memory import edits
-from rotator.core.memory.ledger import ClaimKind, Paused
-from rotator.core.reasons import Reason
-from rotator.core.rules.stages import Should
-from rotator.core.rules.wish import wish
-from rotator.core.seen.changes import (
+from rotator.core.keys.model import Spent
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import ClaimKind, Paused
+from rotator.core.model.actions import (
     Need,
     NeedListing,
     NeedLook,
@@ -29,8 +25,12 @@ from rotator.core.seen.changes import (
     Settle,
     SwitchOff,
 )
-from rotator.core.seen.demand import Before, Demand, Rollback
-from rotator.core.seen.snapshot import Look, Snapshot, ValueSeen, Word
+from rotator.core.model.request import Before, Demand, Rollback
+from rotator.core.model.snapshot import Look, Snapshot, ValueSeen, Word
+from rotator.core.planner.plan import after, plan
+from rotator.core.reasons import Reason
+from rotator.core.rules.desired_state import wish
+from rotator.core.rules.drain import Should
 from rotator.core.target import Access, KeySettings, OverLimit
 from tests.unit.core.builders import (
     DAY,

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from rotator.core.life.plan import plan
-from rotator.core.memory.ledger import RetiringKey, ServedKey
+from rotator.core.ledger.model import RetiringKey, ServedKey
+from rotator.core.model.actions import Disable, Enable, Rotate
+from rotator.core.model.request import Before, Demand
+from rotator.core.model.snapshot import Snapshot, Word
+from rotator.core.planner.plan import plan
 from rotator.core.reasons import Reason
-from rotator.core.rules.stages import Should
-from rotator.core.rules.wish import is_leaked, wish
-from rotator.core.seen.changes import Disable, Enable, Rotate
-from rotator.core.seen.demand import Before, Demand
-from rotator.core.seen.snapshot import Snapshot, Word
+from rotator.core.rules.desired_state import is_leaked, wish
+from rotator.core.rules.drain import Should
 from rotator.core.target import Access
 from tests.unit.core.builders import (
     DAY,

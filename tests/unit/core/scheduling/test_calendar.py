@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rotator.core.scheduling.windows import HORIZON, instant, is_open, longest_closed, opens_at
 from rotator.core.target import Blackout, Policy, Window
-from rotator.core.times.calendar import HORIZON, instant, is_open, longest_closed, opens_at
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NEW_YORK = ZoneInfo("America/New_York")

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rotator.core.times.durations import LONGEST, format_duration, parse_duration
+from rotator.core.scheduling.durations import LONGEST, format_duration, parse_duration
 
 ACCEPTED = {
     "90s": timedelta(seconds=90),

@@ -11,9 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.core.reasons import Reason
-from rotator.core.target import Blackout, Policy, Window
-from rotator.core.times.calendar import is_open, opens_at
-from rotator.core.times.schedule import (
+from rotator.core.scheduling.schedule import (
     BACKOFF_BASE,
     BACKOFF_CAP,
     Due,
@@ -25,6 +23,8 @@ from rotator.core.times.schedule import (
     period,
     rotation_due_at,
 )
+from rotator.core.scheduling.windows import is_open, opens_at
+from rotator.core.target import Blackout, Policy, Window
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NEW_YORK = ZoneInfo("America/New_York")

@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.keys import IssuedKey, KeyLimit, Spent
-from rotator.core.life.plan import after
-from rotator.core.life.rotation import new_key
-from rotator.core.memory import edits
-from rotator.core.memory.ledger import Ledger, Paused, Spending
-from rotator.core.money.limits import budget_in_force, plan_limits
+from rotator.core.keys.model import IssuedKey, KeyLimit, Spent
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import Ledger, Paused, Spending
+from rotator.core.model.actions import NeedLook, Plan, Record, SetLimit, SwitchOff
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.plan import after
+from rotator.core.planner.rotation import new_key
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import NeedLook, Plan, Record, SetLimit, SwitchOff
-from rotator.core.seen.snapshot import Snapshot
+from rotator.core.spending.limits import budget_in_force, plan_limits
 from rotator.core.target import KeySettings, OverLimit
 from tests.unit.core.builders import (
     DAY,

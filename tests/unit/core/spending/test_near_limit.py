@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.keys import IssuedKey, Spent
-from rotator.core.life.view import view
-from rotator.core.memory import edits
-from rotator.core.memory.ledger import Ledger, Spending, Warned
-from rotator.core.money.near_limit import plan_warning
+from rotator.core.keys.model import IssuedKey, Spent
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import Ledger, Spending, Warned
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.status import view
 from rotator.core.reasons import State
-from rotator.core.seen.snapshot import Snapshot
+from rotator.core.spending.thresholds import plan_warning
 from rotator.core.target import KeySettings
 from tests.unit.core.builders import (
     HELD,

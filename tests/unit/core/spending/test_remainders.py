@@ -7,9 +7,9 @@ from math import inf
 
 import pytest
 
-from rotator.core.life.rotation import new_key
-from rotator.core.money.limits import is_over_limit, plan_limits, remainder, remainder_of
-from rotator.core.money.near_limit import limit_is_spent, plan_warning, use_of
+from rotator.core.planner.rotation import new_key
+from rotator.core.spending.limits import is_over_limit, plan_limits, remainder, remainder_of
+from rotator.core.spending.thresholds import limit_is_spent, plan_warning, use_of
 from rotator.core.target import KeySettings, OverLimit
 from tests.unit.core.builders import A, B, issued, ledger
 from tests.unit.core.spending.test_limits import changes, key, seen

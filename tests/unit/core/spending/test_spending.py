@@ -7,10 +7,10 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import Spent
-from rotator.core.memory.ledger import Spending
-from rotator.core.money.spending import Books, last, looked_at
+from rotator.core.keys.model import Spent
+from rotator.core.ledger.model import Spending
 from rotator.core.reasons import Reason
+from rotator.core.spending.usage import Books, last, looked_at
 from tests.unit.core.builders import NOW, A, B, issued, ledger, retiring, served
 
 

@@ -8,16 +8,16 @@ from functools import partial
 
 import pytest
 
-from rotator.core.account.attachments import LISTED, Attachable, Attachment
-from rotator.core.account.keys import NewKey
-from rotator.core.life.plan import plan
-from rotator.core.memory.codec import encode_ledger
+from rotator.core.keys.attachments import LISTED, Attachable, Attachment
+from rotator.core.keys.model import NewKey
+from rotator.core.ledger.codec import encode_ledger
+from rotator.core.model.request import Demand, Rollback
+from rotator.core.planner.plan import plan
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand, Rollback
 from rotator.core.target import KeySettings
-from rotator.engine.observing.attached import missing_rights
-from rotator.engine.observing.observe import observe
-from rotator.patience import EMERGENCY
+from rotator.engine.observation.attachments import missing_rights
+from rotator.engine.observation.observe import observe
+from rotator.wait_budget import EMERGENCY
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, Lab, target
 from tests.unit.engine.invariants import FIELD

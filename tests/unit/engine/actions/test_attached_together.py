@@ -12,11 +12,11 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
-from rotator.core.account.keys import NewKey
-from rotator.core.seen.demand import Demand
-from rotator.core.seen.snapshot import Identity, Settings
+from rotator.core.keys.model import NewKey
+from rotator.core.model.request import Demand
+from rotator.core.model.snapshot import Identity, Settings
 from rotator.engine.context import Context, Fleet
-from rotator.engine.gate import Gate
+from rotator.engine.rate_limiter import Gate
 from rotator.engine.resync import resync
 from rotator.secret import Secret
 from sandbox.openrouter import LISTS, OpenRouterAccount

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
 from rotator.core.target import KeySettings, Policy
 from tests.unit.engine.harness import PATH, Lab, target
 from tests.unit.engine.invariants import FIELD

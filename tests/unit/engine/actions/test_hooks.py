@@ -8,15 +8,15 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.cli.show.overview import Row
-from rotator.cli.show.status import what_of
-from rotator.core.life.plan import plan
-from rotator.core.life.view import view
+from rotator.cli.commands.status import what_of
+from rotator.cli.common.status_query import Row
+from rotator.core.model.request import Demand
+from rotator.core.planner.plan import plan
+from rotator.core.planner.status import view
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
 from rotator.core.target import HookEvent, KeySettings
-from rotator.engine.commands import Verdict
-from rotator.engine.observing.observe import observe
+from rotator.engine.observation.observe import observe
+from rotator.engine.operations import Verdict
 from rotator.errors import Transient
 from tests.unit.engine.harness import POLICY, Lab, command
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.keys import KeyLimit, NewKey
+from rotator.core.keys.model import KeyLimit, NewKey
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
 from rotator.core.target import KeySettings
 from tests.unit.engine.harness import PATH, Lab, command, target
 from tests.unit.engine.invariants import FIELD, around_key, key_in

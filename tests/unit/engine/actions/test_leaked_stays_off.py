@@ -11,10 +11,10 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
 from rotator.core.target import Access, AfterDeadline, SecretRef
-from rotator.engine.commands import Verdict
+from rotator.engine.operations import Verdict
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
 from tests.unit.engine.harness import PATH, POLICY, Lab, command, target

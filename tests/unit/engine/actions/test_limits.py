@@ -7,13 +7,13 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.core.account.keys import window_start
+from rotator.core.keys.model import window_start
+from rotator.core.model.actions import NeedListing
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import NeedListing
-from rotator.core.seen.demand import Demand
 from rotator.core.target import KeySettings, LimitReset, OverLimit, Policy
-from rotator.engine.observing import watch
-from rotator.engine.observing.observe import observe, satisfy
+from rotator.engine.observation import key_watch
+from rotator.engine.observation.observe import observe, satisfy
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind
 from tests.support.tiers import FULL
@@ -68,7 +68,7 @@ def test_without_the_rule_each_rotation_hands_out_a_limit_of_its_own(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """So the test above would notice."""
-    monkeypatch.setattr(watch, "_is_news", lambda *_: False)
+    monkeypatch.setattr(key_watch, "_is_news", lambda *_: False)
     year = Year(TARGETS, WANTS)
     year.live(year.now + timedelta(days=6), rotate=0.03)
     assert overspent(year) > 5 * PER_HOUR

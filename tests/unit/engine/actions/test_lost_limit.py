@@ -8,11 +8,11 @@ from math import inf
 
 import pytest
 
-from rotator.core.account.keys import KeyLimit, NewKey
-from rotator.core.life.lost_limit import REMEMBERED_FOR
-from rotator.core.memory.codec import encode_ledger
+from rotator.core.keys.model import KeyLimit, NewKey
+from rotator.core.ledger.codec import encode_ledger
+from rotator.core.model.request import Demand
+from rotator.core.planner.lost_limit import REMEMBERED_FOR
 from rotator.core.reasons import State
-from rotator.core.seen.demand import Demand
 from rotator.core.target import Access, KeySettings
 from rotator.daemon.notifications import looks_at
 from rotator.events import TargetAttention

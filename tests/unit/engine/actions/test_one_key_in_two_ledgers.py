@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.core.seen.demand import Demand
+from rotator.core.model.request import Demand
 from rotator.core.target import Access
-from rotator.engine.commands import Verdict
+from rotator.engine.operations import Verdict
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.actions.test_leaked_stays_off import HOUR, let, sharing

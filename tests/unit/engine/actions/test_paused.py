@@ -7,11 +7,11 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
 from rotator.core.target import Access, OnDisabled
-from rotator.engine.commands import Verdict
-from rotator.engine.gate import Gate
+from rotator.engine.operations import Verdict
+from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers

@@ -7,14 +7,14 @@ from itertools import count
 
 import pytest
 
-from rotator.core.account.attachments import Attachable, Attachment
-from rotator.core.account.keys import NewKey, Tag
-from rotator.core.memory.codec import decode_ledger, encode_ledger
+from rotator.core.keys.attachments import Attachable, Attachment
+from rotator.core.keys.model import NewKey, Tag
+from rotator.core.ledger.codec import decode_ledger, encode_ledger
+from rotator.core.model.request import Demand, Rollback
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand, Rollback
-from rotator.engine.observing.attached import missing_rights
+from rotator.engine.observation.attachments import missing_rights
 from rotator.errors import Refused
-from rotator.patience import EMERGENCY
+from rotator.wait_budget import EMERGENCY
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.actions.test_attached import (
     ALL,

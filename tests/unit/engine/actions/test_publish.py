@@ -9,10 +9,10 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import NewKey
-from rotator.core.memory.ledger import KeyTerms, ServedKey
+from rotator.core.keys.model import NewKey
+from rotator.core.ledger.model import KeyTerms, ServedKey
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
 from rotator.core.target import KeySettings
 from rotator.errors import CheckAndSetConflict
 from rotator.events import KeyVerify, Result

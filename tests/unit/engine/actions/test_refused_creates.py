@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
 from rotator.core.target import Target
 from rotator.engine.reconcile import reconcile
 from rotator.errors import Refused

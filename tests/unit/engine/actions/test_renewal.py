@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.account.installation import DOCUMENT, Installation
-from rotator.engine.observing.installation import read_installation
-from rotator.engine.records.documents import write_documents_again
+from rotator.core.keys.installation import DOCUMENT, Installation
+from rotator.engine.observation.installation import read_installation
+from rotator.engine.storage.documents import write_documents_again
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, Lab, target
 

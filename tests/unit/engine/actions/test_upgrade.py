@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from rotator.core.target import KeySettings, OverLimit
-from rotator.engine.books import spent_so_far
+from rotator.engine.usage import spent_so_far
 from tests.compatibility.stored_state import documents
 from tests.unit.engine.harness import PATH, POLICY, target
 from tests.unit.engine.invariants import FIELD

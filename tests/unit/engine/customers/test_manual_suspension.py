@@ -9,9 +9,9 @@ import pytest
 
 from rotator.core.reasons import Reason
 from rotator.core.target import Access
-from rotator.engine.commands import Verdict
 from rotator.engine.context import Context
-from rotator.engine.customers.members import Groups
+from rotator.engine.customers.registry import Groups
+from rotator.engine.operations import Verdict
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.support.tiers import sample

@@ -9,11 +9,11 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.customers.group import Group
-from rotator.core.customers.member import Raise
+from rotator.core.customers.settings import Raise
 from rotator.core.target import Access, AtMost, KeySettings, Policy, Target
 from rotator.engine.context import Context
-from rotator.engine.customers.members import Groups, WrongSettings
-from rotator.engine.customers.rosters import document_name
+from rotator.engine.customers.registry import Groups, WrongSettings
+from rotator.engine.customers.store import document_name
 from rotator.errors import ServiceError
 from tests.support.fakes.faults import Faults, Kind, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault

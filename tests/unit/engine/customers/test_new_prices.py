@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.account.keys import NewKey, Spent
-from rotator.core.account.marker import Marker
 from rotator.core.customers.group import MemberPlan
+from rotator.core.keys.marker import Marker
+from rotator.core.keys.model import NewKey, Spent
 from rotator.core.target import LimitReset
 from rotator.engine.context import Context
-from rotator.engine.customers.members import Groups
+from rotator.engine.customers.registry import Groups
 from tests.support.fakes.issuer import FakeIssuer
 from tests.unit.core.builders import DAY
 from tests.unit.engine.customers.test_members import group, opened

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from rotator.core.customers.roster import encode_roster
-from rotator.core.memory.sizes import size_of
+from rotator.core.ledger.size_limits import size_of
 from rotator.core.target import Access, AtMost
 from rotator.engine.context import Context
-from rotator.engine.customers.members import Groups
-from rotator.engine.customers.rosters import document_name
+from rotator.engine.customers.registry import Groups
+from rotator.engine.customers.store import document_name
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, next_write
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine.customers.test_members import by_name, group

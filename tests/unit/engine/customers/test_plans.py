@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.account.keys import Spent
 from rotator.core.customers.group import Group, MemberPlan
-from rotator.core.customers.member import Raise
-from rotator.core.memory.ledger import Spending
-from rotator.core.money.spending import Books
+from rotator.core.customers.settings import Raise
+from rotator.core.keys.model import Spent
+from rotator.core.ledger.model import Spending
+from rotator.core.spending.usage import Books
 from rotator.core.target import Access
 from rotator.engine.context import Context
-from rotator.engine.customers.members import Groups, WrongSettings
-from rotator.engine.records.reports import SO_FAR, document_name
+from rotator.engine.customers.registry import Groups, WrongSettings
+from rotator.engine.storage.usage_reports import SO_FAR, document_name
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY
 from tests.unit.engine.customers.test_members import by_name, group, opened

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.keys import window_start
-from rotator.core.customers.dated import changing
 from rotator.core.customers.group import MemberPlan
+from rotator.core.customers.scheduled_settings import changing
+from rotator.core.keys.model import window_start
 from rotator.core.target import AtMost, Target
 from tests.support.tiers import FULL
 from tests.unit.engine.actions.test_limits import UNSURE

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.keys import window_start
 from rotator.core.customers.group import Group, MemberPlan
-from rotator.core.customers.member import Raise
+from rotator.core.customers.settings import Raise
+from rotator.core.keys.model import window_start
 from rotator.core.target import KeySettings, LimitReset, Policy, Target
 from rotator.engine.context import Context
-from rotator.engine.customers.members import Groups, WrongSettings
+from rotator.engine.customers.registry import Groups, WrongSettings
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.sandbox import SandboxIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets

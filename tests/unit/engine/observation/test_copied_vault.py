@@ -6,7 +6,7 @@ import copy
 import itertools
 from datetime import timedelta
 
-from rotator.core.account.keys import IssuedKey
+from rotator.core.keys.model import IssuedKey
 from rotator.core.reasons import Reason
 from rotator.events import TargetAttention
 from tests.support.fakes.faults import Kind, nth

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.account.keys import NewKey
-from rotator.core.memory.codec import encode_ledger
-from rotator.core.memory.ledger import Ledger, RetiringKey
+from rotator.core.keys.model import NewKey
+from rotator.core.ledger.codec import encode_ledger
+from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 from rotator.engine.context import ledger_name

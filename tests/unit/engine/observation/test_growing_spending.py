@@ -6,9 +6,9 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
 from rotator.core.target import Drain, Evidence, KeySettings, Policy
 from tests.unit.engine.harness import PATH, Lab, target
 from tests.unit.engine.invariants import FIELD

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.account.installation import Installation, Wanted
+from rotator.core.keys.installation import Installation, Wanted
 from rotator.engine.context import Context
-from rotator.engine.observing.installation import open_installation, read_installation
+from rotator.engine.observation.installation import open_installation, read_installation
 from rotator.errors import Refused, Transient
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.harness import Lab

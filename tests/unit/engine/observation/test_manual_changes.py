@@ -8,9 +8,9 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
+from rotator.core.model.request import Demand, Rollback
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand, Rollback
 from rotator.core.target import KeySettings, OnDisabled, SecretRef
 from rotator.events import KeyEnable, TargetAttention
 from tests.support.fakes.faults import Kind, ProcessDeath, nth

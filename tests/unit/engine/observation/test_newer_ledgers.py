@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from rotator.core.memory.codec import encode_ledger
+from rotator.core.ledger.codec import encode_ledger
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
-from rotator.engine.commands import Outcome, Verdict
+from rotator.engine.operations import Outcome, Verdict
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.core.builders import claim as a_claim
 from tests.unit.core.builders import ledger

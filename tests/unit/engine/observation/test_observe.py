@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from rotator.core.account.keys import IssuedKey, NewKey
+from rotator.core.keys.model import IssuedKey, NewKey
+from rotator.core.model.actions import NeedListing, NeedLook, NeedProbe, NeedValue, NeedVersions
+from rotator.core.model.request import Demand
+from rotator.core.model.snapshot import Draft, LedgerSeen, SecretSeen, Snapshot, ValueSeen
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import NeedListing, NeedLook, NeedProbe, NeedValue, NeedVersions
-from rotator.core.seen.demand import Demand
-from rotator.core.seen.snapshot import Draft, LedgerSeen, SecretSeen, Snapshot, ValueSeen
 from rotator.core.target import KeySettings, SecretRef
-from rotator.engine.changing.attempt import Attempt
+from rotator.engine.actions.attempt import Attempt
 from rotator.engine.context import Fleet
-from rotator.engine.observing.account import list_account
-from rotator.engine.observing.observe import ledger_seen, observe, satisfy, secret_seen
+from rotator.engine.observation.key_listing import list_account
+from rotator.engine.observation.observe import ledger_seen, observe, satisfy, secret_seen
 from rotator.errors import Refused, ServiceError
 from rotator.ports import LedgerRecord, SecretVersion
 from rotator.secret import Secret

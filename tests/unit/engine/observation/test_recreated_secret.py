@@ -7,9 +7,9 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.memory.codec import encode_ledger
+from rotator.core.ledger.codec import encode_ledger
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason, State
-from rotator.core.seen.demand import Demand
 from rotator.core.target import Access, AfterDeadline
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, Lab, command, target

@@ -7,13 +7,13 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.life.recovery import VERSIONS_READ
-from rotator.core.memory.codec import encode_ledger
+from rotator.core.ledger.codec import encode_ledger
+from rotator.core.model.request import Demand
+from rotator.core.planner.recovery import VERSIONS_READ
 from rotator.core.reasons import Reason, State
-from rotator.core.seen.demand import Demand
 from rotator.core.target import AfterDeadline, SecretRef
-from rotator.engine.observing.observe import observe
-from rotator.engine.observing.settled import settled_plan
+from rotator.engine.observation.observe import observe
+from rotator.engine.observation.resolve_plan import settled_plan
 from rotator.engine.reconcile import Report
 from rotator.events import TargetAttention
 from tests.unit.engine.harness import PATH, POLICY, Lab, command, target

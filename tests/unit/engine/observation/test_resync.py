@@ -9,16 +9,16 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import NewKey
-from rotator.core.account.marker import Marker
-from rotator.core.memory.codec import encode_ledger
-from rotator.core.memory.ledger import Failure
+from rotator.core.keys.marker import Marker
+from rotator.core.keys.model import NewKey
+from rotator.core.ledger.codec import encode_ledger
+from rotator.core.ledger.model import Failure
+from rotator.core.model.actions import Enable, Plan
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.changes import Enable, Plan
-from rotator.core.seen.demand import Demand
 from rotator.core.target import KeySettings, Target
 from rotator.engine import reconcile
-from rotator.engine.observing import settled
+from rotator.engine.observation import resolve_plan
 from rotator.engine.reconcile import Report
 from rotator.engine.resync import ResyncReport, resync
 from rotator.events import Resync
@@ -104,7 +104,7 @@ def test_a_plan_that_would_break_a_promise_is_a_defect_and_none_of_it_is_carried
     served = lab.served_hash()
     assert served is not None
     wrong = Plan(Reason.GONE, Enable("1" * 64))
-    monkeypatch.setattr("rotator.core.life.plan._plan", lambda *_: wrong)
+    monkeypatch.setattr("rotator.core.planner.plan._plan", lambda *_: wrong)
     with caplog.at_level(logging.ERROR):
         report = lab.run()
     assert report.failure is not None
@@ -119,7 +119,7 @@ def test_a_plan_that_never_has_seen_enough_is_given_up_for_now(
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=13))
-    monkeypatch.setattr(settled, "_LOOKS", 1)
+    monkeypatch.setattr(resolve_plan, "_LOOKS", 1)
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.core.account.keys import NewKey
-from rotator.engine.observing.secrets import SecretWatch
+from rotator.core.keys.model import NewKey
+from rotator.engine.observation.secret_watch import SecretWatch
 from rotator.errors import Transient
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.harness import PATH, Lab

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.account.keys import NewKey
-from rotator.core.memory.ledger import ClaimKind
-from rotator.core.seen.demand import Demand
+from rotator.core.keys.model import NewKey
+from rotator.core.ledger.model import ClaimKind
+from rotator.core.model.request import Demand
 from rotator.core.target import Access, AfterDeadline, Target
-from rotator.engine.commands import Verdict
+from rotator.engine.operations import Verdict
 from rotator.engine.reconcile import Report
 from rotator.errors import Refused
 from rotator.ports import SecretVersion

@@ -10,7 +10,7 @@ from hashlib import sha256
 import pytest
 
 from rotator.core.reasons import Reason
-from rotator.engine.observing.others import look_at_others
+from rotator.engine.observation.peer_ledgers import look_at_others
 from rotator.engine.reconcile import Report, reconcile
 from rotator.errors import Refused, ServiceError, Transient
 from rotator.ports import SecretMetadata, SecretVersion

@@ -7,14 +7,14 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import NewKey
-from rotator.core.account.marker import Marker
-from rotator.core.memory import edits
+from rotator.core.keys.marker import Marker
+from rotator.core.keys.model import NewKey
+from rotator.core.ledger import edits
+from rotator.core.model.request import Demand
+from rotator.core.model.snapshot import Look, Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
-from rotator.core.seen.snapshot import Look, Snapshot
-from rotator.engine.commands import Verdict
-from rotator.engine.observing.watch import observe_with, watch
+from rotator.engine.observation.key_watch import observe_with, watch
+from rotator.engine.operations import Verdict
 from rotator.engine.reconcile import Report, reconcile
 from rotator.engine.resync import resync
 from tests.support.fakes.faults import Kind, ProcessDeath, nth

@@ -8,11 +8,11 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
 from rotator.core.target import SecretRef
-from rotator.engine.commands import Command, Outcome, UnknownKey, Verdict, whole_hash, why_of
+from rotator.engine.operations import Command, Outcome, UnknownKey, Verdict, whole_hash, why_of
 from rotator.engine.reconcile import Report
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, command, target

@@ -15,16 +15,16 @@ from typing import Any
 import pytest
 
 from rotator.adapters.audit import EmergencyAuditTrail
-from rotator.core.account.keys import IssuedKey
-from rotator.core.seen.demand import Demand
+from rotator.core.keys.model import IssuedKey
+from rotator.core.model.request import Demand
 from rotator.core.target import Blackout, Target
-from rotator.engine.commands import Command, Outcome, Verdict
-from rotator.engine.commands.rotation import hurried
 from rotator.engine.context import Fleet
-from rotator.engine.observing.inventory import find_owner
+from rotator.engine.observation.key_owners import find_owner
+from rotator.engine.operations import Command, Outcome, Verdict
+from rotator.engine.operations.rotate import hurried
 from rotator.errors import Transient
-from rotator.patience import EMERGENCY, Patience
 from rotator.ports import SecretMetadata
+from rotator.wait_budget import EMERGENCY, Patience
 from tests.integration.adapters.audit.samples import notice
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets

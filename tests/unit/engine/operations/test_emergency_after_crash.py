@@ -8,11 +8,11 @@ from functools import cache
 
 import pytest
 
-from rotator.core.account.keys import NewKey
-from rotator.core.account.owner import Owner, Role
-from rotator.core.seen.demand import Demand
-from rotator.engine.commands import Verdict
-from rotator.engine.observing.inventory import find_owners
+from rotator.core.keys.model import NewKey
+from rotator.core.keys.owner import Owner, Role
+from rotator.core.model.request import Demand
+from rotator.engine.observation.key_owners import find_owners
+from rotator.engine.operations import Verdict
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, command, target

@@ -7,10 +7,10 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.account.keys import IssuedKey, NewKey
-from rotator.core.memory.ledger import Ledger, RetiringKey, ServedKey
+from rotator.core.keys.model import IssuedKey, NewKey
+from rotator.core.ledger.model import Ledger, RetiringKey, ServedKey
+from rotator.core.model.request import Demand, Rollback
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand, Rollback
 from rotator.core.target import KeySettings
 from rotator.engine.reconcile import Report
 from rotator.errors import CheckAndSetConflict, OutcomeUnknown

@@ -12,8 +12,8 @@ from functools import cache
 
 import pytest
 
-from rotator.core.account.keys import Tag
-from rotator.core.account.marker import parse_marker
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import Tag
 from tests.unit.engine.actions.test_attached import ALL as LISTED
 from tests.unit.engine.actions.test_attached import HOUR, NOW, attached
 from tests.unit.engine.actions.test_policies import BUDGET, MIRROR, MODELS, TAGS, with_everything

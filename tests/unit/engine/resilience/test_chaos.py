@@ -14,7 +14,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.seen.demand import Demand, Rollback
+from rotator.core.model.request import Demand, Rollback
 from rotator.errors import RotatorError
 from tests.support.fakes.faults import Kind
 from tests.support.tiers import FULL

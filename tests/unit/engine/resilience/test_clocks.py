@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.memory.codec import encode_ledger
+from rotator.core.ledger.codec import encode_ledger
 from rotator.core.target import Policy
 from tests.unit.engine.harness import POLICY, Lab, target
 

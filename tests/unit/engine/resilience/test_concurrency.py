@@ -10,13 +10,13 @@ from functools import partial
 import pytest
 from greenlet import getcurrent, greenlet
 
-from rotator.core.account.installation import Installation, Wanted
-from rotator.core.memory.ledger import Claim, ClaimKind
+from rotator.core.keys.installation import Installation, Wanted
+from rotator.core.ledger.model import Claim, ClaimKind
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
-from rotator.engine.commands import Outcome, Verdict
 from rotator.engine.context import Fleet
-from rotator.engine.observing.installation import open_installation
+from rotator.engine.observation.installation import open_installation
+from rotator.engine.operations import Outcome, Verdict
 from rotator.engine.reconcile import reconcile
 from rotator.errors import ServiceError, Transient
 from rotator.ports import SecretMetadata

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.account.keys import NewKey
+from rotator.core.keys.model import NewKey
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
 from rotator.core.target import KeySettings
 from rotator.ports import MintedKey
 from tests.support.fakes.faults import Kind, nth

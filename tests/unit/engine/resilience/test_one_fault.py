@@ -11,12 +11,12 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.memory.ledger import ClaimKind
+from rotator.core.ledger.model import ClaimKind
 from rotator.core.reasons import Reason
-from rotator.engine.changing.attempt import Attempt
-from rotator.engine.changing.remove import _freshness
-from rotator.engine.gate import Rank
-from rotator.engine.observing.observe import observe
+from rotator.engine.actions.attempt import Attempt
+from rotator.engine.actions.retire import _freshness
+from rotator.engine.observation.observe import observe
+from rotator.engine.rate_limiter import Rank
 from rotator.errors import Transient
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, Lab, target

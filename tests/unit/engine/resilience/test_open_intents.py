@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.seen.demand import Demand
+from rotator.core.model.request import Demand
 from rotator.engine.resync import settle_interrupted
 from rotator.errors import Transient
 from rotator.events import KeyDisable, Phase, Result, StepSettled

@@ -8,8 +8,8 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.core.seen.demand import Demand
 from rotator.engine.reconcile import reconcile
 from rotator.errors import CheckAndSetConflict
 from rotator.ports import Written

@@ -1,1 +1,0 @@
-"""Commands that change targets and keys."""

@@ -1,1 +1,0 @@
-"""`rotator init`, and what people set up once."""

@@ -1,1 +1,0 @@
-"""`rotator check`, and `rotator audit verify`."""

@@ -1,0 +1,1 @@
+"""``rotator check``: verify the configuration, the connections and the served keys."""

@@ -1,0 +1,70 @@
+"""``check``: is everything set up? If not, what to do about it. Changes nothing."""
+
+from __future__ import annotations
+
+import click
+
+from rotator.cli import exit_codes
+from rotator.cli.app import Session
+from rotator.cli.commands.check.connectivity import service_checks
+from rotator.cli.commands.check.result import Result
+from rotator.cli.common.options import json_option
+from rotator.cli.common.session import complete_target, pass_session, refuse_unknown, services_for
+from rotator.cli.output import counted, document, say, warn
+
+
+@click.command()
+@click.argument("names", nargs=-1, metavar="[NAME...]", shell_complete=complete_target)
+@click.option("--offline", is_flag=True, help="Check only the configuration file, send nothing.")
+@click.option("--strict", is_flag=True, help="Exit with 1 if there is any warning.")
+@json_option
+@pass_session
+def check(
+    session: Session, *, names: tuple[str, ...], offline: bool, strict: bool, as_json: bool
+) -> int:
+    """Check the configuration, Vault, OpenRouter, rotator's rights there, and what applications get.
+
+    Changes nothing. With names, the keys of these targets are asked about themselves, too: that shows
+    spent budgets of OpenRouter's workspaces and guardrails. If a check fails, the line below it says
+    what to do.
+
+    Exit code: 0 all is well; 1 a check failed or, with --strict, warned; 2 the configuration has a mistake; 3 somebody has to
+    act: an application is refused, or the management key.
+
+    \b
+    Examples:
+      rotator check
+      rotator check billing-api
+      rotator check --offline --strict   in CI, before you deploy a change
+    """
+    config = session.config()
+    refuse_unknown(config, names)
+    count = len(config.targets)
+    groups = f" and {counted(len(config.groups), 'group')}" if config.groups else ""
+    results = [
+        Result("configuration", True, f"{config.source}: {counted(count, 'target')}{groups}")
+    ]
+    results += [Result("configuration", True, each, warning=True) for each in config.warnings]
+    if not offline:
+        with services_for(config, "check") as services:
+            results += service_checks(services, names)
+    if as_json:
+        document({"checks": [each.to_json() for each in results]})
+    else:
+        for each in results:
+            _tell(each)
+    failed = [each for each in results if not each.ok]
+    warnings = sum(result.warning for result in results)
+    if strict and warnings and not failed:
+        warn(f"check failed because of --strict: {counted(warnings, 'warning')}")
+        return exit_codes.FAILURE
+    if not failed:
+        return exit_codes.DONE
+    return exit_codes.ATTENTION if all(each.attention for each in failed) else exit_codes.FAILURE
+
+
+def _tell(result: Result) -> None:
+    mark = "FAIL" if not result.ok else "warn" if result.warning else "ok"
+    say(f"{mark:4}  {result.name}: {result.detail}", indent=6)
+    if result.hint:
+        say(f"      -> {result.hint}", indent=9)

@@ -1,0 +1,31 @@
+"""What one check found."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from rotator.cli.common.json_output import fields_of
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """One check.
+
+    Attributes:
+        name: what was checked.
+        detail: one line on what was found.
+        hint: what to do next, or "".
+        warning: it passed, but may be a mistake.
+        attention: somebody has to act, but rotator is set up as it should be.
+    """
+
+    name: str
+    ok: bool
+    detail: str
+    hint: str = ""
+    warning: bool = False
+    attention: bool = False
+
+    def to_json(self) -> dict[str, Any]:
+        return {**fields_of(self, "name", "ok", "warning", "detail"), "hint": self.hint or None}

@@ -1,0 +1,1 @@
+"""``rotator init``: generate a first configuration."""

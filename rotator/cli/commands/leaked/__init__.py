@@ -1,0 +1,1 @@
+"""``rotator leaked``: identify leaked keys, replace them and disable them."""

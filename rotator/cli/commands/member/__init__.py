@@ -1,0 +1,1 @@
+"""``rotator member``: manage the customers of a group."""

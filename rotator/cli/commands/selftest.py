@@ -1,0 +1,250 @@
+"""``selftest``: check rotator's assumptions about OpenRouter against the user's account."""
+
+from __future__ import annotations
+
+import os
+import re
+import uuid
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+from rotator import __version__
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.openrouter import OpenRouterSettings
+from rotator.adapters.openrouter.keys import is_hash
+from rotator.adapters.openrouter.probe import OpenRouterProbe
+from rotator.cli import exit_codes
+from rotator.cli.app import Session
+from rotator.cli.common.json_output import fields_of
+from rotator.cli.common.options import json_option
+from rotator.cli.common.session import Interrupt, agrees, pass_session
+from rotator.cli.common.standalone import (
+    USUAL_URL,
+    base_url_option,
+    has_configuration,
+    key_file_option,
+    read_management_key,
+)
+from rotator.cli.output import counted, document, say, warn
+from rotator.core.formatting import moment
+from rotator.core.selftest import Check, LeftoverKey, Options, Report, Result, Verdict
+from rotator.engine.selftest.calls import MAX_WRITES, MAX_WRITES_PER_MINUTE, Calls
+from rotator.engine.selftest.run import run_selftest
+from rotator.engine.selftest.throwaway import MAX_LIMIT, name_prefix
+from rotator.secret import Secret
+from rotator.wiring import draw
+from rotator.wiring.selftest import configured_access
+
+_MODEL = re.compile(r"[\w.~-]{1,100}/[\w.:-]{1,100}", re.ASCII)
+_ID_WIDTH = max(map(len, Check))
+_INDENT = 9
+
+
+def _free_model(value: str) -> str:
+    if not _MODEL.fullmatch(value) or not value.endswith(":free"):
+        raise click.BadParameter("must be a model that costs nothing, such as VENDOR/MODEL:free")
+    return value
+
+
+def _paid_model(value: str) -> str:
+    if not _MODEL.fullmatch(value) or value.endswith((":free", "/free")):
+        raise click.BadParameter("must be a model that is not free, in the form VENDOR/MODEL")
+    return value
+
+
+def _key_hash(value: str) -> str:
+    if not is_hash(value.lower()):
+        raise click.BadParameter("must be the hash of a key (64 hex digits), never the key itself")
+    return value.lower()
+
+
+@click.command()
+@click.option("--yes", is_flag=True, help="Do not ask before the test keys are created.")
+@click.option(
+    "--workspace",
+    type=click.UUID,
+    metavar="ID",
+    help="Create the test keys in this workspace.  [default: the default workspace]",
+)
+@click.option(
+    "--free-model",
+    type=_free_model,
+    metavar="MODEL",
+    help="Also check last_used_at, by calling this :free model.",
+)
+@click.option(
+    "--paid-model",
+    type=_paid_model,
+    metavar="MODEL",
+    help="Also check that a limit of 0 blocks this model. If it does not, you pay for one token.",
+)
+@click.option(
+    "--other-workspace-key",
+    type=_key_hash,
+    metavar="HASH",
+    help="Also check that this key of another workspace does not look deleted. It is only read.",
+)
+@key_file_option
+@base_url_option(help="Where OpenRouter is, without a configuration.")
+@json_option
+@pass_session
+def selftest(
+    session: Session,
+    *,
+    yes: bool,
+    workspace: uuid.UUID | None,
+    free_model: str | None,
+    paid_model: str | None,
+    other_workspace_key: str | None,
+    key_file: Path | None,
+    base_url: str,
+    as_json: bool,
+) -> int:
+    """Test that OpenRouter behaves as rotator assumes, in your own account.
+
+    The test takes about a minute. It creates a few keys with a limit of at most $0.01 that expire
+    in an hour, and deletes them even after a failure or Ctrl-C. It spends nothing and changes
+    nothing else, so it can run beside a daemon. Without a configuration, a management key in
+    OPENROUTER_MANAGEMENT_KEY or --key-file is enough.
+
+    --json prints a report without secrets, which you can attach to a bug report.
+
+    Exit code: 0 no check failed; 1 a check failed, or an error or interrupt prevented one; 3 a test
+    key could not be deleted, or the management key is invalid.
+
+    \b
+    Examples:
+      rotator selftest
+      rotator selftest --yes --json > selftest.json
+    """
+    options, run_id = Options(free_model, paid_model, other_workspace_key), draw()
+    settings, management_key, pace = _access(session, key_file, base_url)
+    clock, workspace_id = SystemClock(), str(workspace) if workspace else None
+    with closing(OpenRouterProbe(settings, management_key, workspace_id, clock)) as probe:
+        _announce(settings.base_url, workspace_id, run_id, options)
+        if not yes and not os.isatty(0):
+            raise click.UsageError("cannot ask for confirmation without a terminal: add --yes")
+        if not agrees("Run the self-test?", yes=yes):
+            raise click.Abort
+        with Interrupt().listening() as interrupt:
+            calls = Calls(clock, interrupt, pace)
+            report = run_selftest(probe, calls, run_id, options, _Console(quiet=as_json))
+    if as_json:
+        document(_document(report, custom_base_url=settings.base_url.rstrip("/") != USUAL_URL))
+    else:
+        _print_summary(report)
+    if report.count(Verdict.FAIL) or not report.complete:
+        return exit_codes.FAILURE
+    return exit_codes.ATTENTION if report.leftover_keys else exit_codes.DONE
+
+
+def _access(
+    session: Session, key_file: Path | None, base_url: str
+) -> tuple[OpenRouterSettings, Secret, int]:
+    """Return where OpenRouter is, the management key, and the writes allowed in a minute."""
+    if key_file is not None or not has_configuration(session):
+        key = read_management_key(session, key_file)
+        return OpenRouterSettings(base_url=base_url), key, MAX_WRITES_PER_MINUTE
+    # Ignoring the option would create keys in another place than the user has named.
+    if click.get_current_context().get_parameter_source("base_url") is not ParameterSource.DEFAULT:
+        raise click.UsageError(
+            f"--base-url cannot be combined with the configuration {session.path}: "
+            "remove the option, or add --key-file to run without the configuration"
+        )
+    config = session.config()
+    return *configured_access(config), config.openrouter.writes_per_minute
+
+
+def _announce(base_url: str, workspace: str | None, run_id: str, options: Options) -> None:
+    where = f"workspace {workspace}" if workspace else "the default workspace"
+    warn(
+        f"the self-test will create a few keys named {name_prefix(run_id)}-* in {where} at "
+        f"{base_url}. Each has a limit of at most ${MAX_LIMIT} and expires in an hour, and some "
+        "get the same creator as one of your keys."
+    )
+    warn(
+        f"it changes and deletes only these keys, in at most {MAX_WRITES} writes, "
+        "and takes about a minute."
+    )
+    if options.free_model:
+        warn(f"it will call {options.free_model} up to 10 times, which adds up to 10 minutes.")
+    if options.paid_model:
+        warn(
+            f"it will call {options.paid_model} once with a key whose limit is 0. "
+            "If OpenRouter does not block the call, you pay for a one-token completion."
+        )
+    else:
+        warn("it spends nothing.")
+
+
+@dataclass(frozen=True, slots=True)
+class _Console:
+    quiet: bool
+
+    def result(self, result: Result) -> None:
+        if self.quiet:
+            return
+        failed = result.verdict is Verdict.FAIL
+        verdict = result.verdict.upper() if failed else result.verdict
+        say(f"{verdict:<8} {result.check:<{_ID_WIDTH}}  {result.detail}", indent=_INDENT)
+        if failed:
+            say(" " * _INDENT + result.check.impact, indent=_INDENT)
+
+    def leftover_key(self, key: LeftoverKey) -> None:
+        state = f"(hash {key.hash}) was not deleted" if key.hash else "may exist"
+        warn(
+            f"test key {key.name} {state}: {key.reason}. Delete it in OpenRouter's console; "
+            f"it was created to expire at {moment(key.expires_at)}"
+        )
+
+
+def _print_summary(report: Report) -> None:
+    passed, failed, skipped = map(report.count, Verdict)
+    keys = (
+        f"{counted(len(report.leftover_keys), 'test key')} may remain"
+        if report.leftover_keys
+        else f"{counted(report.keys_created, 'test key')} created and deleted"
+    )
+    say()
+    say(f"{passed} passed, {failed} failed, {skipped} skipped; {keys}.")
+    if not report.complete:
+        cause = "was interrupted" if report.interrupted else "met errors"
+        say(f"The test {cause} and is incomplete: run it again.")
+    if failed:
+        say("Please report the failure, with the output of `rotator selftest --json`.")
+    skipped_checks = {
+        result.check for result in report.results if result.verdict is Verdict.SKIPPED
+    }
+    if Check.LAST_USED_AT in skipped_checks:
+        say("The most important assumption, last_used_at, was not checked: see --free-model.")
+    say("Three assumptions need a manual check: docs/selftest.md#manual-checks")
+
+
+def _document(report: Report, *, custom_base_url: bool) -> dict[str, Any]:
+    return {
+        **fields_of(report, "ok", "complete", "interrupted"),
+        "version": __version__,
+        "custom_base_url": custom_base_url,
+        **fields_of(report, "started_at"),
+        "seconds": round(report.seconds, 1),
+        "checks": [
+            {
+                "id": str(result.check),
+                **fields_of(result, "verdict", "detail", "error"),
+                "impact": result.check.impact if result.verdict is Verdict.FAIL else None,
+            }
+            for result in report.results
+        ],
+        **fields_of(report, "writes", "keys_created"),
+        "leftover_keys": [
+            fields_of(key, "name", "hash", "expires_at", "reason") for key in report.leftover_keys
+        ],
+        "rate_limit_headers": [
+            f"{name}: {value}" for name, value in report.rate_limit_headers.items()
+        ],
+    }

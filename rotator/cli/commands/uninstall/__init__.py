@@ -1,0 +1,1 @@
+"""``rotator uninstall``: remove the state that rotator keeps for itself."""

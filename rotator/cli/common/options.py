@@ -1,0 +1,67 @@
+"""What several commands take, read from text. A reader is an option's `type`."""
+
+from __future__ import annotations
+
+from datetime import date, datetime, time, timedelta, tzinfo
+
+import click
+
+from rotator.adapters.clock import SystemClock
+from rotator.core.scheduling.durations import parse_duration
+from rotator.core.scheduling.timestamps import is_believable
+from rotator.redaction import redact
+
+_LONGEST_WHY = 500
+
+
+def duration(value: str) -> timedelta:
+    try:
+        return parse_duration(value)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+def reason(value: str) -> str:
+    """Return why somebody does something. People will read it in several places."""
+    words = value.strip()
+    if not words or len(words) > _LONGEST_WHY:
+        raise click.BadParameter(f"must have 1 to {_LONGEST_WHY} characters")
+    if any("\ud800" <= character <= "\udfff" for character in words):
+        raise click.BadParameter("is not valid text in this terminal's encoding (see LANG)")
+    if redact(words) != words:
+        raise click.BadParameter(
+            "contains something like a secret, and `rotator status` would show it: leave it out"
+        )
+    return words
+
+
+def day(value: str, zone: tzinfo | None = None) -> datetime:
+    """Return when a day begins, in this machine's time zone if no other is given."""
+    now = SystemClock().now().astimezone(zone)
+    week = [now.date() + timedelta(ahead) for ahead in range(1, 8)]
+    named = next((each for each in week if f"{each:%A}".lower() == value.lower()), None)
+    try:
+        chosen = named or date.fromisoformat(value)
+    except ValueError:
+        raise click.BadParameter("must be a day, such as friday or 2026-12-20") from None
+    begins = datetime.combine(chosen, time(), zone).astimezone(zone)
+    if begins <= now or not is_believable(begins):
+        raise click.BadParameter("must be a day in the future")
+    return begins
+
+
+json_option = click.option("--json", "as_json", is_flag=True, help="Print a JSON document.")
+csv_option = click.option("--csv", "as_csv", is_flag=True, help="Print a table for a spreadsheet.")
+group_option = click.option("--group", help="The group.  [default: the only one]")
+over_option = click.option(
+    "--over",
+    type=click.IntRange(0, 100),
+    metavar="PERCENT",
+    help="Only those who have spent so much of their limit.",
+)
+timeout_option = click.option(
+    "--timeout",
+    type=duration,
+    metavar="DURATION",
+    help="How long to try, such as 90s.  [default: twice daemon.claim_timeout]",
+)

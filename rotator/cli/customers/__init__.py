@@ -1,1 +1,0 @@
-"""`rotator member`."""

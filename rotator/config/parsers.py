@@ -1,0 +1,245 @@
+"""Reads settings that are text.
+
+Each function raises `ValueError` with one line that says what is allowed. It never repeats the
+text, because somebody may have pasted a secret there.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import uuid
+from datetime import UTC, date, datetime
+from pathlib import Path
+from urllib.parse import urlsplit
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
+
+from rotator.core.customers.group import MEMBER
+from rotator.core.formatting import closest
+from rotator.core.target import Blackout, SecretRef, Window
+
+DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
+
+_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
+_DAY = "|".join(DAYS)
+_WINDOW = re.compile(
+    rf"(daily|(?:{_DAY})(?:[-,](?:{_DAY}))*) +([0-9]{{2}}):([0-9]{{2}})-([0-9]{{2}}):([0-9]{{2}})"
+)
+_DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+_WINDOW_HELP = 'a window is "mon-fri 09:00-17:00", "sat,sun 00:00-24:00" or "daily 22:00-04:00"'
+_BLACKOUT_HELP = 'a blackout is two days, both included, as in "2026-12-20/2027-01-05", or one day'
+_ENVIRONMENT_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_CREDENTIAL_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
+
+
+def plain(text: str) -> str:
+    """Return the text if it is one line, not empty, and has no spaces around it."""
+    if not text or not text.isprintable() or text != text.strip():
+        raise ValueError("must be one line of text, not empty, without spaces around it")
+    return text
+
+
+def without_quotes(text: str) -> str:
+    """Return a value without one pair of quotes around it, which `docker run --env-file` keeps."""
+    return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
+
+
+def name(text: str) -> str:
+    if not _NAME.fullmatch(text):
+        raise ValueError(
+            "must be 1 to 63 lower-case letters, digits, dots, underscores and hyphens, "
+            "and start with a letter or digit"
+        )
+    return text
+
+
+def environment_name(text: str) -> str:
+    if not _ENVIRONMENT_NAME.fullmatch(text):
+        raise ValueError(
+            "must be the name of an environment variable (letters, digits and underscores), "
+            "not its value"
+        )
+    return text
+
+
+def credential_name(text: str) -> str:
+    if not _CREDENTIAL_NAME.fullmatch(text):
+        raise ValueError("must be a credential's name as in systemd's LoadCredential=, not a path")
+    return text
+
+
+def absolute_path(text: str) -> Path:
+    plain(text)
+    if not text.startswith("/"):
+        raise ValueError("must be an absolute path, which starts with /")
+    return Path(text)
+
+
+def vault_path(text: str) -> str:
+    """Return ``mount/path`` in one spelling, if Vault takes several for the same secret."""
+    parts = [part for part in plain(text).split("/") if part not in {"", "."}]
+    if ".." in parts:
+        raise ValueError('must not contain ".."')
+    if len(parts) < 2:
+        raise ValueError('must be a KV v2 mount and a path in it, as in "secret/billing"')
+    if any(part != part.strip() or set(part) & set("#?%*+\\") for part in parts):
+        raise ValueError(r"must have no spaces around a slash and none of # ? % * + \ in it")
+    return "/".join(parts)
+
+
+def member_path(text: str) -> str:
+    """Return a path in which one whole part is replaced by a member's id."""
+    parts = text.split("/")
+    if parts.count(MEMBER) != 1 or text.count("{") != 1:
+        raise ValueError(
+            f'must have {MEMBER} as one part of the path, as in "secret/customer-keys/{MEMBER}"'
+        )
+    return vault_path(text)
+
+
+def vault_field(text: str) -> SecretRef:
+    path, mark, field = text.rpartition("#")
+    if not mark or not field:
+        raise ValueError('must be a path and a field, as in "rotator/root#management_key"')
+    return SecretRef(vault_path(path), plain(field))
+
+
+def mount(text: str) -> str:
+    """Return the path of a login method below ``auth/``, without slashes at its ends."""
+    parts = [part for part in plain(text).split("/") if part not in {"", "."}]
+    if not parts or ".." in parts:
+        raise ValueError('must be the mount\'s path, as in "approle" or "team/approle"')
+    if parts[0] == "auth" and len(parts) > 1:
+        raise ValueError(f'must not start with auth/: write "{"/".join(parts[1:])}"')
+    if not text.isascii() or any(set(part) & set(" #?%*+\\") for part in parts):
+        raise ValueError(r"must have no spaces and none of # ? % * + \ in it")
+    return "/".join(parts)
+
+
+def url(text: str) -> str:
+    try:
+        parts = urlsplit(plain(text))
+        usable = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        usable = False
+    if not usable:
+        raise ValueError("must be https://HOST[:PORT] with an optional path")
+    if "@" in parts.netloc:
+        raise ValueError("must have no user name and no password in it")
+    if parts.query or parts.fragment:
+        raise ValueError("must have no query and no fragment")
+    return text.rstrip("/")
+
+
+def proxy(text: str) -> str:
+    if "@" in text:
+        raise ValueError(
+            "must have no password in it: put the URL into a file or a variable, and write "
+            '{ file = "/run/secrets/proxy" } or { env = "HTTPS_PROXY" }'
+        )
+    return url(text)
+
+
+def safe_url(text: str) -> str:
+    """Return an address that a secret may be sent to: over TLS, or on this machine."""
+    found = url(text)
+    if is_unencrypted(found):
+        raise ValueError("must begin with https://, since a secret is sent there")
+    return found
+
+
+def is_unencrypted(address: str) -> bool:
+    """Tell whether others could read what is sent to an address."""
+    parts = urlsplit(address)
+    return parts.scheme == "http" and not is_loopback(parts.hostname or "")
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def listen_address(text: str) -> tuple[str, int]:
+    """Return host and port of ``127.0.0.1:9464`` or ``[::1]:9464``."""
+    host, _, port = text.rpartition(":")
+    if host.startswith("[") and host.endswith("]"):
+        host = host[1:-1]
+    elif ":" in host:
+        host = ""
+    if not host or not host.isprintable() or not re.fullmatch(r"[0-9]{1,5}", port, re.ASCII):
+        raise ValueError("must be HOST:PORT, as in 127.0.0.1:9464 or [::1]:9464")
+    if int(port) > 65535:
+        raise ValueError("must have a port of at most 65535")
+    return host, int(port)
+
+
+def time_zone(text: str) -> ZoneInfo:
+    try:
+        return ZoneInfo(text)
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        pass
+    question = closest(text, available_timezones())
+    raise ValueError(f'must be a time zone\'s name, as in "Europe/Berlin"; {question}'.rstrip("; "))
+
+
+def window(text: str) -> Window:
+    found = _WINDOW.fullmatch(text.strip().lower())
+    if not found:
+        raise ValueError(_WINDOW_HELP)
+    days, *numbers = found.groups()
+    first_hour, first_minute, last_hour, last_minute = map(int, numbers)
+    start, end = first_hour * 60 + first_minute, last_hour * 60 + last_minute
+    if first_hour > 23 or end > 24 * 60 or max(first_minute, last_minute) > 59:
+        raise ValueError(f"times are 00:00 to 24:00, and 24:00 only as an end; {_WINDOW_HELP}")
+    if start == end:
+        raise ValueError("begin and end are the same; for a whole day write 00:00-24:00")
+    return Window(_weekdays(days), start, end)
+
+
+def _weekdays(text: str) -> frozenset[int]:
+    if text == "daily":
+        return frozenset(range(7))
+    days: set[int] = set()
+    for part in text.split(","):
+        first, *last = (DAYS.index(day) for day in part.split("-"))
+        if len(last) > 1:
+            raise ValueError(_WINDOW_HELP)
+        length = (last[0] - first) % 7 if last else 0
+        days.update((first + step) % 7 for step in range(length + 1))
+    return frozenset(days)
+
+
+def blackout(text: str) -> Blackout:
+    parts = text.split("/")
+    if len(parts) > 2 or not all(_DATE.fullmatch(p) for p in parts):
+        raise ValueError(_BLACKOUT_HELP)
+    try:
+        days = [date.fromisoformat(part) for part in parts]
+    except ValueError:
+        raise ValueError(f"there is no such day; {_BLACKOUT_HELP}") from None
+    if days[0] > days[-1]:
+        raise ValueError("the first day is after the last; put the earlier day first")
+    if days[-1].year > 2200 or days[0].year < 1970:
+        raise ValueError("the years must be from 1970 to 2200")
+    return Blackout(days[0], days[-1])
+
+
+def day(text: str) -> datetime:
+    """Return when a day begins, in UTC."""
+    if not _DATE.fullmatch(text):
+        raise ValueError('must be a day, as in "2027-02-01"')
+    try:
+        return datetime.fromisoformat(text).replace(tzinfo=UTC)
+    except ValueError:
+        raise ValueError("there is no such day") from None
+
+
+def identity(text: str, whose: str) -> str:
+    try:
+        return str(uuid.UUID(text))
+    except ValueError:
+        raise ValueError(
+            f"must be a {whose}'s id, a UUID such as 7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
+        ) from None

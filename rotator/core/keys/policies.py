@@ -1,0 +1,63 @@
+"""Guardrail policies: the successor of guardrails, assigned to a key one type at a time.
+
+OpenRouter mirrors every guardrail as up to three policies, but never a policy as a guardrail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+from rotator.core.keys.attachments import Attachable, Attachment, guardrails
+
+
+@dataclass(frozen=True, slots=True)
+class PolicySummary:
+    """One guardrail policy of a workspace.
+
+    Attributes:
+        policy: its type and id.
+        affects_keys: whether it is assigned to a key, or is a default that a key can opt out of.
+        mirrors: ids of the guardrails that OpenRouter keeps this policy in sync with.
+    """
+
+    policy: Attachment
+    affects_keys: bool
+    mirrors: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class PolicyAssignment:
+    """A key's assignment for one type of policy.
+
+    Attributes:
+        policies: the policies that are assigned directly to the key.
+        opted_out: whether the key is exempt from a default policy that would otherwise apply.
+    """
+
+    policies: frozenset[Attachment] = frozenset()
+    opted_out: bool = False
+
+
+def types_in_use(summaries: Iterable[PolicySummary]) -> frozenset[Attachable]:
+    """Return the policy types in which two keys of a workspace can differ."""
+    return frozenset(summary.policy.kind for summary in summaries if summary.affects_keys)
+
+
+def own_policies(
+    assigned: Iterable[Attachment],
+    summaries: Iterable[PolicySummary],
+    attached: Collection[Attachment],
+) -> frozenset[Attachment]:
+    """Return a key's policies without those that only mirror its guardrail.
+
+    The next key gets the mirrors with the guardrail. Copying them would also undo a change of the
+    configured guardrail.
+    """
+    ids = {guardrail.id for guardrail in guardrails(attached)}
+    return frozenset(assigned) - {summary.policy for summary in summaries if summary.mirrors & ids}
+
+
+def describe_opt_outs(types: Iterable[Attachable]) -> str:
+    """Return a phrase such as "the default budget policy"."""
+    return " and ".join(f"the default {kind.replace('_', ' ')}" for kind in sorted(types))

@@ -1,0 +1,131 @@
+"""Detection of a spending limit that is lost when another key is served.
+
+A target without a configured limit is bounded only by its served key's own limit, for example one
+from OpenRouter's console. A loss is written to the ledger together with the change of the served key,
+so that a crash cannot drop it, and a later plan reports it once. Nothing changes at OpenRouter.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import KeyTerms, KnownKey, LostLimit
+from rotator.core.model.actions import NeedLook, Plan, Record
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.recovery import terms_of
+from rotator.core.reasons import Reason
+
+REMEMBERED_FOR = timedelta(days=2)
+"""How long a reported loss stays in the ledger, so that a failed notification is retried."""
+
+
+def limit_lost_by(snapshot: Snapshot, successor: KnownKey | None = None) -> LostLimit | None:
+    """Return the limit that the target loses by serving another key, or None.
+
+    Args:
+        successor: the key that is served next; None for a key that is created without a limit.
+    """
+    previous = _previous_key(snapshot, successor)
+    terms = _latest_terms(snapshot, previous) if previous is not None else None
+    if previous is None or terms is None or terms.limit is None:
+        return None
+    return LostLimit(previous.hash, terms.limit, terms.limit_reset)
+
+
+def looks_for_lost_limit(snapshot: Snapshot, successor: KnownKey) -> tuple[NeedLook, ...]:
+    """Return the lookup that shows whether the previous key's limit changed since the last listing."""
+    previous = _previous_key(snapshot, successor)
+    if previous is None or snapshot.look(previous.hash) is not None:
+        return ()
+    return (NeedLook(previous.hash),)
+
+
+def _previous_key(snapshot: Snapshot, successor: KnownKey | None) -> KnownKey | None:
+    """Return the key that was served last, or None if serving the successor cannot lose a limit."""
+    ledger = snapshot.ledger
+    if snapshot.target.key.limit is not None:
+        return None
+    previous = ledger.served or ledger.last_retired() or next(reversed(ledger.deleted), None)
+    if successor is None or previous is None:
+        return previous
+    if successor.hash == previous.hash or not _is_unlimited(snapshot, successor):
+        return None
+    return previous
+
+
+def _latest_terms(snapshot: Snapshot, key: KnownKey) -> KeyTerms | None:
+    """Return a key's terms as OpenRouter shows them, or else as the ledger remembers them."""
+    look = snapshot.look(key.hash)
+    shown = terms_of(look.key) if look is not None and look.key is not None else None
+    return shown or key.terms
+
+
+def _is_unlimited(snapshot: Snapshot, key: KnownKey) -> bool:
+    terms = _latest_terms(snapshot, key)
+    return terms is not None and terms.limit is None
+
+
+def follow_own_limit(snapshot: Snapshot) -> Plan | None:
+    """Plan to remember the served key's own limit, or to report or forget a lost one."""
+    if not snapshot.may_read_values or snapshot.demand is not None:
+        return None  # commands do not wait for this
+    return _remember_terms(snapshot) or _report_or_forget(snapshot)
+
+
+def _remember_terms(snapshot: Snapshot) -> Plan | None:
+    """Plan to record a change made in the console, so that a deleted key's replacement inherits it."""
+    served, listing = snapshot.ledger.served, snapshot.listing
+    if served is None or listing is None or snapshot.target.key.limit is not None:
+        return None
+    if served.is_left_alone:
+        return None
+    # Only the listing counts: it is constant during a pass, so the ledger cannot flip back and forth.
+    key = listing.keys.get(served.hash)
+    terms = terms_of(key) if key is not None else None
+    if terms is None or served.terms is None:
+        return None
+    # Tags alone are no reason to write: release 4 would stop managing the target.
+    terms = replace(terms, creator_user_id=served.terms.creator_user_id, tags=served.terms.tags)
+    if terms == served.terms:
+        return None
+    return Plan(Reason.LIMIT_DIFFERS, Record(edits.TermsSeen(served.hash, terms)))
+
+
+def _report_or_forget(snapshot: Snapshot) -> Plan | None:
+    lost, served = snapshot.ledger.lost_limit, snapshot.ledger.served
+    if lost is None:
+        return None
+    expired = lost.reported_at is not None and snapshot.safe_now - lost.reported_at > REMEMBERED_FOR
+    limited = served is not None and not _is_unlimited(snapshot, served)
+    if expired or limited or snapshot.target.key.limit is not None:
+        return Plan(Reason.LIMIT_DIFFERS, Record(edits.FORGET_LOST_LIMIT))
+    if lost.reported_at is not None or served is None:
+        return None
+    # The loss may rest on remembered terms, and either limit may have changed in the console since.
+    previous = snapshot.look(lost.key)
+    if previous is None or snapshot.look(served.hash) is None:
+        return Plan(Reason.LIMIT_DIFFERS, needs=(NeedLook(lost.key), NeedLook(served.hash)))
+    if previous.key is not None and previous.key.limits_known and previous.key.limit is None:
+        return Plan(Reason.LIMIT_DIFFERS, Record(edits.FORGET_LOST_LIMIT))
+    return Plan(Reason.LIMIT_DIFFERS, Record(edits.ReportLostLimit(snapshot.late_now)))
+
+
+def describe_lost_limit(lost: LostLimit, served: KnownKey) -> str:
+    """Return the text of the log line, the audit event and the notification."""
+    limit = f"${lost.limit:,.15g} {lost.reset or 'lifetime'}"
+    return (
+        f"The served key {served.hash[:12]} has no limit, but the earlier key {lost.key[:12]} had a "
+        f"{limit} limit. Set `limit` in the target's configuration, which applies to all its keys, "
+        "or set the served key's limit in OpenRouter's console."
+    )
+
+
+def lost_limit_notifications(snapshot: Snapshot) -> dict[str, str]:
+    """Return the notification about a reported loss, under a name that is stable while it lasts."""
+    ledger = snapshot.stored.ledger
+    lost = ledger.lost_limit if ledger is not None else None
+    if lost is None or lost.reported_at is None or snapshot.served is None:
+        return {}
+    return {f"limit lost {lost.key[:12]}": describe_lost_limit(lost, snapshot.served)}

@@ -1,0 +1,237 @@
+"""What to do about a claim whose holder died or hangs.
+
+How far it came is not reconstructed. What is served is read from the secret, and which keys there
+are is seen in the next listing, by the same rules as what people do (`rotator.core.planner.drift`,
+`rotator.core.planner.plan`). Three things are left to do here:
+
+* a key of the claim that the secret serves is recorded as such, since only the claim says when it
+  was made;
+* a write to the secret that may still land must fail, so the secret is written again unchanged (a
+  *fence*), if it has a live version at the path that the claim is about;
+* the nonce is remembered, by which a key that was made is recognised later. Only if the secret did
+  not move, or in an emergency, that key gets no grace period: then it was never served, or may have
+  leaked.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import datetime
+
+from rotator.core.keys.marker import parse_marker
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import (
+    Claim,
+    ClaimKind,
+    KeyTerms,
+    Ledger,
+    Removal,
+    RetiringKey,
+    ServedKey,
+)
+from rotator.core.model.actions import Need, NeedLook, NeedValue, Plan, Settle
+from rotator.core.model.backoff import Cause, failure_after
+from rotator.core.model.expiry import is_lifetime_kept
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.reasons import Reason
+from rotator.core.target import SecretRef
+
+VERSIONS_READ = 20
+"""How many older versions of a secret are read at most; more count as unreadable."""
+
+
+def recover(snapshot: Snapshot) -> Plan:
+    """Plan the end of the claim in the snapshot's ledger, which is over."""
+    claim = snapshot.ledger.claim
+    assert claim is not None
+    if claim.kind in (ClaimKind.DISABLE, ClaimKind.DELETE):
+        return _settled(claim, edits.DropClaim())  # the next look shows what was done
+    if needs := needed_value(snapshot):
+        return _needs(*needs)
+    if claim.kind is ClaimKind.ROTATE:
+        return _recover_rotation(snapshot, claim)
+    if claim.kind is ClaimKind.ROLLBACK:
+        return _recover_rollback(snapshot, claim)
+    return _settled(claim, edits.DropClaim(), fence=_can_fence(snapshot))
+
+
+def needed_value(snapshot: Snapshot) -> tuple[Need, ...]:
+    """Return the need to read the value, if there is one and it was not read."""
+    if snapshot.secret.live and snapshot.secret.value is None:
+        return (NeedValue(),)
+    return ()
+
+
+def versions_since(snapshot: Snapshot, version: int) -> tuple[int, ...] | None:
+    """Return the versions between one and the current, or None if they cannot all be read.
+
+    A current version that is not newer means that the secret was deleted and made again.
+    """
+    gap = range(version + 1, snapshot.secret.version)
+    if snapshot.secret.version <= version or len(gap) > VERSIONS_READ:
+        return None
+    return tuple(gap)
+
+
+def terms_of(key: IssuedKey) -> KeyTerms | None:
+    """Return what a key was made with, as far as OpenRouter says."""
+    if not key.limits_known:
+        return None
+    byok = key.include_byok_in_limit
+    return KeyTerms(key.limit, key.limit_reset, byok, key.creator_user_id, key.tags)
+
+
+def served_from(
+    snapshot: Snapshot,
+    key: IssuedKey,
+    *,
+    value_sha256: str | None = None,
+    claimed_at: datetime | None = None,
+) -> ServedKey:
+    """Return the record of a key that the secret's current version serves.
+
+    Ours by its marker, whatever target or path that names: a renamed target changes
+    nothing for a key that it serves.
+
+    The age of a key that was claimed here counts from its publication, by Vault's clock. OpenRouter's
+    may be hours behind, and then each new key would be due at once.
+    """
+    now = snapshot.now
+    minted_at = min(key.created_at or now, now)  # made in the future, it would never be due
+    published_at, marker = snapshot.secret.created_time or now, parse_marker(key.name)
+    return ServedKey(
+        hash=key.hash,
+        value_sha256=value_sha256 or key.hash,
+        minted_by_us=(marker is not None and marker.installation == snapshot.identity.installation),
+        workspace=key.workspace_id,
+        minted_at=minted_at,
+        expires_at=key.expires_at,
+        terms=terms_of(key),
+        lifetime_kept=is_lifetime_kept(snapshot.target, key),
+        claimed_at=claimed_at,
+        published_at=published_at,
+        due_from=minted_at if claimed_at is None else min(published_at, now),
+        secret_version=snapshot.secret.version,
+        secret_created_time=snapshot.secret.created_time,
+        borrowed=marker is not None and marker.installation != snapshot.identity.installation,
+    )
+
+
+def following(ledger: Ledger, served: ServedKey) -> ServedKey:
+    """Return the record with the version that the ledger last saw, if others came in between.
+
+    The next plan then reads those, in which an old key may have been served. Do not use the
+    claim's version. It follows other writers, and nobody has read the versions it skipped.
+    """
+    seen = ledger.served or ledger.foreign
+    version = ledger.version_seen() or 0
+    if served.secret_version == version + 1 or not ledger.retiring:
+        return served
+    created = seen.secret_created_time if seen is not None else None
+    return replace(served, secret_version=version, secret_created_time=created)
+
+
+def retiring_from(
+    key: IssuedKey,
+    secret: SecretRef,
+    *,
+    since: datetime,
+    why: Reason,
+    value_sha256: str | None = None,
+) -> RetiringKey:
+    """Return the retiring entry of a key that no ledger entry knew."""
+    never_served = why is Reason.NEVER_SERVED
+    return RetiringKey(
+        hash=key.hash,
+        value_sha256=value_sha256 or key.hash,
+        minted_by_us=True,
+        workspace=key.workspace_id,
+        minted_at=key.created_at,
+        expires_at=key.expires_at,
+        terms=terms_of(key),
+        secret=secret,
+        since=since,
+        why=why,
+        removal=Removal.AT_ONCE if never_served else Removal.AFTER_GRACE,
+        never_served=never_served,
+        disabled_at=since if key.disabled else None,
+    )
+
+
+def _settled(claim: Claim, then: edits.Edit, *, fence: bool = False) -> Plan:
+    return Plan(Reason.CLAIM_EXPIRED, Settle(claim, then, fence))
+
+
+def _needs(*needs: Need) -> Plan:
+    return Plan(Reason.CLAIM_EXPIRED, needs=needs)
+
+
+def _recover_rotation(snapshot: Snapshot, claim: Claim) -> Plan:
+    """Record the claimed key if the secret serves it, else give the attempt up."""
+    value, served = snapshot.secret.value, snapshot.ledger.served
+    digest = value.sha256 if value is not None else None
+    if digest is not None and (served is None or digest != served.value_sha256):
+        candidate = claim.key if claim.key and digest == claim.value_sha256 else digest
+        look = snapshot.look(candidate)
+        if look is None:
+            return _needs(NeedLook(candidate))
+        marker = snapshot.marker_of(look.key) if look.key is not None else None
+        ours = candidate == claim.key or (marker is not None and marker.nonce == claim.nonce)
+        if look.key is not None and ours:
+            return _settled(claim, edits.Promote(_promoted(snapshot, claim, look.key)))
+    fence, demand = _can_fence(snapshot), snapshot.demand
+    unmoved = claim.is_based_on(snapshot.secret.version, snapshot.secret.created_time)
+    lost = Cause(Reason.CLAIM_EXPIRED, f"It was {claim.holder} ({claim.kind}).")
+    failure = failure_after(snapshot, lost)
+    assert claim.nonce is not None
+    if fence and (unmoved or (demand is not None and demand.compromised)):
+        return _settled(claim, edits.Abandon(claim.nonce, failure=failure), fence=True)
+    return _settled(claim, edits.DropClaim(failure, claim.nonce), fence=fence)
+
+
+def _promoted(snapshot: Snapshot, claim: Claim, key: IssuedKey) -> ServedKey:
+    """Return the record of the claimed key."""
+    record = served_from(
+        snapshot, key, value_sha256=claim.value_sha256, claimed_at=claim.started_at
+    )
+    old = snapshot.ledger.served or record
+    record = replace(record, attached=old.attached, guardrail=old.guardrail)
+    record = replace(record, unguarded=bool(old.attached))  # nobody knows
+    return following(snapshot.ledger, replace(record, minted_by_us=True))
+
+
+def _can_fence(snapshot: Snapshot) -> bool:
+    """Tell whether there is a live version to write again, at the path that the claim is about."""
+    return snapshot.secret.live and snapshot.ledger.secret.path == snapshot.target.secret.path
+
+
+def _recover_rollback(snapshot: Snapshot, claim: Claim) -> Plan:
+    """Settle a claimed rollback: the secret decides which key is served."""
+    ledger, value = snapshot.ledger, snapshot.secret.value
+    entry = ledger.entry(claim.key) if claim.key else None
+    if entry is None:
+        return _settled(claim, edits.DropClaim(), fence=_can_fence(snapshot))
+    if value is not None and value.sha256 == entry.value_sha256:
+        served = following(ledger, served_again(snapshot, entry))
+        return _settled(claim, edits.Promote(served, Reason.PUT_ASIDE))
+    afresh = edits.GraceAfresh(entry.hash, snapshot.late_now)
+    return _settled(claim, afresh, fence=_can_fence(snapshot))
+
+
+def served_again(snapshot: Snapshot, entry: RetiringKey) -> ServedKey:
+    """Return the record of a retiring key that the current version serves once more.
+
+    Its schedule starts afresh, else the next heartbeat would rotate it away.
+    """
+    left_lists = entry.removed_by_us and any(place.kind.is_list for place in entry.attached)
+    left_guardrail = entry.delete_claimed and bool(entry.attached)
+    return ServedKey(
+        **{**entry.known(), "minted_at": entry.minted_at or entry.since},
+        unguarded=left_lists or left_guardrail,
+        claimed_at=None,
+        published_at=snapshot.secret.created_time or snapshot.now,
+        due_from=snapshot.now,
+        secret_version=snapshot.secret.version,
+        secret_created_time=snapshot.secret.created_time,
+    )

@@ -1,0 +1,254 @@
+"""When a target's key is replaced, and what its successor is asked for."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+from rotator.core.formatting import moment
+from rotator.core.keys.marker import Marker
+from rotator.core.keys.model import IssuedKey, KeyLimit, NewKey, attainable
+from rotator.core.ledger.edits import Leaked
+from rotator.core.ledger.model import Claim, ClaimKind, KeyTerms, KnownKey, ServedKey
+from rotator.core.model.actions import Finding, Rotate
+from rotator.core.model.expiry import expiry_of_new_key, needs_successor_at
+from rotator.core.model.snapshot import VAULT_SECOND, Snapshot
+from rotator.core.planner.lost_limit import limit_lost_by
+from rotator.core.planner.recovery import terms_of
+from rotator.core.reasons import EMERGENCIES, Reason
+from rotator.core.rules.desired_state import is_leaked
+from rotator.core.scheduling.schedule import Due, rotation_due_at, shortest_life
+from rotator.core.spending.limits import budget_of, counted, remainder_of
+
+_LATE = timedelta(days=2)
+"""A cron job that rotates once a day may miss a day."""
+
+
+def due(snapshot: Snapshot) -> Due | None:
+    """Return when the target is due; its `at` is not after `now` exactly if it is due now.
+
+    None if there is no such time: the target is paused, the field holds a foreign value, or access ends
+    before. Judged by the earlier of the two clocks, so that a clock that leapt ahead starts no storm. An
+    expiry does not wait for a clock that is behind, so it is judged by Vault's. Keys that OpenRouter no
+    longer accepts are `rotator.core.planner.drift.dead_key`'s matter.
+    """
+    ledger, now, safe = snapshot.ledger, snapshot.now, snapshot.safe_now
+    if ledger.paused is not None:
+        return None
+    if asked := _asked_for(snapshot):
+        return Due(now, asked)
+    if ledger.foreign is not None:
+        return None
+    served = ledger.served
+    if served is None:
+        return Due(now, Reason.FIRST_KEY)
+    if is_leaked(snapshot, served.hash):
+        return Due(now, Reason.PUT_BACK_COMPROMISED)
+    if served.borrowed and served.claimed_at is not None:
+        return Due(now, Reason.BORROWED)  # not one that a person keeps putting there
+    scheduled = _scheduled(snapshot, served, safe)
+    wait, reason = max(scheduled.at - safe, _too_young_for(snapshot)), scheduled.reason
+    if needed := needs_successor_at(snapshot.target, served):
+        left = needed - snapshot.vault_now
+        if left < max(wait, timedelta()):  # also if the schedule's time came before and was missed
+            wait, reason = left, Reason.EXPIRING
+    if (ends := snapshot.target.key.ends) is not None and ends - safe <= wait:
+        return None
+    return Due(now + max(wait, timedelta()), reason)
+
+
+def _scheduled(snapshot: Snapshot, served: ServedKey, now: datetime) -> Due:
+    """Return what the schedule says at some time."""
+    return rotation_due_at(
+        snapshot.target.policy,
+        snapshot.target.name,
+        now,
+        due_from=served.due_from,
+        # What was rotated here was not adopted, even if a wrong clock has it made before that.
+        first_seen=snapshot.ledger.first_seen if served.claimed_at is None else None,
+        adopt_over=snapshot.settings.adopt_over,
+    )
+
+
+def overdue(snapshot: Snapshot) -> tuple[Finding, ...]:
+    """Report that a schedule should have replaced the served key days ago, and nothing holds it."""
+    served = snapshot.served
+    if served is None or not snapshot.target.configured or snapshot.hold is not None:
+        return ()
+    if due(snapshot) is None:
+        return ()
+    late = snapshot.safe_now - _scheduled(snapshot, served, served.due_from).at > _LATE
+    policy = snapshot.target.policy
+    windows = f"rotator must run within the policy's `windows` ({policy.timezone}) for that."
+    return (
+        (Finding(Reason.OVERDUE, windows if policy.windows else "", served.hash),) if late else ()
+    )
+
+
+def access_ends(snapshot: Snapshot) -> Finding | None:
+    """Access ends before any schedule replaces the served key."""
+    ends = snapshot.target.key.ends
+    if ends is None or due(snapshot) is not None:
+        return None
+    return Finding(Reason.TEMPORARY, f"That is {moment(ends)}.")
+
+
+def _too_young_for(snapshot: Snapshot) -> timedelta:
+    """Return for how long no schedule may replace the served key, whatever the other clocks say.
+
+    Only Vault's clock counts, because all processes share it. If it was set back, do not
+    wait: the key might never be replaced.
+    """
+    served = snapshot.ledger.served
+    if served is None or served.claimed_at is None:
+        return timedelta()
+    age = snapshot.vault_now - served.published_at
+    was_set_back = age < -VAULT_SECOND
+    return timedelta() if was_set_back else shortest_life(snapshot.target.policy) - age
+
+
+def _asked_for(snapshot: Snapshot) -> Reason | None:
+    """Return why an operator's request makes the target due, or None."""
+    demand, ledger = snapshot.demand, snapshot.ledger
+    if demand is None or demand.adopt:
+        return None
+    if ledger.foreign is not None and not demand.overwrite_foreign:
+        return None
+    if ledger.foreign is not None and not demand.compromised:
+        return Reason.OVERWRITE_FOREIGN
+    if demand.is_rotated(ledger):
+        return None
+    if demand.compromised:
+        return Reason.COMPROMISED_KEY if demand.elsewhere else Reason.COMPROMISED
+    return Reason.REQUESTED
+
+
+def predecessor(snapshot: Snapshot) -> KnownKey | None:
+    """Return the key whose terms the next one inherits, or None for a truly first key.
+
+    That is the served key, else the one that was served last: if the field was emptied, holds a
+    foreign value, or the configuration names another path by now. Otherwise deleting a version
+    by accident, or a move, would lift a spending limit.
+    """
+    return snapshot.ledger.served or snapshot.ledger.last_retired()
+
+
+def new_key(snapshot: Snapshot, old: IssuedKey | None) -> NewKey | None:
+    """Return what the replacement is asked for, or None if its limit cannot be told.
+
+    A configured limit is the target's (`rotator.core.spending.limits`). What the configuration leaves out is
+    inherited from the predecessor. Without a reset period the limit is what the old key has left,
+    since a limit that refills at every rotation is none; nothing left is 0. Of an old key that is
+    gone it is what is remembered, if that is less than is configured.
+    """
+    settings, before = snapshot.target.key, predecessor(snapshot)
+    terms = before.terms if before is not None else None
+    if old is None and before is not None and terms is not None:
+        old = _as_last_seen(snapshot, before, terms)
+    if old is not None and not old.limits_known:
+        return None
+    if old is not None:
+        terms = terms_of(old)
+    elif before is not None and terms is None and settings.limit is None:
+        return None
+    terms = terms or KeyTerms(None, None, False, None)
+    reset, byok = settings.reset(terms.limit_reset), settings.include_byok_in_limit
+    budget = budget_of(snapshot, terms)
+    limit = budget.of_new_key().amount if budget is not None else terms.limit
+    all_seen = all(snapshot.look(each.hash) is not None for each in snapshot.ledger.known_keys())
+    all_known = budget is not None and old is not None and budget.is_known() and all_seen
+    if reset is None and before is not None and limit is not None and not all_known:
+        limit = _lifetime_limit(limit, old, terms, configured=settings.limit is not None)
+        if limit is None:
+            return None
+    workspace = settings.workspace_id
+    if workspace is None and old is not None:
+        workspace = old.workspace_id
+    if workspace is None and before is not None:
+        workspace = before.workspace
+    identity = snapshot.identity
+    marker = Marker(
+        identity.instance, identity.installation, snapshot.target.name, snapshot.draft.nonce
+    )
+    return NewKey(
+        name=str(marker),
+        limit=attainable(limit),
+        limit_reset=reset,
+        include_byok_in_limit=terms.include_byok_in_limit if byok is None else byok,
+        expires_at=expiry_of_new_key(snapshot, before),
+        workspace_id=workspace,
+        creator_user_id=terms.creator_user_id if settings.inherit_creator else None,
+        tags=terms.tags,
+        # The ledger does not remember it: release 2 could then read no ledger of a partner's account.
+        external_user=old.external_user if old is not None else None,
+    )
+
+
+def _as_last_seen(snapshot: Snapshot, gone: KnownKey, terms: KeyTerms) -> IssuedKey | None:
+    """Return what is remembered of a key that is gone, or None if nobody knows what it had spent."""
+    spent = snapshot.last_spent.get(gone.hash)
+    if spent is None:
+        return None
+    limit = KeyLimit(terms.limit, terms.limit_reset, terms.include_byok_in_limit)
+    left = None if terms.limit is None else terms.limit - (counted(limit, spent) or 0.0)
+    return IssuedKey(
+        gone.hash,
+        "",
+        disabled=True,
+        limit=terms.limit,
+        limit_remaining=left,
+        limit_reset=terms.limit_reset,
+        include_byok_in_limit=terms.include_byok_in_limit,
+        workspace_id=gone.workspace,
+        creator_user_id=terms.creator_user_id,
+        tags=terms.tags,
+    )
+
+
+def _lifetime_limit(
+    limit: float, old: IssuedKey | None, terms: KeyTerms, *, configured: bool
+) -> float | None:
+    """Return a limit that is no more than the old key has left, or None if that is unknown.
+
+    What a key had left that is gone is unknown. If a limit is configured, all of what is
+    remembered is taken for it; otherwise no limit is handed on.
+    """
+    if terms.limit is None:
+        return limit
+    if old is None:
+        return min(limit, terms.limit) if configured else None
+    left = remainder_of(old)
+    return None if left is None else min(limit, left)
+
+
+EMERGENCY_CLAIM = timedelta(seconds=90)
+"""The longest claim in an emergency: if the command dies, another process soon goes on."""
+
+
+def claim_for(snapshot: Snapshot, kind: ClaimKind, reason: Reason, key: str | None = None) -> Claim:
+    """Return a claim on the target, based on the secret as it was observed."""
+    timeout, ledger = snapshot.settings.claim_timeout, snapshot.ledger
+    if reason in EMERGENCIES and ledger.failure is None:  # after a failure, slow services get time
+        timeout = min(timeout, EMERGENCY_CLAIM)
+    return Claim(
+        kind=kind,
+        op=snapshot.draft.op,
+        holder=snapshot.identity.holder,
+        started_at=snapshot.now,
+        timeout=timeout,
+        reason=reason,
+        base_version=snapshot.secret.version,
+        base_created_time=snapshot.secret.created_time,
+        key=key,
+    )
+
+
+def rotation(snapshot: Snapshot, new: NewKey, reason: Reason) -> Rotate:
+    """Return the change that replaces the served key, or makes a first one."""
+    claim = claim_for(snapshot, ClaimKind.ROTATE, reason)
+    lost = limit_lost_by(snapshot) if new.limit is None else None
+    claim = replace(claim, nonce=snapshot.draft.nonce, workspace=new.workspace_id, lost_limit=lost)
+    # A key that only leaked from another target takes no old keys of this one with it.
+    leaks = reason in EMERGENCIES or reason is Reason.PUT_BACK_COMPROMISED
+    leaked = Leaked(all_keys=reason is Reason.COMPROMISED) if leaks else None
+    return Rotate(claim, new, leaked)

@@ -1,0 +1,119 @@
+"""Spending readings of a retiring key: a key whose spending grows is in use.
+
+OpenRouter does not document which requests update `last_used_at`, or how soon, so the drain also
+compares the key's total spending between readings. The ledger entry holds the latest reading:
+
+* `usage` is the total, and `looked_at` is when it was read;
+* `quiet_since` is the first reading that showed this total. If it is None, the total was read before
+  the current grace period began, normally by the rotation itself;
+* `last_used_at` is the later of OpenRouter's value and the latest use that growth has proved.
+
+Earlier releases use these fields in a compatible way, so they can share a ledger with this one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+from rotator.core.keys.model import IssuedKey
+from rotator.core.ledger.model import Ledger, PolicyDurations, Removal, RetiringKey
+from rotator.core.model.snapshot import VAULT_SECOND, Snapshot
+
+SETTLEMENT = timedelta(minutes=15)
+"""How long after a request its cost may still be added to the key's spending."""
+
+
+def _settlement(policy: PolicyDurations) -> timedelta:
+    return min(SETTLEMENT, policy.quiet_for)
+
+
+def late_use_silence(policy: PolicyDurations) -> timedelta:
+    """Return how long a key must be idle if it was used after its successor was published.
+
+    The application still has the key, for example a nightly job that reads it once. The wait is capped
+    so that an application that switches keys within the grace period never reaches the deadline.
+    """
+    return min(policy.grace + policy.quiet_for, policy.deadline)
+
+
+def has_grown(entry: RetiringKey, key: IssuedKey) -> bool:
+    """Return whether a key has spent more than its recorded reading says."""
+    return entry.usage is not None and key.usage is not None and key.usage > entry.usage
+
+
+def unchanged_since(entry: RetiringKey) -> datetime | None:
+    """Return since when the key's spending is known to be the recorded total, or None without a reading."""
+    if entry.usage is None:
+        return None
+    return entry.quiet_since or max(entry.since, entry.looked_at or entry.since)
+
+
+def with_reading(
+    entry: RetiringKey, key: IssuedKey, policy: PolicyDurations, now: datetime
+) -> RetiringKey:
+    """Return the entry with a new reading. The caller sets `looked_at`."""
+    quiet_since = unchanged_since(entry) if key.usage == entry.usage else now
+    return replace(
+        entry,
+        usage=key.usage,
+        quiet_since=quiet_since if key.usage is not None else None,
+        last_used_at=_last_known_use(entry, key, policy, now),
+    )
+
+
+def _last_known_use(
+    entry: RetiringKey, key: IssuedKey, policy: PolicyDurations, now: datetime
+) -> datetime | None:
+    uses = [key.last_used_at]
+    if entry.last_used_at is not None and entry.last_used_at <= now:  # else a clock was wrong
+        uses.append(entry.last_used_at)
+    if has_grown(entry, key) and entry.looked_at is not None:
+        # The request cannot be older than this, or the previous reading would have included it.
+        earliest = entry.looked_at - _settlement(policy)
+        uses.append(earliest if earliest > entry.since else None)
+    return max((use for use in uses if use is not None), default=None)
+
+
+def spending_is_quiet_at(entry: RetiringKey, policy: PolicyDurations) -> datetime | None:
+    """Return from when an equal reading shows that the key spends nothing, or None without a reading.
+
+    A total that was first read well after the publication may include use after the publication,
+    whether or not an earlier reading exists, so it needs the same wait as a late `last_used_at`.
+    """
+    since = unchanged_since(entry)
+    if since is None:
+        return None
+    if since > entry.since + _settlement(policy):
+        return since + late_use_silence(policy)
+    return since + max(policy.grace, policy.quiet_for)
+
+
+def settlement_reading_at(
+    entry: RetiringKey, policy: PolicyDurations, now: datetime
+) -> datetime | None:
+    """Return when to take the reading that includes the last requests before the publication.
+
+    Without it, their cost would look like use after the publication. Returns None if that reading
+    was taken, would come too late, or is pointless because the key has never spent anything.
+    """
+    window = _settlement(policy)
+    due = entry.since + window * 2 / 3  # leaves a busy daemon some time
+    taken = entry.looked_at is not None and entry.looked_at >= due
+    too_late = now > entry.since + window or due >= entry.since + policy.grace
+    return None if taken or too_late or not entry.usage else due
+
+
+def with_first_reading(snapshot: Snapshot, before: Ledger, after: Ledger) -> Ledger:
+    """Record what the served key had spent, if a change retires it.
+
+    A rotation has just looked the key up, so this reading costs no call, and a cron job has it too.
+    """
+    entry = after.entry(before.served.hash) if before.served is not None else None
+    look = snapshot.look(entry.hash) if entry is not None else None
+    if entry is None or look is None or look.key is None:
+        return after
+    was_read_before_grace = snapshot.vault_now <= entry.since + VAULT_SECOND
+    if entry.removal is not Removal.AFTER_GRACE or not was_read_before_grace:
+        return after
+    return after.with_entry(replace(entry, usage=look.key.usage))

@@ -1,0 +1,146 @@
+"""Set what a key may spend."""
+
+from __future__ import annotations
+
+from rotator.core.ledger.edits import ReportLostLimit, Warn, WarnByok
+from rotator.core.model.actions import SetLimit
+from rotator.core.planner.lost_limit import describe_lost_limit
+from rotator.core.reasons import Reason
+from rotator.engine.actions.attempt import Attempt, ChangeFailed, obtain_place
+from rotator.engine.context import log
+from rotator.engine.storage.audit import append, audited, note_attention
+from rotator.errors import Refused, ServiceError
+from rotator.events import KeyLimitSet, Phase, Result, TargetByokSpending, TargetSpending
+
+_AFTER_A_NO = 3600.0
+"""Seconds after which a refused limit is tried again."""
+
+_OFTEN, _DAY = 2, 86400.0
+"""So often in so many seconds a key gets the same lower limit again, although somebody raises it."""
+
+_MOST_MADE = 10_000
+
+
+def set_limit(attempt: Attempt, change: SetLimit) -> None:
+    """Set what a key may spend. To do it twice does no harm, so it needs no claim.
+
+    Raises:
+        ChangeFailed: OpenRouter did not do it, or its answer was lost; somebody raises the limit again
+            each time; or a person has given the customer another one while this one waited for its place.
+    """
+    limit = change.limit
+    if _is_raised_each_time(attempt, change):
+        why = f"it is ${limit.amount:g} here, but is raised each time: by another rotator, with other settings?"
+        raise ChangeFailed(Reason.LIMIT_NOT_SET, why, retry_after=_AFTER_A_NO)
+    obtain_place(attempt)
+    target = attempt.snapshot.target
+    if attempt.context.current(target) != target:
+        raise ChangeFailed(Reason.READ_STALE, quiet=True)
+    event = attempt.intent(
+        KeyLimitSet,
+        "limit",
+        key_hash=change.key,
+        limit=limit.amount,
+        limit_reset=limit.reset,
+        include_byok_in_limit=limit.include_byok,
+    )
+    attempt.touched = (*attempt.touched, change.key)
+    issuer = attempt.context.issuer
+    try:
+        audited(attempt.context, event, lambda: issuer.set_limit(change.key, limit))
+    except ServiceError as error:
+        wait = _AFTER_A_NO if isinstance(error, Refused) else error.retry_after
+        raise ChangeFailed(Reason.LIMIT_NOT_SET, str(error), retry_after=wait) from None
+    made = attempt.context.fleet.limits_made
+    if len(made) > _MOST_MADE:
+        made.clear()  # a dispute is then noticed a little later
+    made[change.key] = limit, (*_made(attempt, change), attempt.context.clock.monotonic())
+
+
+def _is_raised_each_time(attempt: Attempt, change: SetLimit) -> bool:
+    """Tell whether to lower a limit is in vain. To raise it never is: nobody is refused for a dispute."""
+    look, amount = attempt.snapshot.look(change.key), change.limit.amount
+    present = look.key.limit if look is not None and look.key is not None else None
+    lowers = amount is not None and (present is None or present > amount)
+    return lowers and len(_made(attempt, change)) >= _OFTEN
+
+
+def _made(attempt: Attempt, change: SetLimit) -> tuple[float, ...]:
+    """Return when this process gave the key just this limit within a day, and no other since."""
+    limit, times = attempt.context.fleet.limits_made.get(change.key, (None, ()))
+    since = attempt.context.clock.monotonic() - _DAY
+    return tuple(each for each in times if limit == change.limit and each > since)
+
+
+def warn(attempt: Attempt, edit: Warn) -> None:
+    """Write into the ledger that a target nears its limit, and tell people.
+
+    In this order: of several processes that see it, one may say it.
+
+    Raises:
+        ChangeFailed, ServiceError: the ledger could not be written.
+        AuditUnavailable: the warning could not be.
+    """
+    attempt.write(edit)
+    warned, name = edit.warned, attempt.snapshot.target.name
+    log.warning(
+        "target %s has spent %d %% of its limit: $%.2f of $%.2f",
+        name, warned.share, warned.spent, warned.limit,
+    )  # fmt: skip
+    event = TargetSpending(
+        phase=Phase.OUTCOME,
+        op=f"{attempt.context.draw()}/spending",
+        target=name,
+        reason=str(Reason.LIMIT_NEAR),
+        result=Result.FOUND,
+        share=warned.share,
+        spent=warned.spent,
+        limit=warned.limit,
+        limit_reset=warned.reset,
+    )
+    append(attempt.context, event)
+
+
+def warn_byok(attempt: Attempt, edit: WarnByok) -> None:
+    """Record and report that BYOK spending took a target past a limit that does not count BYOK.
+
+    The ledger is written first, so that only the process that wins the check-and-set reports it.
+
+    Raises:
+        ChangeFailed, ServiceError: the ledger could not be written.
+        AuditUnavailable: the audit event could not be written.
+    """
+    attempt.write(edit)
+    warned, name = edit.warned, attempt.snapshot.target.name
+    log.warning(
+        "target %s has spent $%.2f including BYOK, but its limit of $%.2f does not count BYOK: "
+        "set `include_byok_in_limit = true` to enforce the limit on both",
+        name, warned.spent, warned.limit,
+    )  # fmt: skip
+    event = TargetByokSpending(
+        phase=Phase.OUTCOME,
+        op=f"{attempt.context.draw()}/byok_spending",
+        target=name,
+        reason=str(attempt.reason),
+        result=Result.FOUND,
+        spent=warned.spent,
+        limit=warned.limit,
+        limit_reset=warned.reset,
+    )
+    append(attempt.context, event)
+
+
+def report_lost_limit(attempt: Attempt, edit: ReportLostLimit) -> None:
+    """Record and report that the served key lacks the limit of an earlier key.
+
+    Raises:
+        ChangeFailed, ServiceError: the ledger could not be written.
+        AuditUnavailable: the audit event could not be written.
+    """
+    ledger, name = attempt.snapshot.ledger, attempt.snapshot.target.name
+    assert ledger.lost_limit is not None  # the plan found both
+    assert ledger.served is not None
+    attempt.write(edit)
+    text = describe_lost_limit(ledger.lost_limit, ledger.served)
+    log.warning("target %s: %s", name, text)
+    note_attention(attempt.context, name, text, key=ledger.served.hash)

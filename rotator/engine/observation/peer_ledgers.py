@@ -1,0 +1,121 @@
+"""What other targets and configurations serve, and what their ledgers say of a key."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from rotator.core.ledger.model import Claim, ClaimKind
+from rotator.core.target import Target
+from rotator.engine.context import Context, ledger_name, log
+from rotator.engine.observation.observe import ledger_seen, look_at
+from rotator.errors import Refused, ServiceError, Transient, Unauthorised
+
+
+def look_at_others(context: Context, name: str, seconds: float | None = None) -> tuple[str, ...]:
+    """Find out which keys the other targets serve, if that was last seen before one resync.
+
+    Costs two calls to Vault for each such target, three if its secret moved.
+
+    Args:
+        name: the target that is being worked on.
+        seconds: how long to look at most; None until all were looked at.
+
+    Returns:
+        The names of those that could not be read.
+    """
+    clock, fleet = context.clock, context.fleet
+    began = clock.monotonic()
+    since = began - context.settings.resync.total_seconds()
+
+    def look(target: Target) -> None:
+        if seconds is not None and clock.monotonic() - began > seconds:
+            return
+        try:
+            look_at(context, target)
+        except ServiceError as error:
+            log.warning("target %s: %s", target.name, error)
+
+    if others := fleet.not_looked_at_since(since, but=name):
+        context.in_parallel(look, others, seconds)
+    return tuple(each.name for each in fleet.not_looked_at_since(since, but=name))
+
+
+_LONGEST = 3600.0
+
+
+def hear_other_ledgers(context: Context, seconds: float = _LONGEST) -> ServiceError | None:
+    """Find out what targets serve that only other configurations with the same state name.
+
+    This costs one call, and one for each such target, once for each resync. Without the right to do
+    that, our own ledgers still remember which fields held their keys.
+
+    Args:
+        seconds: how long to go on reading.
+
+    Returns:
+        Why not all of it is known, or None. Nobody waits for the end of a refusal.
+    """
+    seconds = min(seconds, context.patience.left)
+    if not context.fleet.hearing.acquire(timeout=seconds if seconds < _LONGEST else -1):
+        return Transient("vault", f"read {ledger_name('')}", "another worker still does")
+    try:
+        with context.patience.waiting():
+            return _hear_others(context, seconds)
+    finally:
+        context.fleet.hearing.release()
+
+
+def _hear_others(context: Context, seconds: float) -> ServiceError | None:
+    fleet, now, folder = context.fleet, context.clock.monotonic(), ledger_name("")
+    if now - fleet.told_at < context.settings.resync.total_seconds():
+        return fleet.untold
+    refused: Refused | Unauthorised | None = None
+    try:
+        names = list(fleet.others(context.ledgers.names(folder)))
+        for each in [each for each in names if each.endswith("/")]:
+            names += [each + name for name in context.ledgers.names(folder + each)]
+        for name in (each for each in names if not each.endswith("/")):
+            if context.clock.monotonic() - now > seconds:
+                return Transient("vault", f"read {folder}", "there are too many")
+            try:
+                _hear(context, name)
+            except Refused as error:
+                refused = error
+    except Transient as error:
+        log.warning("ledgers of other configurations: %s", error)
+        return error
+    except (Refused, Unauthorised) as error:
+        refused = error
+    if refused is not None:
+        log.info("ledgers of other configurations are not read: %s", refused)
+    fleet.told_at, fleet.untold = now, refused
+    return refused
+
+
+def hear_again(context: Context, target: str, key_hash: str) -> dict[str, ClaimKind]:
+    """Read again what the ledgers of other targets say of a key, before it is switched for one.
+
+    It may have leaked since, or be in use there, or be off for a shorter time.
+
+    Returns:
+        By target, what is being done with the key there. What a look has shown may be half of that.
+
+    Raises:
+        ServiceError: one could not be read.
+    """
+    busy = {}
+    for name in sorted(context.fleet.knowing(key_hash) - {target}):
+        with suppress(Refused):
+            claim = _hear(context, name)
+            if claim is not None and claim.key == key_hash:
+                busy[name] = claim.kind
+    return busy
+
+
+def _hear(context: Context, name: str) -> Claim | None:
+    """Read a ledger, and return its claim unless that has expired."""
+    record = context.ledgers.read(ledger_name(name))
+    seen = ledger_seen(record)
+    context.fleet.tell(name, seen.ledger)
+    claim = seen.ledger.claim if seen.ledger is not None else None
+    return claim if claim is not None and record.vault_time < seen.claim_expires_at() else None

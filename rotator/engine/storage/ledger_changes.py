@@ -1,0 +1,72 @@
+"""An index of the ledgers that commands changed, so that daemons notice within one `daemon.watch`.
+
+A daemon polls secrets and the key listing, but `hold`, `release` and `adopt` change neither. Polling
+every ledger too would double the calls to Vault, so these commands add the target to one document.
+The index is only a hint: if an entry is lost, the next resync reads the ledger.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+
+from rotator.core.model.snapshot import Snapshot
+from rotator.engine.context import Context, ledger_name
+from rotator.engine.storage.documents import write_document
+from rotator.engine.storage.usage_reports import document_name
+from rotator.errors import Transient
+from rotator.ports import LedgerRecord
+
+DOCUMENT = document_name("changed")
+"""It is beside the spending reports, because existing Vault policies allow writes there."""
+
+MAX_ENTRIES = 1000
+_ATTEMPTS = 5
+
+LedgerChanges = Mapping[str, datetime]
+"""By target, when Vault stored the changed ledger."""
+
+
+def record_ledger_changes(context: Context, names: Iterable[str]) -> None:
+    """Add the current ledger versions of some targets to the index.
+
+    Raises:
+        ServiceError, AuditUnavailable: the index was not written.
+    """
+    written = {name: context.ledgers.read(ledger_name(name)).created_time for name in names}
+    added = {name: at for name, at in written.items() if at is not None}
+    if not added:
+        return
+    for _ in range(_ATTEMPTS):
+        record = context.ledgers.read(DOCUMENT)
+        # The latest time wins, because another command may have changed the same ledger after this one.
+        entries = sorted([*_decode(record).items(), *added.items()], key=lambda entry: entry[1])
+        targets = {name: at.isoformat() for name, at in entries[-MAX_ENTRIES:]}
+        if write_document(context, DOCUMENT, {"targets": targets}, record.version, "changed"):
+            return
+    raise Transient("vault", f"write {DOCUMENT}", "other commands keep writing it")
+
+
+def read_ledger_changes(context: Context) -> LedgerChanges:
+    """Return the index.
+
+    Raises:
+        ServiceError: Vault did not respond.
+    """
+    return _decode(context.ledgers.read(DOCUMENT))
+
+
+def is_outdated(snapshot: Snapshot, changes: LedgerChanges) -> bool:
+    """Return whether a command changed the target's ledger after the snapshot was taken."""
+    changed_at, seen_at = changes.get(snapshot.target.name), snapshot.stored.created_time
+    return changed_at is not None and (seen_at is None or seen_at < changed_at)
+
+
+def _decode(record: LedgerRecord) -> LedgerChanges:
+    """Return the entries. A damaged index counts as empty, so that the next command replaces it."""
+    try:
+        targets = (record.document or {})["targets"]
+        entries = {name: datetime.fromisoformat(at) for name, at in targets.items()}
+    except (KeyError, TypeError, ValueError, AttributeError):
+        return {}
+    return {name: at for name, at in entries.items() if at.tzinfo is not None}

@@ -1,0 +1,92 @@
+"""What the demo proves: counted from the simulated services, not from what rotator says."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from rotator.adapters.audit.verify import read_lines, verify
+from rotator.core.keys.marker import parse_marker
+from rotator.core.ledger.codec import decode_ledger
+from rotator.core.ledger.model import Ledger
+from rotator.engine.context import ledger_name
+from sandbox.consumers import Report
+from sandbox.demo.audit_events import SHORT, Trail
+from sandbox.demo.targets import NAMES, served_hash
+from sandbox.server import Sandbox
+from sandbox.vault import VaultError
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The demo's last words; nothing is wrong if there are no problems."""
+
+    summary: str
+    problems: list[str]
+
+
+def lives_are_over(trail: Trail, lost: str | None) -> bool:
+    """Tell whether each target saw a served key deleted, and whether the lost key is deleted."""
+    return _is_removed(trail, lost) and all(trail.deleted[name] - {lost} for name in NAMES)
+
+
+def _is_removed(trail: Trail, lost: str | None) -> bool:
+    return lost is None or any(lost in hashes for hashes in trail.deleted.values())
+
+
+def judge(
+    sandbox: Sandbox, audit_file: Path, trail: Trail, report: Report, lost: str | None
+) -> Verdict:
+    """Judge once the daemon and the applications have stopped; `lost` is the lost key's hash."""
+    ledgers = [ledger for name in NAMES if (ledger := _ledger(sandbox, name))]
+    served = {name: served_hash(sandbox, name) for name in NAMES}
+    orphans = _orphans(sandbox, ledgers, set(served.values()))
+    heads = [head.digest for ledger in ledgers for head in ledger.audit_heads]
+    audit = verify([(audit_file.name, read_lines(audit_file))], expected_heads=heads)
+
+    problems = []
+    for name, hash_ in served.items():
+        if failures := [each for each in report.failures if each.target == name]:
+            first = failures[0]
+            key = (first.key_hash or "none")[:SHORT]
+            problems.append(
+                f"{name}: {_many(len(failures), 'call')} failed, first by {first.what} with key {key}"
+            )
+        if hash_ is None or not sandbox.account.works(hash_):
+            problems.append(f"{name}: the served key does not work")
+        if not trail.deleted[name] - {lost}:
+            problems.append(f"{name}: no old key was deleted")
+    problems += [f"{hash_[:SHORT]} is neither served nor in a ledger" for hash_ in orphans]
+    if lost is not None and not _is_removed(trail, lost):
+        problems.append(f"{lost[:SHORT]} was lost by the killed daemon and is not removed")
+    problems += map(str, audit.problems)
+    summary = (
+        f"{_many(trail.rotations, 'rotation')}, {_many(report.calls, 'consumer call')}, "
+        f"{len(report.failures):,} failed, {_many(len(orphans), 'orphan')}, "
+        f"audit chain {'broken' if audit.problems else 'intact'}"
+    )
+    return Verdict(summary, problems)
+
+
+def _many(count: int, name: str) -> str:
+    return f"{count:,} {name}{'' if count == 1 else 's'}"
+
+
+def _ledger(sandbox: Sandbox, name: str) -> Ledger | None:
+    try:
+        return decode_ledger(sandbox.vault.read(f"rotator/{ledger_name(name)}")["data"])
+    except VaultError:  # there is none
+        return None
+
+
+def _orphans(sandbox: Sandbox, ledgers: list[Ledger], served: set[str | None]) -> list[str]:
+    """Return the keys that still exist, but that are neither served nor in a ledger."""
+    known = served | {key.hash for ledger in ledgers for key in ledger.retiring}
+    claimed = {ledger.claim.nonce for ledger in ledgers if ledger.claim is not None}
+    orphans = []
+    for key in sandbox.account.all_keys():
+        marker = parse_marker(key["name"])
+        expected = key["hash"] in known or (marker is not None and marker.nonce in claimed)
+        if not (key["deleted"] or key["management"] or expected):
+            orphans.append(key["hash"])
+    return orphans

@@ -1,0 +1,58 @@
+"""The names in `__all__` of releases 3 and 4 can still be imported from the same module."""
+
+from __future__ import annotations
+
+import ast
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from importlib import import_module
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+from rotator.compat import ALIASES
+
+WITHOUT_COUNTERPART = {
+    "rotator.config.resolve",
+    "rotator.config.stamp",
+    "rotator.wiring.bare_issuer",
+    "rotator.wiring.vault_with",
+}
+"""Functions of release 3 that release 4 removed."""
+
+
+def exported_names(root: Path) -> Iterator[tuple[str, str]]:
+    """Yield the module and the name of each export in the source tree of a release."""
+    for file in (root / "rotator").rglob("*.py"):
+        module = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+        source = file.read_text(encoding="utf-8")
+        for statement in ast.parse(source).body if "__all__" in source else ():
+            if ast.unparse(statement).startswith("__all__ = "):
+                yield from ((module, name) for name in ast.literal_eval(statement.value))
+
+
+@pytest.mark.parametrize("release", [3, 4])
+def test_every_exported_name_is_importable(released: Callable[[int], Path], release: int) -> None:
+    values = {
+        f"{module}.{name}": getattr(import_module(module), name, None)
+        for module, name in exported_names(released(release))
+    }
+    assert len(values) > 30
+    # A submodule with the same name would hide the exported function.
+    missing = {name for name, value in values.items() if isinstance(value, ModuleType | None)}
+    assert missing == (WITHOUT_COUNTERPART if release == 3 else set())
+
+
+@pytest.mark.parametrize("module", ALIASES)
+def test_an_unknown_name_is_an_attribute_error(module: str) -> None:
+    assert not hasattr(import_module(module), "no_such_name")
+
+
+def test_an_alias_imports_its_module_on_first_use() -> None:
+    program = (
+        "import sys, rotator.web; assert 'rotator.web.server' not in sys.modules; "
+        "from rotator.web import serve; assert 'rotator.web.server' in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
