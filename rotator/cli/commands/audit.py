@@ -14,12 +14,13 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import in_threads, pass_session, services_for
+from rotator.cli.common.session import pass_session, services_for
 from rotator.cli.compat import add_released_verdict
 from rotator.cli.output import counted, document, safe, say, warn
 from rotator.core.ledger.codec import Undecodable, decode_ledger
 from rotator.core.ledger.model import AuditHead
 from rotator.engine.context import ledger_versions
+from rotator.services.connection import in_threads
 
 _LARGE = 50_000_000
 """Bytes that take about a second or more."""

@@ -16,16 +16,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.history_format import entry_document, line, when
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import (
-    complete_target,
-    impatient,
-    in_threads,
-    named_targets,
-    pass_session,
-    refuse_unknown,
-    services_for,
-    without_key,
-)
+from rotator.cli.common.session import complete_target, pass_session, services_for
 from rotator.cli.output import document, say, warn
 from rotator.core.formatting import few, moment
 from rotator.core.ledger.codec import Undecodable, decode_ledger
@@ -34,6 +25,8 @@ from rotator.core.ledger.model import Ledger
 from rotator.core.scheduling.durations import parse_duration
 from rotator.engine.context import ledger_versions
 from rotator.errors import ServiceError
+from rotator.services.connection import impatient, in_threads
+from rotator.services.selection import named_targets, refuse_unknown, without_key
 from rotator.wiring import Services
 
 if TYPE_CHECKING:

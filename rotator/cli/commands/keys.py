@@ -15,7 +15,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.options import csv_option, duration, json_option
 from rotator.cli.common.runner import warn_of_propagation
-from rotator.cli.common.session import ask, operator, pass_session, services_for
+from rotator.cli.common.session import ask, pass_session, services_for
 from rotator.cli.common.standalone import (
     base_url_option,
     has_configuration,
@@ -39,6 +39,7 @@ from rotator.core.keys.owner import Owner, Owners, Role
 from rotator.engine.observation.key_owners import find_owners, switch
 from rotator.errors import Refused, ServiceError
 from rotator.ports import KeyIssuer
+from rotator.services.connection import operator
 from rotator.wiring import Services
 
 _IDLE = timedelta(days=90)

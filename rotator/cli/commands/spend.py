@@ -15,7 +15,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.commands.keys import every_key
 from rotator.cli.common.options import csv_option, json_option, over_option
-from rotator.cli.common.session import pass_session, refuse_unknown, services_for
+from rotator.cli.common.session import pass_session, services_for
 from rotator.cli.output import counted, csv_rows, document, explain, say, table, warn
 from rotator.core.customers.group import with_same_customers
 from rotator.core.formatting import few, moment, money
@@ -26,6 +26,7 @@ from rotator.core.reasons import State
 from rotator.core.spending.usage import OTHERS, Allowance, Amount, name_of
 from rotator.engine.storage.usage_reports import read_period
 from rotator.engine.usage import spent_so_far
+from rotator.services.selection import refuse_unknown
 from rotator.wiring import Services
 
 _NAMED = 3

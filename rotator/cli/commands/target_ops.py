@@ -10,12 +10,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.options import day, json_option, reason, timeout_option
 from rotator.cli.common.runner import GOOD, command_each, command_one, finished, new_key, replaced
-from rotator.cli.common.session import (
-    complete_target,
-    operator,
-    pass_session,
-    services_for,
-)
+from rotator.cli.common.session import complete_target, pass_session, services_for
 from rotator.cli.output import counted, document, say, short, warn
 from rotator.config import Config
 from rotator.core.customers.group import Group
@@ -25,6 +20,7 @@ from rotator.engine.context import Context
 from rotator.engine.observation.installation import adopt_all
 from rotator.engine.operations import Command, Outcome, Verdict
 from rotator.engine.storage.audit import note
+from rotator.services.connection import operator
 from rotator.wiring import Services
 
 

@@ -8,11 +8,12 @@ import click
 
 from rotator.adapters.vault import MountedPath
 from rotator.cli.app import Session
-from rotator.cli.common.session import chosen_group, pass_session
+from rotator.cli.common.session import pass_session
 from rotator.cli.output import document, say
 from rotator.config import Config
 from rotator.config.parsers import mount as as_mount
 from rotator.errors import ConfigurationError
+from rotator.services.selection import chosen_group
 from rotator.wiring.vault_capabilities import (
     Right,
     needed,

@@ -13,15 +13,7 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.json_output import outcome_document
-from rotator.cli.common.session import (
-    Interrupt,
-    in_threads,
-    named_targets,
-    not_served,
-    operator,
-    refuse_unknown,
-    services_for,
-)
+from rotator.cli.common.session import Interrupt, services_for
 from rotator.cli.output import document, explain, say, short, warn
 from rotator.config import Config
 from rotator.core.formatting import day_of
@@ -31,6 +23,8 @@ from rotator.engine.context import Context
 from rotator.engine.operations import Command, Outcome, UnknownKey, Verdict
 from rotator.engine.storage.ledger_changes import record_ledger_changes
 from rotator.errors import AuditUnavailable, ServiceError
+from rotator.services.connection import in_threads, operator
+from rotator.services.selection import named_targets, not_served, refuse_unknown
 from rotator.wiring import Services
 
 GOOD = frozenset(

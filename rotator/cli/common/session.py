@@ -3,19 +3,13 @@
 from __future__ import annotations
 
 import os
-import pwd
-import re
-import shlex
 import signal
-import socket
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, nullcontext
-from dataclasses import replace
-from datetime import timedelta
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import wraps
 from pathlib import Path
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any, BinaryIO
 
 import click
 from click.shell_completion import CompletionItem
@@ -25,29 +19,25 @@ from rotator.cli.app import DEFAULT_CONFIG, Session
 from rotator.cli.common.daemon_stdout import daemon_output
 from rotator.cli.output import leave_standard_output, warn
 from rotator.config import Config, load
-from rotator.core.customers.group import Group, on_one_list
-from rotator.core.customers.settings import NAMES, SETTINGS
-from rotator.core.formatting import closest
-from rotator.core.target import Target
-from rotator.engine.context import Context
-from rotator.errors import AuditUnavailable, ConfigurationError, ServiceError
-from rotator.wiring import READ_ONLY, Services, connect
+from rotator.errors import AuditUnavailable, ConfigurationError
+from rotator.services.connection import Caller, open_runtime
+from rotator.services.errors import CancelledError, InvalidRequestError
+from rotator.wiring import Services
 
-A = TypeVar("A")
-T = TypeVar("T")
 
-_SOON = timedelta(seconds=2)
-_FEW = 10
-"""At most this many names of targets fit into a message."""
+def pass_session(command: Callable[..., int | None]) -> Callable[..., int | None]:
+    """Pass the `Session` to a command, and turn the service layer's early exits into click's."""
 
-_OPTIONS = {
-    "limit": " --limit USD",
-    "limit_reset": " --limit USD/month",
-    "policy": " --policy NAME",
-}
-"""Of `member add`, by what they set in a group without plans."""
+    @wraps(command)
+    def invoke(session: Session, /, *args: Any, **options: Any) -> int | None:
+        try:
+            return command(session, *args, **options)
+        except InvalidRequestError as error:
+            raise click.UsageError(str(error)) from None
+        except CancelledError:
+            raise click.Abort from None
 
-pass_session = click.make_pass_decorator(Session)
+    return click.make_pass_decorator(Session)(invoke)
 
 
 class Interrupt:
@@ -80,6 +70,30 @@ class Interrupt:
                 signal.signal(number, handler)
 
 
+def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
+    """Return the callbacks that connect a service to this command's terminal."""
+    meta = click.get_current_context().meta
+
+    def on_audit_fallback(error: AuditUnavailable) -> None:
+        meta[exit_codes.LINES_TO_SAVE] = True
+        lines = "Save the lines that follow: they are the audit trail now"
+        warn(f"an emergency does not wait for the audit file. {lines} ({error})")
+
+    return Caller(warn, stopping, _open_audit_stream, on_audit_fallback)
+
+
+def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[BinaryIO | None]:
+    """Open the daemon's standard output if possible, so that all audit events reach one log."""
+    output = None
+    if mode != "run" and (output := daemon_output(config.source)) is None:
+        warn(
+            "audit events are on this command's own standard output: found no `rotator run` "
+            "with the same user and configuration that writes to a pipe or a terminal"
+        )
+    leave_standard_output(output is None)
+    return output or nullcontext()
+
+
 @contextmanager
 def services_for(
     config: Config,
@@ -88,74 +102,15 @@ def services_for(
     *,
     emergency: bool = False,
 ) -> Iterator[Services]:
-    """Open what a command needs, and close it in the end. If it was recorded that it began, so is that.
-
-    Args:
-        mode: the command's name.
-        stopping: tells if the process was asked to stop.
-        emergency: whether it stops keys, which waits neither for Vault nor for the audit file.
-
-    Raises:
-        ConfigurationError, AuditUnavailable: as `rotator.wiring.connect`.
-    """
-    meta, output = click.get_current_context().meta, None
-
-    def save_lines(error: AuditUnavailable) -> None:
-        meta[exit_codes.LINES_TO_SAVE] = True
-        lines = "Save the lines that follow: they are the audit trail now"
-        warn(f"an emergency does not wait for the audit file. {lines} ({error})")
-
-    if config.audit.path is None and mode not in READ_ONLY:
-        if mode != "run" and (output := daemon_output(config.source)) is None:
-            warn(
-                "audit events are on this command's own standard output: found no `rotator run` "
-                "with the same user and configuration that writes to a pipe or a terminal"
-            )
-        leave_standard_output(output is None)
-    with (
-        output or nullcontext(),
-        closing(
-            connect(
-                impatient(config) if emergency else config,
-                mode=mode,
-                stopping=stopping,
-                output=output,
-                emergency=save_lines if emergency else None,
-            )
-        ) as services,
-    ):
+    """Open a runtime for a command that does not have a service yet."""
+    early_exit = None
+    with open_runtime(config, mode, terminal_caller(stopping), emergency=emergency) as runtime:
         try:
-            yield services
-        except (click.ClickException, click.exceptions.Exit, click.Abort):
-            _say_goodbye(services)
-            raise
-        _say_goodbye(services)
-
-
-def _say_goodbye(services: Services) -> None:
-    """Record the end of a command that ends in good order. What it did is in the trail already."""
-    try:
-        for context in tuple(services.begun):
-            services.say_goodbye(context)
-    except AuditUnavailable as error:
-        warn(f"only the end of this command could not be recorded (run `rotator check`): {error}")
-
-
-def impatient(config: Config) -> Config:
-    """Return the configuration for a command that does without a Vault that does not answer soon."""
-    timeout = min(config.vault.timeout, _SOON)
-    return replace(config, vault=config.vault.model_copy(update={"timeout": timeout}))
-
-
-def context_in_emergency(services: Services) -> tuple[Context, bool]:
-    """Return the ports, and whether Vault answers. An emergency does not wait for it."""
-    try:
-        return replace(services.context(), reads_newer=True), True
-    except ServiceError as error:
-        if error.service != "vault":
-            raise
-        warn(f"continuing without Vault: {error}")
-        return services.context(asks=False), False
+            yield runtime
+        except (click.ClickException, click.exceptions.Exit, click.Abort) as error:
+            early_exit = error
+    if early_exit is not None:
+        raise early_exit
 
 
 def agrees(question: str, *, yes: bool = False) -> bool:
@@ -174,136 +129,6 @@ def say_where(config: Config) -> None:
     warn(
         f"acting on instance {config.instance}, with {config.vault.state} at {config.vault.address}"
     )
-
-
-def in_threads(threads: int, work: Callable[[A], T], each: Iterable[A]) -> list[T]:
-    """Run a function on several things in threads, and return the results in the same order."""
-    with ThreadPoolExecutor(threads) as pool:
-        return list(pool.map(work, each))
-
-
-def refuse_unknown(config: Config, names: Iterable[str]) -> None:
-    """Refuse names that the configuration lacks, before anything is connected.
-
-    If a customer's group exists, only Vault can tell if the customer does.
-    """
-    groups = tuple(f"{group.name}/" for group in config.groups)
-    named_targets(config, config.targets, [name for name in names if not name.startswith(groups)])
-
-
-def without_key(services: Services) -> dict[str, str]:
-    """Return by target why customers have none: nothing of their settings could be accepted yet."""
-    return {
-        f"{each.group.name}/{name}": (
-            f"{each.group.name}/{name} gets no key, because its settings in {each.path} have a mistake: "
-            f"{mistake}. Correct it there{_or_add(each.group, name, mistake)}"
-        )
-        for each in services.groups.members()
-        for name, mistake in each.followed.mistakes.items()
-        if name not in each.followed.roster.members
-    }
-
-
-def _or_add(group: Group, name: str, mistake: str) -> str:
-    """Return the command that replaces the setting with the mistake, if there is one."""
-    about = re.search(rf'(?:^|")({"|".join(NAMES)})\b', mistake)
-    options = dict.fromkeys(SETTINGS, " --plan NAME") if group.plans else _OPTIONS
-    option = {"state": "", **options}.get(about[1]) if about else None
-    return (
-        f", or type `rotator member add {shlex.quote(name)}{option}`" if option is not None else ""
-    )
-
-
-def not_served(services: Services) -> dict[str, str]:
-    """Return by name why customers have no key there: for a mistake, or since they have it elsewhere."""
-    return without_key(services) | {
-        name: f"the customer's key is served as {other}: name that"
-        for name, other in services.groups.elsewhere().items()
-    }
-
-
-def named_targets(
-    config: Config,
-    targets: Iterable[Target],
-    names: Iterable[str],
-    mistakes: Mapping[str, str] | None = None,
-) -> tuple[Target, ...]:
-    """Return the targets with these names.
-
-    Args:
-        targets: all that there are.
-        names: what a person typed.
-        mistakes: what `not_served` returns, if Vault was asked.
-
-    Raises:
-        click.UsageError: there is no such target.
-    """
-    known = {target.name: target for target in targets}
-    found: dict[str, Target] = {}
-    for name in names:
-        if mistakes and name in mistakes:
-            raise click.UsageError(mistakes[name])
-        if name not in known:
-            hint = similar = closest(name, known)
-            if not similar and known:
-                few = ", ".join(known) if len(known) <= _FEW else ""
-                hint = f"it has {few}" if few else f"`rotator status` lists all {len(known)}"
-            if config.groups and not similar and "/" not in name:
-                group = config.groups[0].name
-                hint = f"a customer is called {group}/{name}; `rotator member list` lists them"
-            if any(each.name == name for each in config.groups):
-                hint = f"it is a group: `rotator member list --group {name}` lists its customers"
-            if config.ignored:
-                hint = "it may be one that was left out: correct the mistakes above"
-            told = f"{config.source} has no target {name!r}; {hint}"
-            raise click.UsageError(told.rstrip("; "))
-        found[name] = known[name]
-    return tuple(found.values())
-
-
-def chosen_group(config: Config, name: str | None) -> Group:
-    groups = {group.name: group for group in config.groups}
-    if not groups:
-        raise click.UsageError(f"{config.source} has no [[group]]: see docs/customers.md")
-    first = [group.name for group in groups.values() if group.leads]
-    if name is None and len(first) > 1:
-        raise click.UsageError(f"name one with --group: {', '.join(first)}")
-    if name is not None and name not in groups:
-        raise click.UsageError(f"there is no group {name!r}: there is {', '.join(groups)}")
-    return groups[name or first[0]]
-
-
-def chosen_list(
-    config: Config, name: str | None, customers: Iterable[str] = ()
-) -> tuple[Group, ...]:
-    """Return the groups whose customers a command changes, first the one whose settings they have.
-
-    The customers' names may say it, as in ``team/ann``.
-    """
-    said = {
-        on_one_list(config.groups, group)[0].name
-        for group in config.groups
-        if any(each.startswith(f"{group.name}/") for each in customers)
-    }
-    if name is None and len(said) == 1:
-        (name,) = said
-    found = on_one_list(config.groups, group := chosen_group(config, name))
-    if not group.leads:
-        told = f"{group.name} follows the customers of {found[0].name}, so this changes both"
-        raise click.UsageError(f"{told}: leave out --group, or name {found[0].name}")
-    return found
-
-
-def operator() -> str:
-    """Return who gives the command, as ``account@host``.
-
-    This goes into the audit trail, so it does not come from ``LOGNAME``, which anybody can set.
-    """
-    try:
-        account = pwd.getpwuid(os.getuid()).pw_name
-    except KeyError:  # the user has no name, as in many containers
-        account = f"uid-{os.getuid()}"
-    return f"{account}@{socket.gethostname()}"
 
 
 def complete_target(

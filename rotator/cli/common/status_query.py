@@ -9,13 +9,7 @@ from datetime import datetime
 
 from rotator.cli import exit_codes
 from rotator.cli.common.group_summary import FEW_CUSTOMERS, GroupSum, summed_up, with_working_key
-from rotator.cli.common.session import (
-    in_threads,
-    named_targets,
-    not_served,
-    refuse_unknown,
-    services_for,
-)
+from rotator.cli.common.session import services_for
 from rotator.cli.output import warn
 from rotator.config import Config
 from rotator.core.customers.settings import Member
@@ -51,6 +45,8 @@ from rotator.engine.storage.quota import warning
 from rotator.engine.storage.usage_reports import open_books
 from rotator.engine.usage import take_stock
 from rotator.errors import ServiceError, Unauthorised
+from rotator.services.connection import in_threads
+from rotator.services.selection import named_targets, not_served, refuse_unknown
 from rotator.wiring import Services
 
 _AS_IT_SHOULD_BE = frozenset({State.OK, State.NEW, State.SUSPENDED, State.ENDED})

@@ -9,8 +9,9 @@ from rotator.cli.app import Session
 from rotator.cli.commands.check.connectivity import service_checks
 from rotator.cli.commands.check.result import Result
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import complete_target, pass_session, refuse_unknown, services_for
+from rotator.cli.common.session import complete_target, pass_session, services_for
 from rotator.cli.output import counted, document, say, warn
+from rotator.services.selection import refuse_unknown
 
 
 @click.command()

@@ -33,10 +33,10 @@ from rotator.cli.commands.leaked.workflow import LeakWorkflow
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import (
     Interrupt,
-    context_in_emergency,
     pass_session,
     say_where,
     services_for,
+    terminal_caller,
 )
 from rotator.cli.common.standalone import (
     base_url_option,
@@ -54,6 +54,7 @@ from rotator.core.keys.leak_response import (
 )
 from rotator.core.keys.model import IssuedKey
 from rotator.errors import ConfigurationError, ServiceError
+from rotator.services.connection import context_in_emergency
 from rotator.wiring.standalone import bare_context
 
 _LATE_INPUT = "more text arrived after the paste had ended, and was not searched for keys: save the text, and run `rotator leaked < FILE`"
@@ -226,7 +227,7 @@ def _with_configuration(config: Config) -> Iterator[Reach]:
     interrupt = Interrupt()
     with services_for(config, "leaked", interrupt, emergency=True) as services:
         own = _own_key(services.references, config.openrouter.management_key)
-        context, answers = context_in_emergency(services)
+        context, answers = context_in_emergency(services, terminal_caller())
         services.audit_start(context)
         context, targets = services.with_members(context, warn) if answers else (context, ())
         unread = () if answers else tuple(each.name for each in config.targets)

@@ -16,9 +16,7 @@ from rotator.cli.commands.leaked.candidates import (
     HexDigits,
     MaskedKey,
 )
-from rotator.cli.common.session import (
-    Interrupt,
-)
+from rotator.cli.common.session import Interrupt
 from rotator.core.keys.leak_response import (
     Leak,
 )

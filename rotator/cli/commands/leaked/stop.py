@@ -11,9 +11,6 @@ from rotator.cli.commands.leaked.candidates import (
 )
 from rotator.cli.commands.leaked.lookup import Reach, ask_with_key
 from rotator.cli.common.runner import GOOD
-from rotator.cli.common.session import (
-    operator,
-)
 from rotator.core.formatting import money
 from rotator.core.keys.leak_response import (
     BY_HAND,
@@ -34,6 +31,7 @@ from rotator.engine.observation.peer_ledgers import look_at_others
 from rotator.engine.operations import Command, Outcome, Verdict
 from rotator.engine.storage.audit import note
 from rotator.errors import ServiceError
+from rotator.services.connection import operator
 
 _PATIENCE = 15.0
 """Seconds for which targets may take to get a new key. Then the leaked one is disabled all the same."""

@@ -20,7 +20,7 @@ from rotator.cli.commands.member.csv_reader import CustomerList, Layout, read_cu
 from rotator.cli.commands.member.update import save
 from rotator.cli.common.group_summary import FEW_CUSTOMERS
 from rotator.cli.common.options import group_option
-from rotator.cli.common.session import ask, chosen_list, pass_session, say_where, services_for
+from rotator.cli.common.session import ask, pass_session, say_where, services_for
 from rotator.cli.output import counted, say, warn
 from rotator.core.customers.group import Group
 from rotator.core.customers.roster import Followed, Roster
@@ -34,6 +34,7 @@ from rotator.engine.customers.registry import WrongSettings
 from rotator.engine.customers.store import who_waits
 from rotator.engine.observation.key_watch import look_at
 from rotator.errors import ServiceError
+from rotator.services.selection import chosen_list
 
 _STDIN = Path("-")
 _MOST = 20

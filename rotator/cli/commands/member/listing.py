@@ -13,7 +13,7 @@ import click
 from rotator.cli.app import Session
 from rotator.cli.common.group_summary import FEW_CUSTOMERS
 from rotator.cli.common.options import csv_option, group_option, json_option, over_option
-from rotator.cli.common.session import chosen_group, pass_session, services_for
+from rotator.cli.common.session import pass_session, services_for
 from rotator.cli.output import counted, csv_rows, document, say, table, warn
 from rotator.core.customers.group import Group
 from rotator.core.customers.scheduled_settings import to_come, what_comes
@@ -26,6 +26,7 @@ from rotator.core.target import Access, Target
 from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import look_at
 from rotator.errors import ServiceError
+from rotator.services.selection import chosen_group
 
 
 @click.command("list", short_help="List customers, and what they can still spend.")

@@ -21,15 +21,7 @@ from rotator.cli.commands.member.update import (
     without_group,
 )
 from rotator.cli.common.runner import code_of, warn_of_propagation
-from rotator.cli.common.session import (
-    Interrupt,
-    chosen_list,
-    context_in_emergency,
-    in_threads,
-    operator,
-    services_for,
-    without_key,
-)
+from rotator.cli.common.session import Interrupt, services_for, terminal_caller
 from rotator.cli.output import warn
 from rotator.config import Config
 from rotator.core.customers.group import Group, targets_beside
@@ -40,6 +32,8 @@ from rotator.core.target import Access, Target
 from rotator.engine.context import Context
 from rotator.engine.operations import Command, Outcome, Verdict
 from rotator.errors import AuditUnavailable, RotatorError, ServiceError
+from rotator.services.connection import context_in_emergency, in_threads, operator
+from rotator.services.selection import chosen_list, without_key
 from rotator.wiring import Services
 
 _SETTINGS = {"state": str(Access.SUSPENDED)}
@@ -156,7 +150,7 @@ def _suspended(
 
 def _opened(services: Services) -> tuple[Context, tuple[Target, ...], bool]:
     """Return the ports, all targets, and whether all lists of customers could be read."""
-    context, answers = context_in_emergency(services)
+    context, answers = context_in_emergency(services, terminal_caller())
     if not answers:
         return context, (), False
     context, targets = services.with_members(context, warn)

@@ -15,7 +15,7 @@ import click
 from rotator.cli.app import Session
 from rotator.cli.common.json_output import outcome_document
 from rotator.cli.common.runner import command_each
-from rotator.cli.common.session import ask, chosen_list, operator, say_where, without_key
+from rotator.cli.common.session import ask, say_where
 from rotator.cli.output import document, explain, say, short, warn
 from rotator.core.customers.group import MEMBER, Group, in_one_field, targets_beside
 from rotator.core.customers.roster import Roster
@@ -30,6 +30,8 @@ from rotator.engine.customers.store import follow_now
 from rotator.engine.operations import Command, Outcome, Verdict
 from rotator.engine.storage.audit import note
 from rotator.errors import AuditUnavailable, ServiceError
+from rotator.services.connection import operator
+from rotator.services.selection import chosen_list, without_key
 from rotator.wiring import Services
 
 T = TypeVar("T")

@@ -14,7 +14,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import DEFAULT_CONFIG, Session
 from rotator.cli.commands.run import deeds
 from rotator.cli.commands.uninstall.remaining_keys import KeyPrinter, OldKey, old_keys
-from rotator.cli.common.session import agrees, in_threads, operator, pass_session, services_for
+from rotator.cli.common.session import agrees, pass_session, services_for
 from rotator.cli.output import counted, say, warn
 from rotator.core.formatting import few
 from rotator.core.keys.installation import DOCUMENT as INSTALLATION
@@ -34,6 +34,7 @@ from rotator.engine.storage.quota import share_writes
 from rotator.errors import Refused, RotatorError, Undecided
 from rotator.events import LedgerChange, Phase
 from rotator.ports import LedgerStore
+from rotator.services.connection import in_threads, operator
 from rotator.wiring import Services
 from rotator.wiring.state_path import USUAL_MOUNT
 

@@ -1,0 +1,6 @@
+"""The service layer: one workflow for each thing that an operator can ask for.
+
+A service takes a configuration, a request and callbacks, and returns a value. It decides what is
+read and written, and in which order. It never prints, prompts or chooses an exit code, so it can
+be called and tested without the command line.
+"""

@@ -1,0 +1,126 @@
+"""Opens and closes the connections and the audit trail for one service call."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import socket
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import BinaryIO, TypeVar
+
+from rotator.config import Config
+from rotator.engine.context import Context
+from rotator.errors import AuditUnavailable, ServiceError
+from rotator.services.errors import CancelledError, InvalidRequestError
+from rotator.wiring import READ_ONLY, Services, connect
+
+A = TypeVar("A")
+T = TypeVar("T")
+
+_SOON = timedelta(seconds=2)
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """What every service needs from the code that calls it.
+
+    Attributes:
+        warn: receives warnings and progress messages for the operator.
+        stopping: returns whether the operator has asked the service to stop.
+        open_audit_stream: takes the configuration and the command's name, and opens the stream for
+            audit events if no audit file is configured. A stream of None means standard output.
+        on_audit_fallback: called when an emergency cannot write the audit file, and starts to
+            write audit events to standard error instead.
+    """
+
+    warn: Callable[[str], None]
+    stopping: Callable[[], bool] = lambda: False
+    open_audit_stream: Callable[[Config, str], AbstractContextManager[BinaryIO | None]] = (
+        lambda *_: nullcontext()
+    )
+    on_audit_fallback: Callable[[AuditUnavailable], None] = lambda _: None
+
+
+@contextmanager
+def open_runtime(
+    config: Config, mode: str, caller: Caller, *, emergency: bool = False
+) -> Iterator[Services]:
+    """Connect for the duration of the block. If the start was audited, audit the stop too.
+
+    Args:
+        mode: the command's name.
+        emergency: whether the command stops keys, and so waits only briefly for Vault and for the
+            audit file.
+
+    Raises:
+        ConfigurationError, AuditUnavailable: as `rotator.wiring.connect`.
+    """
+    needs_stream = config.audit.path is None and mode not in READ_ONLY
+    with (
+        caller.open_audit_stream(config, mode) if needs_stream else nullcontext() as output,
+        closing(
+            connect(
+                impatient(config) if emergency else config,
+                mode=mode,
+                stopping=caller.stopping,
+                output=output,
+                emergency=caller.on_audit_fallback if emergency else None,
+            )
+        ) as runtime,
+    ):
+        try:
+            yield runtime
+        except (InvalidRequestError, CancelledError):
+            _audit_stop(runtime, caller)
+            raise
+        _audit_stop(runtime, caller)
+
+
+def _audit_stop(runtime: Services, caller: Caller) -> None:
+    """Audit an orderly stop. A failure is only a warning, because all changes are audited already."""
+    try:
+        for context in tuple(runtime.begun):
+            runtime.say_goodbye(context)
+    except AuditUnavailable as error:
+        caller.warn(
+            f"only the end of this command could not be recorded (run `rotator check`): {error}"
+        )
+
+
+def context_in_emergency(runtime: Services, caller: Caller) -> tuple[Context, bool]:
+    """Return the engine's context, and whether Vault responds. An emergency continues without it."""
+    try:
+        return replace(runtime.context(), reads_newer=True), True
+    except ServiceError as error:
+        if error.service != "vault":
+            raise
+        caller.warn(f"continuing without Vault: {error}")
+        return runtime.context(asks=False), False
+
+
+def impatient(config: Config) -> Config:
+    """Return the configuration for a command that does without a Vault that does not answer soon."""
+    timeout = min(config.vault.timeout, _SOON)
+    return replace(config, vault=config.vault.model_copy(update={"timeout": timeout}))
+
+
+def in_threads(threads: int, work: Callable[[A], T], each: Iterable[A]) -> list[T]:
+    """Run a function on several things in threads, and return the results in the same order."""
+    with ThreadPoolExecutor(threads) as pool:
+        return list(pool.map(work, each))
+
+
+def operator() -> str:
+    """Return who gives the command, as ``account@host``.
+
+    This goes into the audit trail, so it does not come from ``LOGNAME``, which anybody can set.
+    """
+    try:
+        account = pwd.getpwuid(os.getuid()).pw_name
+    except KeyError:  # the user has no name, as in many containers
+        account = f"uid-{os.getuid()}"
+    return f"{account}@{socket.gethostname()}"

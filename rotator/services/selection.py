@@ -1,0 +1,137 @@
+"""Resolves the target, group and customer names in a request."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterable, Mapping
+
+from rotator.config import Config
+from rotator.core.customers.group import Group, on_one_list
+from rotator.core.customers.settings import NAMES, SETTINGS
+from rotator.core.formatting import closest
+from rotator.core.target import Target
+from rotator.services.errors import InvalidRequestError
+from rotator.wiring import Services
+
+_FEW = 10
+"""At most this many names of targets fit into a message."""
+
+_OPTIONS = {
+    "limit": " --limit USD",
+    "limit_reset": " --limit USD/month",
+    "policy": " --policy NAME",
+}
+"""Of `member add`, by what they set in a group without plans."""
+
+
+def refuse_unknown(config: Config, names: Iterable[str]) -> None:
+    """Refuse names that the configuration lacks, before anything is connected.
+
+    If a customer's group exists, only Vault can tell if the customer does.
+    """
+    groups = tuple(f"{group.name}/" for group in config.groups)
+    named_targets(config, config.targets, [name for name in names if not name.startswith(groups)])
+
+
+def without_key(services: Services) -> dict[str, str]:
+    """Return by target why customers have none: nothing of their settings could be accepted yet."""
+    return {
+        f"{each.group.name}/{name}": (
+            f"{each.group.name}/{name} gets no key, because its settings in {each.path} have a mistake: "
+            f"{mistake}. Correct it there{_or_add(each.group, name, mistake)}"
+        )
+        for each in services.groups.members()
+        for name, mistake in each.followed.mistakes.items()
+        if name not in each.followed.roster.members
+    }
+
+
+def _or_add(group: Group, name: str, mistake: str) -> str:
+    """Return the command that replaces the setting with the mistake, if there is one."""
+    about = re.search(rf'(?:^|")({"|".join(NAMES)})\b', mistake)
+    options = dict.fromkeys(SETTINGS, " --plan NAME") if group.plans else _OPTIONS
+    option = {"state": "", **options}.get(about[1]) if about else None
+    return (
+        f", or type `rotator member add {shlex.quote(name)}{option}`" if option is not None else ""
+    )
+
+
+def not_served(services: Services) -> dict[str, str]:
+    """Return by name why customers have no key there: for a mistake, or since they have it elsewhere."""
+    return without_key(services) | {
+        name: f"the customer's key is served as {other}: name that"
+        for name, other in services.groups.elsewhere().items()
+    }
+
+
+def named_targets(
+    config: Config,
+    targets: Iterable[Target],
+    names: Iterable[str],
+    mistakes: Mapping[str, str] | None = None,
+) -> tuple[Target, ...]:
+    """Return the targets with these names.
+
+    Args:
+        targets: all that there are.
+        names: what a person typed.
+        mistakes: what `not_served` returns, if Vault was asked.
+
+    Raises:
+        InvalidRequestError: there is no such target.
+    """
+    known = {target.name: target for target in targets}
+    found: dict[str, Target] = {}
+    for name in names:
+        if mistakes and name in mistakes:
+            raise InvalidRequestError(mistakes[name])
+        if name not in known:
+            hint = similar = closest(name, known)
+            if not similar and known:
+                few = ", ".join(known) if len(known) <= _FEW else ""
+                hint = f"it has {few}" if few else f"`rotator status` lists all {len(known)}"
+            if config.groups and not similar and "/" not in name:
+                group = config.groups[0].name
+                hint = f"a customer is called {group}/{name}; `rotator member list` lists them"
+            if any(each.name == name for each in config.groups):
+                hint = f"it is a group: `rotator member list --group {name}` lists its customers"
+            if config.ignored:
+                hint = "it may be one that was left out: correct the mistakes above"
+            told = f"{config.source} has no target {name!r}; {hint}"
+            raise InvalidRequestError(told.rstrip("; "))
+        found[name] = known[name]
+    return tuple(found.values())
+
+
+def chosen_group(config: Config, name: str | None) -> Group:
+    groups = {group.name: group for group in config.groups}
+    if not groups:
+        raise InvalidRequestError(f"{config.source} has no [[group]]: see docs/customers.md")
+    first = [group.name for group in groups.values() if group.leads]
+    if name is None and len(first) > 1:
+        raise InvalidRequestError(f"name one with --group: {', '.join(first)}")
+    if name is not None and name not in groups:
+        raise InvalidRequestError(f"there is no group {name!r}: there is {', '.join(groups)}")
+    return groups[name or first[0]]
+
+
+def chosen_list(
+    config: Config, name: str | None, customers: Iterable[str] = ()
+) -> tuple[Group, ...]:
+    """Return the groups whose customers a command changes, first the one whose settings they have.
+
+    The customers' names may say it, as in ``team/ann``.
+    """
+    said = {
+        on_one_list(config.groups, group)[0].name
+        for group in config.groups
+        if any(each.startswith(f"{group.name}/") for each in customers)
+    }
+    if name is None and len(said) == 1:
+        (name,) = said
+    found = on_one_list(config.groups, group := chosen_group(config, name))
+    if not group.leads:
+        told = f"{group.name} follows the customers of {found[0].name}, so this changes both"
+        raise InvalidRequestError(f"{told}: leave out --group, or name {found[0].name}")
+    return found
