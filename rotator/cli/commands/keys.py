@@ -27,7 +27,6 @@ from rotator.cli.output import (
     csv_rows,
     document,
     is_terminal,
-    safe,
     say,
     short,
     table,
@@ -36,9 +35,11 @@ from rotator.cli.output import (
 from rotator.core.formatting import in_past, limited, moment, money, span
 from rotator.core.keys.model import IssuedKey
 from rotator.core.keys.owner import Owner, Owners, Role
-from rotator.engine.observation.key_owners import find_owners, switch
-from rotator.errors import Refused, ServiceError
+from rotator.engine.actions.direct import set_key_disabled
+from rotator.engine.observation.key_owners import find_owners
+from rotator.errors import ServiceError
 from rotator.ports import KeyIssuer
+from rotator.services.account_keys import list_account_keys
 from rotator.services.connection import operator
 from rotator.wiring import Services
 
@@ -167,28 +168,9 @@ def _listed(issuer: KeyIssuer, owners: Owners | None) -> list[Row]:
     now = SystemClock().now()
     found = [
         Row(key, workspace, owners.of(key) if owners is not None else None, now)
-        for key, workspace in every_key(issuer)
+        for key, workspace in list_account_keys(issuer, warn)
     ]
     return sorted(found, key=lambda row: (-(row.key.credits.monthly or 0), row.key.name))
-
-
-def every_key(issuer: KeyIssuer) -> Iterable[tuple[IssuedKey, str]]:
-    """List the keys of every workspace, each with the name of its workspace."""
-    try:
-        workspaces = issuer.list_workspaces()
-    except ServiceError as error:
-        if error.status not in {403, 404}:
-            raise
-        keys = issuer.list_keys(None)  # also refused if this is not a management key
-        warn(f"only one workspace is listed, since the management key may not see others: {error}")
-        return [(key, "default") for key in keys]
-    found: dict[str, tuple[IssuedKey, str]] = {}
-    for identity, workspace in workspaces.items():
-        try:
-            found |= {key.hash: (key, workspace.name) for key in issuer.list_keys(identity)}
-        except Refused as error:
-            warn(f"workspace {safe(workspace.name)} is left out: {error}")
-    return found.values()
 
 
 def _print(rows: list[Row], *, everything: bool) -> None:
@@ -324,7 +306,7 @@ def _switch(session: Session, prefix: str, *, off: bool, yes: bool = False) -> N
         _refuse_if_known(services, row.key, off=off)
         context = services.context()
         services.audit_start(context)
-        switch(context, row.key, off=off, by=operator())
+        set_key_disabled(context, row.key, disabled=off, by=operator())
     back = f" (`rotator keys enable {short(row.key.hash)}` enables it again)" if off else ""
     say(f"{name} is {word}d{back}")
     warn_of_propagation(context)

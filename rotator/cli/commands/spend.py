@@ -13,7 +13,6 @@ import click
 from rotator.adapters.clock import SystemClock
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
-from rotator.cli.commands.keys import every_key
 from rotator.cli.common.options import csv_option, json_option, over_option
 from rotator.cli.common.session import pass_session, services_for
 from rotator.cli.output import counted, csv_rows, document, explain, say, table, warn
@@ -26,6 +25,7 @@ from rotator.core.reasons import State
 from rotator.core.spending.usage import OTHERS, Allowance, Amount, name_of
 from rotator.engine.storage.usage_reports import read_period
 from rotator.engine.usage import spent_so_far
+from rotator.services.account_keys import list_account_keys
 from rotator.services.selection import refuse_unknown
 from rotator.wiring import Services
 
@@ -207,7 +207,7 @@ def _explain(report: Report, rows: Iterable[Row], *, whole: bool) -> None:
 
 def _so_far(services: Services, now: datetime, asked: Callable[[str], bool]) -> Report:
     """Add up what the keys of targets spent in the current month."""
-    keys = {key.hash: key for key, _ in every_key(services.issuer)}
+    keys = {key.hash: key for key, _ in list_account_keys(services.issuer, warn)}
     context, targets = services.with_members(services.context())
     books, missing = spent_so_far(
         context,

@@ -1,8 +1,8 @@
-"""Whose keys an account holds, and switching off one that nobody needs any more."""
+"""Finds the target that serves or remembers each key. Changes nothing."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
@@ -11,11 +11,7 @@ from rotator.core.planner.emergency import ledger_is_stale
 from rotator.core.target import Target
 from rotator.engine.context import Context, log
 from rotator.engine.observation.observe import look_at
-from rotator.engine.rate_limiter import Rank
-from rotator.engine.storage.audit import append, audited
-from rotator.engine.storage.propagation import note_propagation
 from rotator.errors import ServiceError
-from rotator.events import KeyDelete, KeyDisable, KeyEnable, OperatorCommand, Phase, Result
 from rotator.wait_budget import EMERGENCY
 
 
@@ -75,54 +71,3 @@ def find_owners(
     context.in_parallel(look, targets, seconds)
     unsure = tuple(sorted(unread))
     return Owners(old | served, unsure, context.identity.installation, deleted)
-
-
-def delete(context: Context, key: IssuedKey, target: str | None) -> None:
-    """Delete a disabled key for good, with its lines in the audit trail. A target may serve it.
-
-    Raises:
-        ServiceError, AuditUnavailable: as `switch`.
-    """
-    context.gate.obtain(Rank.URGENT)
-    intent = KeyDelete(
-        phase=Phase.INTENT, op=f"{context.draw()}/delete", key_hash=key.hash, target=target
-    )
-    seconds = audited(context, intent, lambda: context.issuer.delete(key.hash))
-    note_propagation(context, intent, seconds, was_enabled=not key.disabled)
-
-
-def switch(
-    context: Context, key: IssuedKey, *, off: bool, by: str, command: str | None = None
-) -> None:
-    """Disable or enable a key at OpenRouter, with its lines in the audit trail.
-
-    Args:
-        context: the ports. Vault is not needed.
-        key: one that no target knows, or that must go whoever uses it.
-        off: whether to disable it.
-        by: who gives the command, as ``account@host``.
-        command: what was typed, if not ``keys disable`` or ``keys enable``.
-
-    Raises:
-        ServiceError: OpenRouter did not do it.
-        AuditUnavailable: it could not be recorded, so nothing was changed.
-    """
-    word, event = ("disable", KeyDisable) if off else ("enable", KeyEnable)
-    op = context.draw()
-    append(
-        context,
-        OperatorCommand(
-            phase=Phase.OUTCOME,
-            op=f"{op}/keys-{word}",
-            key_hash=key.hash,
-            result=Result.DONE,
-            command=command or f"keys {word}",
-            by=by,
-        ),
-    )
-    context.gate.obtain(Rank.URGENT)
-    change: Callable[[], IssuedKey] = lambda: context.issuer.set_disabled(key.hash, disabled=off)  # noqa: E731
-    intent = event(phase=Phase.INTENT, op=f"{op}/{word}", key_hash=key.hash)
-    changed = audited(context, intent, change)
-    if off:
-        note_propagation(context, intent, changed.propagation_seconds, was_enabled=not key.disabled)

@@ -13,7 +13,6 @@ from rotator.adapters.clock import SystemClock
 from rotator.adapters.vault import VaultClient, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
 from rotator.cli.commands.init.vault_environment import Variable, VaultEnvironment, usable_address
-from rotator.cli.commands.keys import every_key
 from rotator.cli.common.standalone import VARIABLE, explained
 from rotator.cli.output import warn
 from rotator.config import SecretSource
@@ -21,6 +20,7 @@ from rotator.config.parsers import without_quotes
 from rotator.core.keys.model import IssuedKey
 from rotator.errors import ConfigurationError
 from rotator.secret import Secret
+from rotator.services.account_keys import list_account_keys
 from rotator.wiring.credentials import token_advice
 from rotator.wiring.standalone import issuer_with
 
@@ -93,4 +93,4 @@ def open_vault(access: Access) -> VaultClient:
 def account_keys(access: Access, base_url: str) -> Mapping[str, IssuedKey]:
     """Return the account's keys by their hash, or end the command."""
     with closing(issuer_with(access.management_key, base_url)) as issuer, explained():
-        return {key.hash: key for key, _ in every_key(issuer)}
+        return {key.hash: key for key, _ in list_account_keys(issuer, warn)}

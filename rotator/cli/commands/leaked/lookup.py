@@ -8,7 +8,6 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
-from rotator.cli.commands.keys import every_key
 from rotator.cli.commands.leaked.candidates import (
     Candidate,
     Candidates,
@@ -17,6 +16,7 @@ from rotator.cli.commands.leaked.candidates import (
     MaskedKey,
 )
 from rotator.cli.common.session import Interrupt
+from rotator.cli.output import warn
 from rotator.core.keys.leak_response import (
     Leak,
 )
@@ -31,6 +31,7 @@ from rotator.engine.operations import hurried
 from rotator.errors import Refused
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
+from rotator.services.account_keys import list_account_keys
 from rotator.wait_budget import EMERGENCY
 
 
@@ -112,7 +113,7 @@ class KeyLookup:
 
     @cached_property
     def _listing(self) -> Mapping[str, IssuedKey]:
-        return {key.hash: key for key, _ in every_key(self._reach.context.issuer)}
+        return {key.hash: key for key, _ in list_account_keys(self._reach.context.issuer, warn)}
 
     @cached_property
     def _former(self) -> Mapping[str, Owner]:

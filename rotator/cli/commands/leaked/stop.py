@@ -26,7 +26,7 @@ from rotator.core.keys.leak_response import (
 from rotator.core.keys.model import ASSUMED_PROPAGATION, IssuedKey, cause_of_death
 from rotator.core.reasons import Reason
 from rotator.engine.actions.attempt import ChangeFailed
-from rotator.engine.observation.key_owners import delete, switch
+from rotator.engine.actions.direct import force_delete_key, set_key_disabled
 from rotator.engine.observation.peer_ledgers import look_at_others
 from rotator.engine.operations import Command, Outcome, Verdict
 from rotator.engine.storage.audit import note
@@ -110,7 +110,7 @@ def stop_key(reach: Reach, found: FoundKey, leak: Leak, key: IssuedKey, user: Op
                 monthly = f"{money(key.credits.monthly)} of it this month"
                 spent = f"deletes it; it had spent {money(key.credits.total)}, {monthly}"
                 note(reach.context, "leaked", leak.owner.target, operator(), spent, key.hash)
-                delete(reach.context, key, leak.owner.target)
+                force_delete_key(reach.context, key, leak.owner.target)
             seconds = remaining_propagation(reach, found) if ending.stopped and leak.works else 0.0
             return replace(ending, propagation_seconds=seconds)
         except ServiceError as error:
@@ -214,7 +214,7 @@ def _replace_where_served(
 
 def _switch_off(reach: Reach, found: FoundKey, key: IssuedKey, ending: Ending) -> Ending:
     """Disable the key at OpenRouter, whoever uses it."""
-    switch(reach.context, key, off=True, by=operator(), command="leaked")
+    set_key_disabled(reach.context, key, disabled=True, by=operator(), command="leaked")
     stopped = _is_stopped(reach, found)
     return replace(ending, stopped=stopped, detail=ending.detail if stopped else BY_HAND)
 

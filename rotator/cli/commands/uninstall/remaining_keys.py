@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 
-from rotator.cli.commands.keys import every_key
 from rotator.cli.output import say, warn
 from rotator.core.ledger.model import Ledger, Removal, RetiringKey
 from rotator.errors import ServiceError
 from rotator.ports import KeyIssuer
+from rotator.services.account_keys import list_account_keys
 
 OldKey = tuple[str, RetiringKey]
 """A target's name and one of its retiring keys."""
@@ -35,7 +35,7 @@ class KeyPrinter:
     @cached_property
     def _names(self) -> dict[str, str]:
         try:
-            return {key.hash: key.name for key, _ in every_key(self._issuer)}
+            return {key.hash: key.name for key, _ in list_account_keys(self._issuer, warn)}
         except ServiceError as error:  # the management key may already be deleted
             warn(f"failed to look up the names of old keys, so only hashes are listed: {error}")
             return {}

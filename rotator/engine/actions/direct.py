@@ -1,0 +1,63 @@
+"""Disables, enables and deletes a key directly at OpenRouter, on an operator's command.
+
+These actions bypass the planner and its invariants on purpose: they are for keys that no target
+knows, and for leaked keys, which must be stopped even if Vault is unavailable. They need no ledger.
+"""
+
+from __future__ import annotations
+
+from rotator.core.keys.model import IssuedKey
+from rotator.engine.context import Context
+from rotator.engine.rate_limiter import Rank
+from rotator.engine.storage.audit import append, audited
+from rotator.engine.storage.propagation import note_propagation
+from rotator.events import KeyDelete, KeyDisable, KeyEnable, OperatorCommand, Phase, Result
+
+
+def set_key_disabled(
+    context: Context, key: IssuedKey, *, disabled: bool, by: str, command: str | None = None
+) -> None:
+    """Disable or enable a key, and audit both the command and the change.
+
+    Args:
+        by: the operator, as ``account@host``.
+        command: the command to audit, if it is not ``keys disable`` or ``keys enable``.
+
+    Raises:
+        ServiceError: the request to OpenRouter failed.
+        AuditUnavailable: the intent could not be audited, so nothing was changed.
+    """
+    verb, event = ("disable", KeyDisable) if disabled else ("enable", KeyEnable)
+    op = context.draw()
+    append(
+        context,
+        OperatorCommand(
+            phase=Phase.OUTCOME,
+            op=f"{op}/keys-{verb}",
+            key_hash=key.hash,
+            result=Result.DONE,
+            command=command or f"keys {verb}",
+            by=by,
+        ),
+    )
+    context.gate.obtain(Rank.URGENT)
+    intent = event(phase=Phase.INTENT, op=f"{op}/{verb}", key_hash=key.hash)
+    updated = audited(
+        context, intent, lambda: context.issuer.set_disabled(key.hash, disabled=disabled)
+    )
+    if disabled:
+        note_propagation(context, intent, updated.propagation_seconds, was_enabled=not key.disabled)
+
+
+def force_delete_key(context: Context, key: IssuedKey, target: str | None) -> None:
+    """Delete a disabled key permanently, even if a target still serves it, and audit the change.
+
+    Raises:
+        ServiceError, AuditUnavailable: as `set_key_disabled`.
+    """
+    context.gate.obtain(Rank.URGENT)
+    intent = KeyDelete(
+        phase=Phase.INTENT, op=f"{context.draw()}/delete", key_hash=key.hash, target=target
+    )
+    seconds = audited(context, intent, lambda: context.issuer.delete(key.hash))
+    note_propagation(context, intent, seconds, was_enabled=not key.disabled)

@@ -1,0 +1,34 @@
+"""Lists the keys of all workspaces that a management key can see."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from rotator.core.keys.model import IssuedKey
+from rotator.errors import Refused, ServiceError
+from rotator.ports import KeyIssuer
+
+
+def list_account_keys(
+    issuer: KeyIssuer, warn: Callable[[str], None]
+) -> list[tuple[IssuedKey, str]]:
+    """Return each key with the name of its workspace, and warn about workspaces that are left out.
+
+    Raises:
+        ServiceError: the keys could not be listed.
+    """
+    try:
+        workspaces = issuer.list_workspaces()
+    except ServiceError as error:
+        if error.status not in {403, 404}:
+            raise
+        keys = issuer.list_keys(None)  # also rejected if this is not a management key
+        warn(f"only one workspace is listed, since the management key may not see others: {error}")
+        return [(key, "default") for key in keys]
+    by_hash: dict[str, tuple[IssuedKey, str]] = {}
+    for workspace_id, workspace in workspaces.items():
+        try:
+            by_hash |= {key.hash: (key, workspace.name) for key in issuer.list_keys(workspace_id)}
+        except Refused as error:
+            warn(f"workspace {workspace.name} is left out: {error}")
+    return list(by_hash.values())
