@@ -52,7 +52,7 @@ GROUPS = {
     },
     "Look (changes nothing)": {
         "status": ("status", "Show each target: its key, the next rotation, problems."),
-        "plan": ("status", "Show what happens next, and why."),
+        "plan": ("plan", "Show what happens next, and why."),
         "history": ("history", "Tell what happened, in sentences."),
         "spend": ("spend", "Show what each target spent: now, last week, or in a month."),
         "keys": ("keys", "Show every key of the account, and its use."),

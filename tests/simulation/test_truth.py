@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 
 from rotator.cli.commands.check.served_keys import application_checks
-from rotator.cli.common.status_query import look_at_all
 from rotator.config import parse
 from rotator.core.model.snapshot import Identity, Settings
 from rotator.core.reasons import State
 from rotator.core.target import Access
 from rotator.engine.context import Context, Fleet
 from rotator.engine.rate_limiter import Gate
+from rotator.services.status_query import look_at_all
 from tests.simulation.run import INSTALLATION, Simulation
 from tests.simulation.scenario import scenario
 from tests.support.fakes.audit import FakeAudit

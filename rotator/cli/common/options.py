@@ -6,10 +6,10 @@ from datetime import date, datetime, time, timedelta, tzinfo
 
 import click
 
-from rotator.adapters.clock import SystemClock
 from rotator.core.scheduling.durations import parse_duration
 from rotator.core.scheduling.timestamps import is_believable
 from rotator.redaction import redact
+from rotator.services.clock import current_time
 
 _LONGEST_WHY = 500
 
@@ -37,7 +37,7 @@ def reason(value: str) -> str:
 
 def day(value: str, zone: tzinfo | None = None) -> datetime:
     """Return when a day begins, in this machine's time zone if no other is given."""
-    now = SystemClock().now().astimezone(zone)
+    now = current_time().astimezone(zone)
     week = [now.date() + timedelta(ahead) for ahead in range(1, 8)]
     named = next((each for each in week if f"{each:%A}".lower() == value.lower()), None)
     try:

@@ -94,7 +94,7 @@ def test_customers_at_their_limit_are_named_when_there_are_too_many_for_rows(sta
     patch(stand, acme={}, other={})
     stand.call("run", "--once")
     stand.sandbox.account.spend(key_of(stand, "acme")["hash"], 20)
-    monkeypatch.setattr("rotator.cli.common.status_query.FEW_CUSTOMERS", 1)
+    monkeypatch.setattr("rotator.services.status_query.FEW_CUSTOMERS", 1)
     assert "customers/acme: The target has spent its limit" in stand.call("status").stdout
     assert "one target with a working key; 1 at their" in stand.call("check").stdout
 

@@ -7,8 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.cli.commands.status import _tell_first
-from rotator.cli.common.status_query import Overview, Row
+from rotator.cli.common.status_format import print_global_warnings
 from rotator.cli.common.target_format import _lines
 from rotator.core.formatting import moment
 from rotator.core.ledger.model import ClaimKind
@@ -17,6 +16,7 @@ from rotator.core.planner.plan import plan
 from rotator.core.planner.status import TargetView, view
 from rotator.core.reasons import Reason, State
 from rotator.engine.observation.observe import observe
+from rotator.services.status_query import Overview, Row
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.faults import for_a_while, forbidden, new_keys_refused, nobody_let_in, sealed
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, target
@@ -189,7 +189,9 @@ def test_a_pause_that_openrouter_asked_for_is_the_first_line(
 
     def first() -> str:
         row = Row(shown(lab), Plan(Reason.NOT_DUE))
-        _tell_first(Overview([row], lab.clock.now(), None, incomplete=False, account=None))
+        print_global_warnings(
+            Overview([row], lab.clock.now(), None, incomplete=False, account=None)
+        )
         return capsys.readouterr().out
 
     assert first().startswith("OpenRouter asked for a pause (HTTP 429). It ends in ")

@@ -15,7 +15,7 @@ from rotator.adapters.notify import HOW_TO_INSTALL
 from rotator.cli.commands.check.inheritance import inheritance_checks
 from rotator.cli.commands.check.result import Result
 from rotator.cli.commands.check.served_keys import application_checks, what_to_correct
-from rotator.cli.common.status_query import Overview, overview
+from rotator.cli.output import warn
 from rotator.core.formatting import few, money, span
 from rotator.core.keys.installation import DOCUMENT as INSTALLATION
 from rotator.core.keys.model import CallerKey
@@ -27,6 +27,7 @@ from rotator.engine.storage.credit import read_credit
 from rotator.engine.storage.liveness import last_run
 from rotator.engine.storage.quota import MUCH, changes_today
 from rotator.errors import ConfigurationError, Refused, ServiceError, Unauthorised
+from rotator.services.status_query import Overview, overview
 from rotator.wiring import Services, own_secrets, secrets_at_use
 from rotator.wiring.vault_capabilities import (
     FOLDER_DATA,
@@ -355,8 +356,8 @@ def _last_run(services: Services) -> Iterator[Result]:
 
 def _applications(services: Services, names: Collection[str]) -> Iterator[Result]:
     try:
-        named = overview(services, names).rows if names else ()
-        seen = overview(services)
+        named = overview(services, warn, names).rows if names else ()
+        seen = overview(services, warn)
         yield from _attachments(services)
         yield from inheritance_checks(services, seen, named)
         if question := _question(seen):

@@ -12,7 +12,6 @@ from math import inf
 
 from rotator.cli.commands.check.result import Result
 from rotator.cli.commands.check.upgrade import changed_by_upgrade
-from rotator.cli.common.status_query import Overview, Row
 from rotator.cli.output import counted
 from rotator.core.formatting import few, money, targets, until
 from rotator.core.keys.model import CallerKey
@@ -24,6 +23,7 @@ from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import look_at
 from rotator.engine.observation.observe import secret_of
 from rotator.errors import Refused, ServiceError, Transient, Unauthorised
+from rotator.services.status_query import Overview, Row
 
 _MOST_ASKED = 10
 _LITTLE = 1.0

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 from rotator.cli.commands.check.result import Result
-from rotator.cli.common.status_query import Overview
 from rotator.core.model.expiry import end_that_was_promised, how_to_end
+from rotator.services.status_query import Overview
 
 _NAME = "upgrade"
 

@@ -18,7 +18,6 @@ from rotator.cli.commands.member.csv_ids import resolve_ids
 from rotator.cli.commands.member.csv_input import Mistake, WrongList, column_name, read_limited
 from rotator.cli.commands.member.csv_reader import CustomerList, Layout, read_customers
 from rotator.cli.commands.member.update import save
-from rotator.cli.common.group_summary import FEW_CUSTOMERS
 from rotator.cli.common.options import group_option
 from rotator.cli.common.session import ask, pass_session, say_where, services_for
 from rotator.cli.output import counted, say, warn
@@ -34,6 +33,7 @@ from rotator.engine.customers.registry import WrongSettings
 from rotator.engine.customers.store import who_waits
 from rotator.engine.observation.key_watch import look_at
 from rotator.errors import ServiceError
+from rotator.services.group_summary import FEW_CUSTOMERS
 from rotator.services.selection import chosen_list
 
 _STDIN = Path("-")

@@ -11,7 +11,6 @@ from typing import Any
 import click
 
 from rotator.cli.app import Session
-from rotator.cli.common.group_summary import FEW_CUSTOMERS
 from rotator.cli.common.options import csv_option, group_option, json_option, over_option
 from rotator.cli.common.session import pass_session, services_for
 from rotator.cli.output import counted, csv_rows, document, say, table, warn
@@ -26,6 +25,7 @@ from rotator.core.target import Access, Target
 from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import look_at
 from rotator.errors import ServiceError
+from rotator.services.group_summary import FEW_CUSTOMERS
 from rotator.services.selection import chosen_group
 
 

@@ -8,8 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.cli.commands.status import what_of
-from rotator.cli.common.status_query import Row
+from rotator.cli.commands.plan import what_of
 from rotator.core.model.request import Demand
 from rotator.core.planner.plan import plan
 from rotator.core.planner.status import view
@@ -18,6 +17,7 @@ from rotator.core.target import HookEvent, KeySettings
 from rotator.engine.observation.observe import observe
 from rotator.engine.operations import Verdict
 from rotator.errors import Transient
+from rotator.services.status_query import Row
 from tests.unit.engine.harness import POLICY, Lab, command
 
 LIFE = timedelta(hours=26)

@@ -1,15 +1,12 @@
-"""Groups in `status`: summed up, since there may be thousands of customers."""
+"""Summarizes a group for the status query, because a group may have thousands of customers."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
 
-from rotator.cli.output import counted, say
-from rotator.core.formatting import few
 from rotator.core.keys.model import cause_of_death
 from rotator.core.target import Access
 from rotator.engine.customers.store import Members
@@ -99,30 +96,3 @@ def summed_up(
     stopped = {member for member in found.ignored_stops if f"{name}/{member}" in suspended}
     notes, warnings = tuple(map(str, found.notes())), tuple(found.ignored_stop_warnings(stopped))
     return GroupSum(name, counts, coming, late, others, notes, warnings)
-
-
-def print_groups(sums: Iterable[GroupSum]) -> None:
-    for each in sums:
-        states = ", ".join(f"{each.counts[access]} {access}" for access in Access)
-        say(f"{each.name}: {states}")
-        if each.coming[0]:
-            number, minutes = each.coming
-            say(f"{each.name}: {counted(number, 'first key')} to come, in about {minutes} min")
-        if each.without_key:
-            first = f"`rotator status {each.name}/{each.without_key[0]}` says why"
-            say(f"{each.name}: no working key: {few(each.without_key, 5)} ({first})")
-        if each.elsewhere:
-            say(f"{each.name}: served by another group: {few([*each.elsewhere.values()], 5)}")
-        for note in (*each.notes, *each.warnings):
-            say(f"{each.name}: {note}")
-
-
-def group_document(each: GroupSum) -> dict[str, Any]:
-    return {
-        "name": each.name,
-        "members": each.counts.total(),
-        **{str(access): each.counts[access] for access in Access},
-        "coming": each.coming[0],
-        "without_key": list(each.without_key),
-        "notes": [*each.notes, *each.warnings],
-    }

@@ -1,16 +1,12 @@
-"""All targets as they are now, for the commands that only look."""
+"""The read-only status query on which ``status``, ``plan`` and ``check`` are built."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from rotator.cli import exit_codes
-from rotator.cli.common.group_summary import FEW_CUSTOMERS, GroupSum, summed_up, with_working_key
-from rotator.cli.common.session import services_for
-from rotator.cli.output import warn
 from rotator.config import Config
 from rotator.core.customers.settings import Member
 from rotator.core.formatting import few
@@ -44,8 +40,9 @@ from rotator.engine.storage.liveness import last_run
 from rotator.engine.storage.quota import warning
 from rotator.engine.storage.usage_reports import open_books
 from rotator.engine.usage import take_stock
-from rotator.errors import ServiceError, Unauthorised
-from rotator.services.connection import in_threads
+from rotator.errors import ServiceError
+from rotator.services.connection import Caller, in_threads, open_runtime
+from rotator.services.group_summary import FEW_CUSTOMERS, GroupSum, summed_up, with_working_key
 from rotator.services.selection import named_targets, not_served, refuse_unknown
 from rotator.wiring import Services
 
@@ -56,6 +53,22 @@ _WEIGHT = {state: index for index, state in enumerate(State)}
 
 MOST_POLICY_LOOKUPS = 200
 """With more targets, guardrail policies are looked up only for named targets: each takes calls."""
+
+
+@dataclass(frozen=True, slots=True)
+class StatusRequest:
+    """The scope of a status query.
+
+    Attributes:
+        names: the targets to report in full. If empty, all targets are reported.
+        all_customers: whether every customer gets a row, instead of only those with a problem.
+        preview: whether to work out the first action for new targets, which reads their secrets,
+            and what each target's next key will be attached to.
+    """
+
+    names: Collection[str] = ()
+    all_customers: bool = False
+    preview: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,16 +154,40 @@ class Overview:
     def credit_has_ended(self) -> bool:
         return self.credit is not None and self.credit.has_ended
 
-    def code(self) -> int:
-        """Return the exit code. What fails because of a refused management key does not count."""
-        refused = isinstance(self.unasked, Unauthorised)
-        states = (row.state for row in self.rows)
-        failed = bool(self.unasked) and not refused
-        code = exit_codes.exit_code(states, refused=refused, failed=failed)
-        fine = self.question is None and all(each.is_fine for each in self.groups)
-        if code == exit_codes.DONE and (self.credit_has_ended() or not fine):
-            return exit_codes.ATTENTION
-        return exit_codes.USAGE if code == exit_codes.DONE and self.incomplete else code
+
+def query_status(config: Config, request: StatusRequest, caller: Caller) -> Overview:
+    """Return the current state of the requested targets and of the account. Changes nothing.
+
+    Raises:
+        InvalidRequestError: a name is not that of a target or a customer.
+    """
+    names = request.names
+    refuse_unknown(config, names)
+    with open_runtime(config, "plan" if request.preview else "status", caller) as runtime:
+        quota = warning(runtime.ledgers, config.openrouter.writes_per_day)
+        liveness = last_run(runtime.ledgers, config.rules)
+        status = overview(runtime, caller.warn, names, everything=request.all_customers)
+        status = replace(status, quota=quota, last_run=liveness)
+        if not names:
+            status = _add_account_warnings(runtime.context(), status)
+        if status.unasked is None:
+            with suppress(ServiceError):  # the management key may lack this permission
+                status = replace(status, credit=read_credit(runtime.issuer, runtime.clock))
+    if names or request.all_customers:
+        return status
+    configured = {target.name for target in config.targets}
+    rows = [row for row in status.rows if row.target.name in configured or _is_noteworthy(row)]
+    return replace(status, rows=rows)
+
+
+def _add_account_warnings(context: Context, status: Overview) -> Overview:
+    """Add missing guardrail permissions and spend anomalies to the status of all targets."""
+    status = replace(status, guardrails=status.guardrails or missing_rights(context))
+    with suppress(ServiceError):
+        if status.account is not None and open_books(context) is not None:
+            take_stock(context, (), status.account)
+            status = replace(status, runaways=runaways_now(context))
+    return status
 
 
 def look_at_all(
@@ -289,33 +326,6 @@ def _looks(chosen: Plan) -> tuple[NeedLook, ...]:
     return tuple(need for need in chosen.needs if isinstance(need, NeedLook))
 
 
-def observed(
-    config: Config, mode: str, names: Collection[str] = (), *, everything: bool = False
-) -> Overview:
-    """Look at some targets, or at all, as a command does that changes nothing."""
-    refuse_unknown(config, names)
-    with services_for(config, mode) as services:
-        quota = warning(services.ledgers, config.openrouter.writes_per_day)
-        sign = last_run(services.ledgers, config.rules)
-        seen = overview(services, names, everything=everything)
-        seen = replace(seen, quota=quota, last_run=sign)
-        if not names:
-            context = services.context()
-            seen = replace(seen, guardrails=seen.guardrails or missing_rights(context))
-            with suppress(ServiceError):
-                if seen.account is not None and open_books(context) is not None:
-                    take_stock(context, (), seen.account)
-                    seen = replace(seen, runaways=runaways_now(context))
-        if seen.unasked is None:
-            with suppress(ServiceError):  # a management key may lack this right
-                seen = replace(seen, credit=read_credit(services.issuer, services.clock))
-    if names or everything:
-        return seen
-    own = {target.name for target in config.targets}
-    rows = [row for row in seen.rows if row.target.name in own or _is_noteworthy(row)]
-    return replace(seen, rows=rows)
-
-
 def _is_noteworthy(row: Row) -> bool:
     """Return whether a customer gets a row instead of only being counted."""
     exceeds_limit = any(found.reason is Reason.BYOK_OVER_LIMIT for found in row.seen.findings)
@@ -336,7 +346,11 @@ def _customers_at_limit(
 
 
 def overview(
-    services: Services, names: Collection[str] = (), *, everything: bool = False
+    services: Services,
+    warn: Callable[[str], None],
+    names: Collection[str] = (),
+    *,
+    everything: bool = False,
 ) -> Overview:
     """Look at some targets, or at all. Many customers are only summed up."""
     config, mode = services.config, services.mode

@@ -1,0 +1,28 @@
+"""The status query, called without the command line."""
+
+from __future__ import annotations
+
+import pytest
+
+from rotator.core.model.actions import Rotate
+from rotator.core.reasons import State
+from rotator.services.connection import Caller
+from rotator.services.errors import InvalidRequestError
+from rotator.services.status_query import StatusRequest, query_status
+from tests.support.stand import Stand
+
+
+def test_a_query_previews_the_first_key_and_changes_nothing(stand: Stand) -> None:
+    config, caller = stand.config(), Caller(warn=pytest.fail)
+    state_before = stand.state()
+
+    (row,) = query_status(config, StatusRequest(), caller).rows
+    (preview,) = query_status(config, StatusRequest(preview=True), caller).rows
+
+    assert (row.target.name, row.state) == ("billing-api", State.NEW)
+    assert preview.state is State.DUE
+    assert isinstance(preview.plan.change, Rotate)
+    assert stand.state() == state_before
+    assert stand.events() == []
+    with pytest.raises(InvalidRequestError, match="has no target 'search'"):
+        query_status(config, StatusRequest(names=("search",)), caller)
