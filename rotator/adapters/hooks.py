@@ -21,7 +21,12 @@ from urllib.parse import quote, urlsplit
 from rotator import __version__
 from rotator.core.target import NOTIFY, HookEvent
 from rotator.errors import ConfigurationError, Transient
-from rotator.network import TimedResponse, clean, host_and_port, tls_context, why
+from rotator.network.connector import TCP_NODELAY, connect
+from rotator.network.deadline import TimedResponse
+from rotator.network.failures import why
+from rotator.network.sanitize import clean
+from rotator.network.tls import tls_context
+from rotator.network.urls import host_and_port
 from rotator.ports import Clock
 from rotator.secret import Secret
 
@@ -49,6 +54,19 @@ def not_found(program: str) -> str:
         mode = "this account may not run it: `chmod +x`"
         return mode if os.access(program, os.F_OK) else "there is no such program"
     return "not in the PATH of this process: write its full path"
+
+
+class _HookConnection(HTTPConnection):
+    """An HTTP connection with rotator's connector, and one deadline for the whole response."""
+
+    response_class = TimedResponse
+
+    def connect(self) -> None:
+        self.sock = connect((self.host, self.port), self.timeout, socket_options=[TCP_NODELAY])
+
+
+class _HookTlsConnection(HTTPSConnection, _HookConnection):
+    """The same with TLS. In this order, `HTTPSConnection` wraps the socket of `_HookConnection`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,11 +187,10 @@ class Hook:
         """
         parts, ends = urlsplit(url), self.clock.monotonic() + self.timeout
         host, port = host_and_port(url)
-        connection = HTTPConnection(host, port, self.timeout)
+        connection = _HookConnection(host, port, self.timeout)
         if parts.scheme == "https":
             context = tls_context(None)
-            connection = HTTPSConnection(host, port, timeout=self.timeout, context=context)
-        connection.response_class = TimedResponse
+            connection = _HookTlsConnection(host, port, timeout=self.timeout, context=context)
         with closing(connection):
             connection.connect()
             connection.sock.settimeout(max(0.001, ends - self.clock.monotonic()))

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import logging
 import re
+import socket
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cache
@@ -19,7 +20,10 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from rotator.errors import ConfigurationError, Refused, Transient
-from rotator.network import clean, tls_context, why
+from rotator.network.connector import connect
+from rotator.network.failures import why
+from rotator.network.sanitize import clean
+from rotator.network.tls import tls_context
 from rotator.secret import MASK, Secret
 
 HOW_TO_INSTALL = "install it beside rotator: pip install apprise"
@@ -91,30 +95,42 @@ def _adapter_class() -> Any:
     return Adapter
 
 
-class _AdapterOverride:
-    """Makes new sessions of requests use `_adapter_class` while any delivery is in progress.
+class _LibraryOverrides:
+    """Installs rotator's HTTP adapter and connector process-wide while any delivery is in progress.
 
-    apprise creates a session for each message and has no setting for its adapter. Deliveries are
-    counted rather than serialized, so that a slow destination does not block other threads.
+    apprise has a setting for neither: it creates a requests session or an SMTP client for each
+    message. Deliveries are counted rather than serialized, so that a slow destination does not
+    block other threads.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._deliveries = 0
+        self._restore = ExitStack()
 
     def __enter__(self) -> None:
-        self._count(+1)
+        with self._lock:
+            if not self._deliveries:
+                self._install()
+            self._deliveries += 1
 
     def __exit__(self, *_: object) -> None:
-        self._count(-1)
-
-    def _count(self, change: int) -> None:
-        import requests
-
         with self._lock:
-            self._deliveries += change
-            adapter = _adapter_class() if self._deliveries else requests.adapters.HTTPAdapter
-            requests.sessions.HTTPAdapter = adapter
+            self._deliveries -= 1
+            if not self._deliveries:
+                self._restore.close()
+
+    def _install(self) -> None:
+        import requests
+        import urllib3.util.connection
+
+        for module, name, replacement in (
+            (requests.sessions, "HTTPAdapter", _adapter_class()),
+            (urllib3.util.connection, "create_connection", connect),  # used by requests
+            (socket, "create_connection", connect),  # used by smtplib
+        ):
+            self._restore.callback(setattr, module, name, getattr(module, name))
+            setattr(module, name, replacement)
 
 
 class _CauseHandler(logging.Handler):
@@ -132,7 +148,7 @@ class _CauseHandler(logging.Handler):
             delivery.causes.append(clean(said))
 
 
-_ADAPTER_OVERRIDE = _AdapterOverride()
+_LIBRARY_OVERRIDES = _LibraryOverrides()
 _CAUSE_HANDLER = _CauseHandler(logging.WARNING)
 
 
@@ -146,7 +162,7 @@ def _delivering(url: Secret, *, probe: bool = False) -> Iterator[list[str]]:
     delivery = _Delivery(url, probe)
     token = _delivery.set(delivery)
     try:
-        with _ADAPTER_OVERRIDE:
+        with _LIBRARY_OVERRIDES:
             yield delivery.causes
     finally:
         _delivery.reset(token)

@@ -24,6 +24,10 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     # Or pydantic opens a file of each installed package, to find plugins that we do not use.
     os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")
+    # httpx imports its own command line if it can, and structlog imports colored tracebacks. rotator
+    # uses neither, and with pygments they would take a tenth of its start-up time and 2 MiB.
+    for unused in ("httpx._main", "rich.traceback"):
+        sys.modules.setdefault(unused, None)  # type: ignore[arg-type]
     try:
         from rotator.cli.app import start
 

@@ -48,7 +48,7 @@ CONSTANTS = {
     "targets with their own metrics": "rotator.web.metrics.MOST_TARGETS",
     "lines of a notification": "rotator.daemon.notifications._MOST_LINES",
     "text in a log field": "rotator.adapters.logs.format._LONGEST",
-    "error message from a service": "rotator.network.LONGEST",
+    "error message from a service": "rotator.network.sanitize.LONGEST",
     "error output of a hook": "rotator.adapters.hooks._KEPT",
     "connections to the status page and metrics": "rotator.web.server.MOST",
 }

@@ -11,22 +11,20 @@ import logging
 import ssl
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from http.cookiejar import CookieJar, DefaultCookiePolicy
 from typing import Any
 
 import httpcore
 import httpx
+from httpcore._backends.sync import SyncStream
 
 from rotator import __version__
 from rotator.adapters.openrouter.errors import Answer, Exchange, NoAnswer
-from rotator.network import WayOut, why
+from rotator.network.connector import TCP_NODELAY, connect
+from rotator.network.failures import why
+from rotator.network.proxy import WayOut
 from rotator.secret import Secret
-
-# At DEBUG httpcore logs the headers of answers, which may repeat what was sent; at INFO httpx
-# logs a line for each call, and the audit trail has a better one.
-for _library in ("httpx", "httpcore"):
-    logging.getLogger(_library).setLevel(logging.WARNING)
 
 LONGEST_ANSWER = 1024 * 1024
 """Bytes that are read of an answer; a page of 100 keys has about 100 KiB."""
@@ -58,6 +56,7 @@ class OpenRouterClient:
     """Sends each call once and follows no redirect; threads share its connections."""
 
     def __init__(self, base_url: str, way: WayOut, transport: httpx.BaseTransport | None) -> None:
+        _silence_library_logs()
         self._base, self._where = base_url.rstrip("/"), way.where
         self._client = httpx.Client(
             transport=transport or _Transport(way),
@@ -113,6 +112,16 @@ class OpenRouterClient:
         # A body that only the end of the connection delimits looks the same when it is cut.
         ends = status in {204, 304} or "content-length" in headers or "transfer-encoding" in headers
         return Answer(status, headers, value, whole and (ends or value is not None))
+
+
+def _silence_library_logs() -> None:
+    """Keep httpx and httpcore from logging below WARNING, whatever the root logger's level is.
+
+    At DEBUG, httpcore logs response headers, which may repeat a credential that was sent. At INFO,
+    httpx logs each request, which the audit trail records better.
+    """
+    for logger in map(logging.getLogger, ("httpx", "httpcore")):
+        logger.setLevel(max(logger.level, logging.WARNING))
 
 
 def _json(text: bytes | bytearray) -> Any:
@@ -228,6 +237,23 @@ class _Stream(httpcore.NetworkStream):
 
 
 class _Backend(httpcore.SyncBackend):
-    def connect_tcp(self, *args: Any, **kwargs: Any) -> httpcore.NetworkStream:
+    """Opens the sockets to OpenRouter or to the proxy with rotator's connector."""
+
+    def connect_tcp(
+        self,
+        host: str,
+        port: int,
+        timeout: float | None = None,
+        local_address: str | None = None,
+        socket_options: Iterable[Any] | None = None,
+    ) -> httpcore.NetworkStream:
         _call.connecting = True
-        return _Stream(super().connect_tcp(*args, **kwargs))
+        source = None if local_address is None else (local_address, 0)
+        try:
+            sock = connect((host, port), timeout, source, (*(socket_options or ()), TCP_NODELAY))
+        except TimeoutError as error:
+            raise httpcore.ConnectTimeout from error
+        except OSError as error:
+            raise httpcore.ConnectError from error
+        # httpcore has no public way to wrap a socket, and its class also handles TLS inside TLS.
+        return _Stream(SyncStream(sock))

@@ -13,7 +13,8 @@ from urllib.parse import urlsplit
 
 from rotator.core.keys.model import MANAGEMENT
 from rotator.errors import OutcomeUnknown, Refused, ServiceError, Transient, Unauthorised
-from rotator.network import clean, http_date
+from rotator.network.http_dates import http_date
+from rotator.network.sanitize import clean
 from rotator.secret import MASK, Secret
 
 SERVICE = "openrouter"

@@ -13,7 +13,8 @@ from rotator.adapters.openrouter.issuer import OpenRouterSettings
 from rotator.adapters.openrouter.keys import creation_body
 from rotator.core.keys.model import NewKey
 from rotator.engine.selftest.probe import Fields, Response
-from rotator.network import WayOut, clean
+from rotator.network.proxy import WayOut
+from rotator.network.sanitize import clean
 from rotator.ports import Clock
 from rotator.secret import MASK, Secret
 

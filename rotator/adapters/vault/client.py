@@ -17,7 +17,7 @@ from rotator.adapters.vault.errors import CHECK_ADDRESS, SERVICE, Answer, denied
 from rotator.adapters.vault.login import AppRoleLogin, Login, TokenLogin, lifetime
 from rotator.adapters.vault.token import Held, VaultToken
 from rotator.errors import Refused, ServiceError, Transient, Unauthorised
-from rotator.network import clean
+from rotator.network.sanitize import clean
 from rotator.ports import Clock
 from rotator.wait_budget import Patience
 

@@ -7,6 +7,7 @@ hold the token and the body of the request.
 
 from __future__ import annotations
 
+import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator
@@ -21,7 +22,7 @@ from urllib.parse import urlencode, urlsplit
 import urllib3.connection
 from hvac.adapters import RawAdapter
 from hvac.exceptions import VaultError
-from urllib3.exceptions import HTTPError
+from urllib3.exceptions import ConnectTimeoutError, HTTPError, NewConnectionError
 
 from rotator.adapters.vault.errors import (
     SERVICE,
@@ -32,7 +33,11 @@ from rotator.adapters.vault.errors import (
     unclear,
 )
 from rotator.errors import ConfigurationError, ServiceError
-from rotator.network import TRY_LAST, TimedResponse, WayOut, host_and_port, why
+from rotator.network.connector import TRY_LAST, connect
+from rotator.network.deadline import TimedResponse
+from rotator.network.failures import why
+from rotator.network.proxy import WayOut
+from rotator.network.urls import host_and_port
 from rotator.ports import Clock
 from rotator.secret import Secret
 from rotator.wait_budget import Patience
@@ -324,6 +329,19 @@ class _Http(urllib3.connection.HTTPConnection):
     def is_connected(self) -> bool:
         """The pool checks this before it reuses a connection, and reconnects if it is false."""
         return not self.discarded and super().is_connected
+
+    def _new_conn(self) -> socket.socket:
+        """Open the socket to Vault or to the proxy with rotator's connector.
+
+        urllib3 has no public setting for this. Its own SOCKS support overrides the same method.
+        """
+        address = (self._dns_host, self.port)  # unlike `host`, this keeps a trailing dot
+        try:
+            return connect(address, self.timeout, self.source_address, self.socket_options)
+        except TimeoutError as error:
+            raise ConnectTimeoutError(self, "timed out") from error
+        except OSError as error:
+            raise NewConnectionError(self, "failed to connect") from error
 
     def connect(self) -> None:
         super().connect()

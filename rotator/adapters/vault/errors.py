@@ -23,7 +23,9 @@ from rotator.errors import (
     Transient,
     Unauthorised,
 )
-from rotator.network import clean, http_date, origin
+from rotator.network.http_dates import http_date
+from rotator.network.sanitize import clean
+from rotator.network.urls import origin
 
 SERVICE = "vault"
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from datetime import timedelta
@@ -12,13 +13,14 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.hooks import Hook
+from rotator.adapters.notify import Notifier
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
 from rotator.core.keys.model import NewKey
 from rotator.core.target import HookEvent
 from rotator.errors import Transient
-from rotator.network import connect
+from rotator.network.connector import connect
 from rotator.secret import Secret, SecretFields
 
 CLOCK = SystemClock()
@@ -29,14 +31,14 @@ def call_hook(url: str) -> None:
     Hook(HookEvent.PUBLISHED, ("*",), TIMEOUT.total_seconds(), url, clock=CLOCK).run({})
 
 
-def create_key(url: str) -> None:
-    settings = OpenRouterSettings(url, timeout=TIMEOUT)
+def create_key(url: str, proxy: str | None = None) -> None:
+    settings = OpenRouterSettings(url, timeout=TIMEOUT, proxy=lambda: proxy)
     with closing(OpenRouterIssuer(settings, lambda: Secret("key"), CLOCK)) as issuer:
         issuer.create(NewKey(name="a"))
 
 
-def write_secret(url: str) -> None:
-    settings = VaultSettings(url, timeout=TIMEOUT)
+def write_secret(url: str, proxy: str | None = None) -> None:
+    settings = VaultSettings(url, timeout=TIMEOUT, proxy=lambda: proxy)
     with closing(VaultClient(settings, TokenLogin(lambda: Secret("token")), CLOCK)) as client:
         client.learn("secret")
         VaultSecretStore(client).write("secret/a", SecretFields({"k": "v"}), 0)
@@ -65,6 +67,24 @@ def test_a_hanging_resolver_times_out_and_the_request_counts_as_not_sent(call: C
         call("http://service.test")
 
 
+@pytest.mark.usefixtures("hanging_resolver")
+@pytest.mark.parametrize("call", [create_key, write_secret])
+def test_the_lookup_of_a_proxy_times_out_too(call: Callable) -> None:
+    with pytest.raises(Transient, match=r"proxy\.test: DNS lookup timed out after 0\.2 s"):
+        call("https://service.test", "http://proxy.test")
+
+
+@pytest.mark.usefixtures("hanging_resolver")
+def test_the_lookup_of_a_mail_server_times_out_too() -> None:
+    url = Secret("mailto://mail.test?from=a@mail.test&to=b@mail.test&cto=0.2")
+    notifier = Notifier(lambda: [url])
+    assert list(notifier.unreachable()) == []  # loads apprise's plugins, and connects nowhere
+    began = time.monotonic()
+    with pytest.raises(Transient, match="did not take the message"):
+        notifier.send("title", "text", last=False)
+    assert time.monotonic() - began < 3
+
+
 @pytest.mark.parametrize("call", CLIENTS)
 @pytest.mark.parametrize(
     ("url", "port"), [("http://[::1]", 80), ("https://[::1]", 443), ("http://[::1]:81", 81)]
@@ -90,7 +110,7 @@ def test_all_errors_reports_the_failure_of_every_address(monkeypatch: pytest.Mon
         address = (socket.AF_INET, socket.SOCK_STREAM, 0, "", refusing.getsockname())
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [address, address])
         with pytest.raises(ExceptionGroup) as caught:
-            socket.create_connection(("service.test", 1), 5, all_errors=True)
+            connect(("service.test", 1), 5, all_errors=True)
         assert [type(error) for error in caught.value.exceptions] == [ConnectionRefusedError] * 2
         with pytest.raises(ConnectionRefusedError):
             connect(("service.test", 1), 5, all_errors=False)

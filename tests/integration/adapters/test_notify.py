@@ -15,6 +15,7 @@ import apprise
 import pytest
 import requests.adapters
 import requests.sessions
+import urllib3.util.connection
 
 from rotator.adapters.notify import Notifier
 from rotator.errors import Transient
@@ -55,7 +56,7 @@ def sending(destination: Destination) -> Iterator:
             destination.released.set()
 
 
-def test_overlapping_deliveries_keep_their_own_errors_and_restore_requests() -> None:
+def test_overlapping_deliveries_keep_their_own_errors_and_restore_the_libraries() -> None:
     first, second = Destination(401), Destination(404)
     with sending(first) as earlier, sending(second) as later:
         first.released.set()
@@ -63,6 +64,8 @@ def test_overlapping_deliveries_keep_their_own_errors_and_restore_requests() -> 
         second.released.set()
         assert "answers 404" in str(later.exception(30))
     assert requests.sessions.HTTPAdapter is requests.adapters.HTTPAdapter
+    assert socket.create_connection.__module__ == "socket"
+    assert urllib3.util.connection.create_connection.__module__ == "urllib3.util.connection"
 
 
 def test_a_delivery_does_not_report_what_apprise_logs_for_another() -> None:

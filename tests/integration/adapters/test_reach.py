@@ -23,7 +23,7 @@ from rotator.adapters.vault.login import TokenLogin
 from rotator.core.keys.model import NewKey
 from rotator.core.target import HookEvent
 from rotator.errors import ConfigurationError, OutcomeUnknown, Transient
-from rotator.network import connect
+from rotator.network.connector import connect
 from rotator.secret import Secret, SecretFields
 from tests.support.loopback import CERTIFICATE, Loopback, drip, head, read_message
 

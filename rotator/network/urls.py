@@ -1,0 +1,34 @@
+"""Validates and splits HTTP URLs."""
+
+from __future__ import annotations
+
+from urllib.parse import urlsplit
+
+from rotator.network.sanitize import clean
+
+
+def is_http(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
+
+
+def host_and_port(url: str) -> tuple[str, int]:
+    """Return the host of an HTTP or HTTPS URL, and its port or the scheme's default port.
+
+    Without a port, `http.client` would take the last group of an IPv6 address for it.
+    """
+    parts = urlsplit(url)
+    return parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
+
+
+def origin(url: str | None) -> str:
+    """Return scheme, host and port of an address, and never its user, path or query."""
+    try:
+        parts = urlsplit(url or "")
+    except ValueError:
+        return "another place"
+    host = parts.netloc.rpartition("@")[2]
+    return clean(f"{parts.scheme}://{host}") if parts.scheme and host else "another place"
