@@ -40,7 +40,7 @@ DEFAULT_CONFIG = "/etc/rotator/config.toml"
 GROUPS = {
     "Set up and run": {
         "init": ("init.command", "Find your keys in Vault, and write a first configuration."),
-        "check": ("check.command", "Check the set-up, and that applications have keys."),
+        "check": ("check", "Check the set-up, and that applications have keys."),
         "selftest": ("selftest", "Test that OpenRouter behaves as rotator assumes."),
         "vault-policy": (
             "vault_policy",

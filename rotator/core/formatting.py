@@ -86,6 +86,11 @@ def closest(word: str, known: Iterable[str]) -> str:
     return f'did you mean "{found}"?' if found is not None else ""
 
 
+def pluralize(count: int, noun: str) -> str:
+    """Return a count with its noun, such as ``1 target`` or ``2 targets``."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
 def targets(count: int) -> str:
     """Return a number of targets in words, such as ``one target`` or ``1,000 targets``."""
     return "one target" if count == 1 else f"{count:,} targets"

@@ -14,13 +14,13 @@ from pathlib import Path
 
 import pytest
 
-from rotator.cli.commands.check.served_keys import application_checks
 from rotator.config import parse
 from rotator.core.model.snapshot import Identity, Settings
 from rotator.core.reasons import State
 from rotator.core.target import Access
 from rotator.engine.context import Context, Fleet
 from rotator.engine.rate_limiter import Gate
+from rotator.services.health_check.served_keys import application_checks
 from rotator.services.status_query import look_at_all
 from tests.simulation.run import INSTALLATION, Simulation
 from tests.simulation.scenario import scenario

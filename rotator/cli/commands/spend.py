@@ -3,94 +3,30 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta
+from collections.abc import Mapping
 from typing import Any
 
 import click
 
-from rotator.adapters.clock import SystemClock
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.options import csv_option, json_option, over_option
-from rotator.cli.common.session import pass_session, services_for
+from rotator.cli.common.session import pass_session, terminal_caller
 from rotator.cli.output import counted, csv_rows, document, explain, say, table, warn
-from rotator.core.customers.group import with_same_customers
 from rotator.core.formatting import few, moment, money
-from rotator.core.keys.model import window_start
-from rotator.core.ledger.model import Spending
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import State
-from rotator.core.spending.usage import OTHERS, Allowance, Amount, name_of
-from rotator.engine.storage.usage_reports import read_period
-from rotator.engine.usage import spent_so_far
-from rotator.services.account_keys import list_account_keys
-from rotator.services.selection import refuse_unknown
-from rotator.wiring import Services
+from rotator.services.spend import (
+    Grouping,
+    NoSpendReportError,
+    Report,
+    Row,
+    SpendRequest,
+    query_spend,
+)
 
 _NAMED = 3
 _MONTH = re.compile(r"\d{4}-(0[1-9]|1[0-2])")
-
-
-@dataclass(frozen=True, slots=True)
-class Row:
-    """What one target, customer or group spent.
-
-    Attributes:
-        name: of the target or group. A customer's is that of the first target.
-        spent: in the whole period.
-        today: and of that today; None if the period is over.
-        week: and since Monday, which may be longer than the month.
-        allowance: what its customer may see of its limit; None if it has none, or the period is over.
-            Of several, the one of which most is spent.
-        at_least: whether it may have been more: a key was gone before all that it spent was seen.
-        counted_for: the target for which its key counts, if it shares that one's; else None.
-    """
-
-    name: str
-    spent: Amount
-    today: float | None = None
-    week: float | None = None
-    allowance: Allowance | None = None
-    at_least: bool = False
-    counted_for: str | None = None
-
-    @property
-    def share(self) -> float | None:
-        return self.allowance.share if self.allowance is not None else None
-
-    def __add__(self, other: Row) -> Row:
-        limits = [each for each in (self.allowance, other.allowance) if each is not None]
-        return replace(
-            self,
-            spent=self.spent + other.spent,
-            today=None if self.today is None else self.today + (other.today or 0.0),
-            week=None if self.week is None else self.week + (other.week or 0.0),
-            allowance=max(limits, key=lambda x: (x.share or 0.0, x.limit), default=None),
-            at_least=self.at_least or other.at_least,
-            counted_for=None,
-        )
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """What was spent in one week or month.
-
-    Attributes:
-        period: its name, such as ``2026-12`` or ``2026-W51``.
-        began: its first instant.
-        ended: the first instant after it; None if it is not over.
-        missing: by name, why a target is not among them.
-        others: what the account's other keys spent.
-    """
-
-    period: str
-    began: datetime
-    ended: datetime | None
-    rows: list[Row] = field(default_factory=list)
-    missing: Mapping[str, Finding] = field(default_factory=dict)
-    others: Amount = field(default_factory=Amount)
 
 
 @click.command()
@@ -108,7 +44,7 @@ def spend(
     session: Session,
     *,
     names: tuple[str, ...],
-    by: str,
+    by: Grouping,
     last_week: bool,
     month: str | None,
     over: int | None,
@@ -138,51 +74,21 @@ def spend(
     if month is not None and not _MONTH.fullmatch(month):
         raise click.BadParameter("must be a month such as 2026-11", param_hint="--month")
 
-    now = SystemClock().now()
-    period = name_of("weekly", now - timedelta(days=7)) if last_week else month
-    config = session.config(forgiving=True)
-    first = with_same_customers(config.groups) if by == "customer" else {}
-
-    def whose(name: str) -> str:
-        """Return a target's name, or that of the customer's first target."""
-        group, slash, customer = name.partition("/")
-        return f"{first.get(group, group)}{slash}{customer}"
-
-    wanted = {whose(name) for name in names}
-
-    def asked(name: str) -> bool:
-        is_named = not names or not wanted.isdisjoint((whose(name), _group(whose(name))))
-        return is_named and (by != "customer" or "/" in name)
-
-    with services_for(config, "spend") as services:
-        if period is None or period == name_of("monthly", now):
-            report = _so_far(services, now, asked)
-        else:
-            report = _over(services, period, asked)
-    rows = _added_up(replace(row, name=whose(row.name)) for row in report.rows)
-    found = {row.name for row in rows} | {whose(name) for name in report.missing}
-    if unknown := wanted - found - {_group(name) for name in found}:
-        refuse_unknown(config, unknown - {each.name for each in config.groups})
-        warn(f"spent nothing, or does not exist: {', '.join(sorted(unknown))}")
-    if over is not None:
-        rows = [each for each in rows if each.share is not None and 100 * each.share >= over]
-    if by == "group":
-        rows = _added_up(
-            row
-            if _group(row.name) == row.name
-            else replace(row, name=_group(row.name), allowance=None, counted_for=None)
-            for row in rows
-        )
-    rows.sort(key=lambda row: (-row.spent.credits, -row.spent.byok, row.name))
+    request = SpendRequest(names, by, last_week=last_week, month=month, min_limit_percent=over)
+    try:
+        report = query_spend(session.config(forgiving=True), request, terminal_caller())
+    except NoSpendReportError as error:
+        warn(str(error))
+        return exit_codes.FAILURE
     if as_json:
-        document(_document(report, rows))
+        document(_document(report))
     elif as_csv:
         head = ("period", "name", "spent", "byok", "today", "this_week", "limit", "share", "cents")
-        csv_rows(head, ([report.period, *_cells(row)] for row in rows))
+        csv_rows(head, ([report.period, *_cells(row)] for row in report.rows))
     else:
-        _print(report, rows, by, whole=not names)
+        _print(report, by, whole=not names)
     if not as_json:
-        _explain(report, rows, whole=as_csv and not names)
+        _explain(report, whole=as_csv and not names)
     _warn_of(report.missing)
     states = (each.state or State.UNREACHABLE for each in report.missing.values())
     return exit_codes.exit_code(states)
@@ -195,78 +101,14 @@ def _warn_of(missing: Mapping[str, Finding]) -> None:
         warn(f"and {len(missing) - _NAMED} more: `rotator spend --json` has all")
 
 
-def _explain(report: Report, rows: Iterable[Row], *, whole: bool) -> None:
+def _explain(report: Report, *, whole: bool) -> None:
     """Tell a person why the rows may be less than OpenRouter's own sum."""
     if whole and report.others.credits:
         others = money(report.others.credits)
         explain(f"Not in the table: other keys of the account spent {others}.")
-    if unsure := [each.name for each in rows if each.at_least]:
+    if unsure := [each.name for each in report.rows if each.at_least]:
         told = "may have spent more: a key was deleted before all that it had spent was seen"
         explain(f"{few(unsure)} {told}.")
-
-
-def _so_far(services: Services, now: datetime, asked: Callable[[str], bool]) -> Report:
-    """Add up what the keys of targets spent in the current month."""
-    keys = {key.hash: key for key, _ in list_account_keys(services.issuer, warn)}
-    context, targets = services.with_members(services.context())
-    books, missing = spent_so_far(
-        context,
-        targets,
-        keys,
-        now,
-        threads=services.config.daemon.workers,
-        asked=asked,
-    )
-    began = window_start("monthly", now)
-    at_least = books.at_least(began)
-    rows = [
-        Row(
-            name,
-            _month(each),
-            each.credits.daily or 0.0,
-            each.credits.weekly or 0.0,
-            books.allowances.get(name),
-            name in at_least,
-            books.sharing.get(name),
-        )
-        for name, each in books.targets.items()
-        if name != OTHERS
-    ]
-    others = _month(books.of(OTHERS))
-    return Report(name_of("monthly", now), began, None, rows, missing, others)
-
-
-def _month(spending: Spending) -> Amount:
-    return Amount(spending.credits.monthly or 0.0, spending.byok.monthly or 0.0)
-
-
-def _over(services: Services, name: str, asked: Callable[[str], bool]) -> Report:
-    """Read what was written down when a week or month was over."""
-    found = read_period(services.ledgers, name)
-    if found is None:
-        warn(
-            f"there are no figures for {name}: rotator did not run when it ended, or it is not over"
-        )
-        click.get_current_context().exit(1)
-    rows = [
-        Row(target, amount, at_least=target in found.at_least)
-        for target, amount in found.targets.items()
-        if asked(target)
-    ]
-    return Report(name, found.began, found.ended, rows, others=found.others)
-
-
-def _group(target: str) -> str:
-    """Return the group of a target, which is the target itself if it has none."""
-    return target.partition("/")[0]
-
-
-def _added_up(rows: Iterable[Row]) -> list[Row]:
-    """Return one row for each name."""
-    found: dict[str, Row] = {}
-    for row in rows:
-        found[row.name] = found[row.name] + row if row.name in found else row
-    return list(found.values())
 
 
 def _fields(row: Row) -> dict[str, Any]:
@@ -284,7 +126,7 @@ def _cells(row: Row) -> tuple[object, ...]:
     return *_fields(row).values(), limit, row.share, cents
 
 
-def _document(report: Report, rows: Iterable[Row]) -> dict[str, Any]:
+def _document(report: Report) -> dict[str, Any]:
     """Return what ``--json`` has.
 
     Fields of spend:
@@ -311,7 +153,7 @@ def _document(report: Report, rows: Iterable[Row]) -> dict[str, Any]:
                 "at_least": row.at_least,
                 "counted_for": row.counted_for,
             }
-            for row in rows
+            for row in report.rows
         ],
         "other_keys": {
             "spent": round(report.others.credits, 6),
@@ -324,7 +166,8 @@ def _document(report: Report, rows: Iterable[Row]) -> dict[str, Any]:
     }
 
 
-def _print(report: Report, rows: Sequence[Row], by: str, *, whole: bool) -> None:
+def _print(report: Report, by: Grouping, *, whole: bool) -> None:
+    rows = report.rows
     own = any(row.spent.byok for row in rows)
     head = [by.upper()]
     head += ["SPENT"] if report.ended is not None else ["TODAY", "THIS WEEK", "THIS MONTH"]

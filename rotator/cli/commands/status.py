@@ -9,7 +9,6 @@ from typing import Any
 import click
 
 from rotator.cli.app import Session
-from rotator.cli.common.history_format import lately
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, terminal_caller
 from rotator.cli.common.status_format import (
@@ -32,6 +31,7 @@ from rotator.core.formatting import few, in_future, span
 from rotator.core.planner.status import TargetView
 from rotator.core.reasons import Reason, State
 from rotator.core.rules.drain import Stage
+from rotator.services.history import read_recent_entries
 from rotator.services.status_query import Overview, Row, StatusRequest, query_status
 
 
@@ -91,7 +91,7 @@ def status(session: Session, *, names: tuple[str, ...], as_json: bool, everythin
 def _print_each(config: Config, seen: Overview) -> None:
     views = {row.target.name: row.seen for row in seen.rows if row.error is None}
     ledgers = {name: each.ledger for name, each in views.items() if each.ledger is not None}
-    told = lately(config.audit.path, ledgers, seen.now)
+    told = read_recent_entries(config, ledgers, seen.now)
     for name, view in views.items():
         print_details(view, seen.now, told.get(name, ()), seen.members.get(name))
 

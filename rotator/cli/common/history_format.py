@@ -2,36 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import suppress
-from datetime import datetime, timedelta
-from pathlib import Path
+from datetime import datetime
 from typing import Any
 
 from rotator.cli.common.json_output import fields_of
 from rotator.core.ledger.history import Entry
-from rotator.core.ledger.model import Ledger
-
-_LATELY = timedelta(days=90)
-_QUICK = 8 * 1024 * 1024
-"""Bytes of the trail that are read within a tenth of a second."""
-
-_FEW = 5
-
-
-def lately(
-    path: Path | None, ledgers: Mapping[str, Ledger], now: datetime
-) -> dict[str, list[Entry]]:
-    """Return the last few entries of some targets, as far as the end of the trail tells them."""
-    from rotator.adapters.audit.history import LEDGER_CHANGES, joined, tell
-    from rotator.adapters.audit.reader import past
-
-    found: list[Entry] = []
-    if path is not None and ledgers:
-        with suppress(OSError):  # a file may vanish meanwhile, and this is only an addition
-            lines = past(path, now - _LATELY).outcomes(ledgers, LEDGER_CHANGES, most=_QUICK)
-            found = joined(tell(lines), ledgers)
-    return {name: [each for each in found if each.target == name][-_FEW:] for name in ledgers}
 
 
 def when(at: datetime, now: datetime) -> str:

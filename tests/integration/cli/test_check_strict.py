@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.cli.commands.check import connectivity
+from rotator.services.health_check import connectivity
 from tests.support.stand import Stand
 
 

@@ -235,7 +235,7 @@ def test_the_check_says_that_nobody_can_be_told(
 ) -> None:
     stand.environment["RECEIVER"] = "json://127.0.0.1:1/"
     stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
-    monkeypatch.setattr("rotator.cli.commands.check.connectivity.find_spec", lambda _: None)
+    monkeypatch.setattr("rotator.services.health_check.connectivity.find_spec", lambda _: None)
     checked = stand.call("check")
     assert checked.exit_code == 1
     assert "pip install apprise" in checked.stdout

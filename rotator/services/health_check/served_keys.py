@@ -10,10 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from math import inf
 
-from rotator.cli.commands.check.result import Result
-from rotator.cli.commands.check.upgrade import changed_by_upgrade
-from rotator.cli.output import counted
-from rotator.core.formatting import few, money, targets, until
+from rotator.core.formatting import few, money, pluralize, targets, until
 from rotator.core.keys.model import CallerKey
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason, State
@@ -23,6 +20,8 @@ from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import look_at
 from rotator.engine.observation.observe import secret_of
 from rotator.errors import Refused, ServiceError, Transient, Unauthorised
+from rotator.services.health_check.result import Result
+from rotator.services.health_check.upgrade import changed_by_upgrade
 from rotator.services.status_query import Overview, Row
 
 _MOST_ASKED = 10
@@ -66,7 +65,9 @@ def application_checks(
     for group in seen.groups:
         if group.without_key:
             name = f"{group.name}/{group.without_key[0]}"
-            detail = f"{counted(len(group.without_key), 'customer')} of {group.name} without a key"
+            detail = (
+                f"{pluralize(len(group.without_key), 'customer')} of {group.name} without a key"
+            )
             yield Result(_NAME, False, detail, f"`rotator status {name}` says why", attention=True)
     yield from _named(context, named, may_get_raise)
     yield from _asked(context, (*named, *_one_of_each_workspace(seen.rows)))

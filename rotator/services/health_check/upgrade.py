@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import timedelta
 
-from rotator.cli.commands.check.result import Result
 from rotator.core.model.expiry import end_that_was_promised, how_to_end
+from rotator.services.health_check.result import Result
 from rotator.services.status_query import Overview
 
 _NAME = "upgrade"

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
-
-from rotator.cli.common.json_output import fields_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +23,3 @@ class Result:
     hint: str = ""
     warning: bool = False
     attention: bool = False
-
-    def to_json(self) -> dict[str, Any]:
-        return {**fields_of(self, "name", "ok", "warning", "detail"), "hint": self.hint or None}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
 from importlib.util import find_spec
@@ -12,10 +12,6 @@ from importlib.util import find_spec
 from rotator.adapters.audit.writer import is_full
 from rotator.adapters.hooks import not_found
 from rotator.adapters.notify import HOW_TO_INSTALL
-from rotator.cli.commands.check.inheritance import inheritance_checks
-from rotator.cli.commands.check.result import Result
-from rotator.cli.commands.check.served_keys import application_checks, what_to_correct
-from rotator.cli.output import warn
 from rotator.core.formatting import few, money, span
 from rotator.core.keys.installation import DOCUMENT as INSTALLATION
 from rotator.core.keys.model import CallerKey
@@ -27,6 +23,9 @@ from rotator.engine.storage.credit import read_credit
 from rotator.engine.storage.liveness import last_run
 from rotator.engine.storage.quota import MUCH, changes_today
 from rotator.errors import ConfigurationError, Refused, ServiceError, Unauthorised
+from rotator.services.health_check.inheritance import inheritance_checks
+from rotator.services.health_check.result import Result
+from rotator.services.health_check.served_keys import application_checks, what_to_correct
 from rotator.services.status_query import Overview, overview
 from rotator.wiring import Services, own_secrets, secrets_at_use
 from rotator.wiring.vault_capabilities import (
@@ -45,7 +44,9 @@ _IF_RESTORED = ("update", "Vault is restored, moved or copied")
 """A right that can be missing, and what for it is needed."""
 
 
-def service_checks(services: Services, names: Collection[str] = ()) -> list[Result]:
+def service_checks(
+    services: Services, names: Collection[str], warn: Callable[[str], None]
+) -> list[Result]:
     results = [*_references(services), *_messages(services), *_hooks(services), _audit(services)]
     results.append(_vault_health(services))
     if results[-1].ok:
@@ -62,7 +63,7 @@ def service_checks(services: Services, names: Collection[str] = ()) -> list[Resu
     if vault_usable:
         results += [_clocks(services, openrouter_time), _changes(services), *_last_run(services)]
     if key.ok and vault_usable:
-        results += _applications(services, names)
+        results += _applications(services, names, warn)
     return results
 
 
@@ -354,7 +355,9 @@ def _last_run(services: Services) -> Iterator[Result]:
     yield Result("last run", True, told, hint, warning=bool(hint))
 
 
-def _applications(services: Services, names: Collection[str]) -> Iterator[Result]:
+def _applications(
+    services: Services, names: Collection[str], warn: Callable[[str], None]
+) -> Iterator[Result]:
     try:
         named = overview(services, warn, names).rows if names else ()
         seen = overview(services, warn)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 
-from rotator.cli.commands.check.result import Result
 from rotator.core.formatting import few
 from rotator.core.keys.attachments import Attachable
 from rotator.core.keys.model import lost_settings
 from rotator.core.keys.policies import describe_opt_outs, types_in_use
 from rotator.core.ledger.model import KnownKey, Ledger
 from rotator.engine.context import Fleet
+from rotator.services.health_check.result import Result
 from rotator.services.status_query import MOST_POLICY_LOOKUPS, Overview, Row
 from rotator.wiring import Services
 

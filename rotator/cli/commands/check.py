@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
-from rotator.cli.commands.check.connectivity import service_checks
-from rotator.cli.commands.check.result import Result
+from rotator.cli.common.json_output import fields_of
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import complete_target, pass_session, services_for
+from rotator.cli.common.session import complete_target, pass_session, terminal_caller
 from rotator.cli.output import counted, document, say, warn
-from rotator.services.selection import refuse_unknown
+from rotator.services.health_check.result import Result
+from rotator.services.health_check.workflow import HealthCheckRequest, check_health
 
 
 @click.command()
@@ -38,19 +40,10 @@ def check(
       rotator check billing-api
       rotator check --offline --strict   in CI, before you deploy a change
     """
-    config = session.config()
-    refuse_unknown(config, names)
-    count = len(config.targets)
-    groups = f" and {counted(len(config.groups), 'group')}" if config.groups else ""
-    results = [
-        Result("configuration", True, f"{config.source}: {counted(count, 'target')}{groups}")
-    ]
-    results += [Result("configuration", True, each, warning=True) for each in config.warnings]
-    if not offline:
-        with services_for(config, "check") as services:
-            results += service_checks(services, names)
+    request = HealthCheckRequest(names, offline=offline)
+    results = check_health(session.config(), request, terminal_caller())
     if as_json:
-        document({"checks": [each.to_json() for each in results]})
+        document({"checks": [_result_to_json(result) for result in results]})
     else:
         for each in results:
             _tell(each)
@@ -62,6 +55,10 @@ def check(
     if not failed:
         return exit_codes.DONE
     return exit_codes.ATTENTION if all(each.attention for each in failed) else exit_codes.FAILURE
+
+
+def _result_to_json(result: Result) -> dict[str, Any]:
+    return {**fields_of(result, "name", "ok", "warning", "detail"), "hint": result.hint or None}
 
 
 def _tell(result: Result) -> None:

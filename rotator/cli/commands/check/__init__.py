@@ -1,1 +1,0 @@
-"""``rotator check``: verify the configuration, the connections and the served keys."""

@@ -1,0 +1,1 @@
+"""The health check: verifies the configuration, the connections and the served keys."""

@@ -1,0 +1,51 @@
+"""Runs the offline and the online checks. Changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from rotator.config import Config
+from rotator.core.formatting import pluralize
+from rotator.services.connection import Caller, open_runtime
+from rotator.services.health_check.connectivity import service_checks
+from rotator.services.health_check.result import Result
+from rotator.services.selection import refuse_unknown
+
+
+@dataclass(frozen=True, slots=True)
+class HealthCheckRequest:
+    """The scope of a health check.
+
+    Attributes:
+        names: the targets whose served keys are tested individually.
+        offline: whether to check only the configuration, without opening a connection.
+    """
+
+    names: Collection[str] = ()
+    offline: bool = False
+
+
+def check_health(config: Config, request: HealthCheckRequest, caller: Caller) -> list[Result]:
+    """Return the result of each check, in the order in which they ran.
+
+    A check is left out if one that it depends on has failed.
+
+    Raises:
+        InvalidRequestError: a name is not that of a target or a customer.
+    """
+    refuse_unknown(config, request.names)
+    results = _check_configuration(config)
+    if not request.offline:
+        with open_runtime(config, "check", caller) as runtime:
+            results += service_checks(runtime, request.names, caller.warn)
+    return results
+
+
+def _check_configuration(config: Config) -> list[Result]:
+    """Return a summary of the configuration, followed by its warnings."""
+    summary = f"{config.source}: {pluralize(len(config.targets), 'target')}"
+    if config.groups:
+        summary += f" and {pluralize(len(config.groups), 'group')}"
+    warnings = (Result("configuration", True, text, warning=True) for text in config.warnings)
+    return [Result("configuration", True, summary), *warnings]
