@@ -96,7 +96,7 @@ class AccountWatch:
         if self._failing and refused is None:
             _log.warning("the account's keys can be listed again")
         self._failing = ""
-        state.listing = account if context.fleet.dead() else None
+        state.listing = account if context.fleet.dead_keys.dead_targets() else None
         state.uses, state.used_at = take_stock(context, seen, account), account.at
         calls = 1 + len(account.workspaces) + len(account.keys) // 100
         if context.gate.paused_until() is not None:

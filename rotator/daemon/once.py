@@ -56,7 +56,7 @@ def run_once(context: Context, targets: tuple[Target, ...], workers: int) -> Pas
                 kept[target.name] = replace(report, changed=changed)
             return report
 
-        dead = context.fleet.dead()
+        dead = context.fleet.dead_keys.dead_targets()
         return list(pool.map(one, sorted(some, key=lambda each: each.name not in dead)))
 
     with ThreadPoolExecutor(workers) as pool:

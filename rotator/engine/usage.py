@@ -56,7 +56,7 @@ def take_stock(
 
     Without snapshots, nothing is written.
     """
-    seen, before = tuple(snapshots), context.fleet.books
+    seen, before = tuple(snapshots), context.fleet.usage.latest
     now = _looked_at(before, _ledgers(seen), account)
     if before is not None and before.at >= window_start("daily", now.at) and not is_unsure(now.at):
         # The first look of a day is the next resync's matter.
@@ -66,7 +66,7 @@ def take_stock(
         ):
             keep_books(context, seen, account)  # only we know what the key that is gone had spent
         else:
-            context.fleet.books = now
+            context.fleet.usage.store(now)
     found = uses(seen, account, context.clock.now())
     return {
         name: replace(each, month=now.of(name).credits.monthly or 0.0)
@@ -98,7 +98,7 @@ def keep_books(
         record, saved = read_books(context.ledgers)
         if abs(context.clock.now() - record.vault_time) > MAX_CLOCK_DIFFERENCE:
             return  # by a wrong clock, a month would end early
-        before = context.fleet.books or saved
+        before = context.fleet.usage.latest or saved
         if before is not None and saved is not None:
             before = before.with_seen(saved)
         now = before
@@ -115,7 +115,7 @@ def keep_books(
     except (ServiceError, AuditUnavailable) as error:
         log.warning("what the targets spent could not be saved, and will be later: %s", error)
         return
-    context.fleet.books = now
+    context.fleet.usage.store(now)
 
 
 def _end_periods(context: Context, before: Books, now: Books) -> None:
@@ -158,7 +158,7 @@ def spent_by_now(context: Context, workspace: str | None) -> Mapping[str, Spendi
     Raises:
         ServiceError: Vault did not answer, or OpenRouter never did.
     """
-    seen, now = context.fleet.spending.get(workspace), context.clock.now()
+    seen, now = context.fleet.usage.get_workspace_usage(workspace), context.clock.now()
     if seen is None or not timedelta() <= now - seen.at < _RECENT:
         try:
             named = frozenset() if workspace is None else frozenset({workspace})
@@ -168,7 +168,7 @@ def spent_by_now(context: Context, workspace: str | None) -> Mapping[str, Spendi
         except ServiceError:
             if seen is None:
                 raise
-        context.fleet.spending[workspace] = seen
+        context.fleet.usage.store_workspace_usage(workspace, seen)
     return seen.targets
 
 

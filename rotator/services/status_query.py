@@ -280,7 +280,7 @@ def look_at_all(
     rows = [row for row in rows if not names or row.target.name in names]
     rows.sort(key=lambda row: (_WEIGHT[row.state], row.target.name))
     first = unasked[0] if unasked else None
-    unknown, complete = next(iter(unattached), None), context.fleet.complete
+    unknown, complete = next(iter(unattached), None), context.fleet.index.is_complete
     return Overview(rows, context.clock.now(), first, not complete, account, guardrails=unknown)
 
 
@@ -299,7 +299,7 @@ def _holding_up_others(
 ) -> tuple[str, ...]:
     """Return the targets that cannot be read, and of which not even their ledger says enough."""
     since = context.clock.monotonic() - context.settings.resync.total_seconds()
-    unknown = {each.name for each in context.fleet.not_looked_at_since(since, but="")}
+    unknown = {each.name for each in context.fleet.index.targets_not_observed_since(since)}
     failed = (target.name for target, seen in observed if isinstance(seen, ServiceError))
     return tuple(name for name in failed if name in unknown)
 

@@ -30,8 +30,9 @@ from rotator.core.keys.installation import Installation, Wanted, begun
 from rotator.core.ledger.model import AuditHead
 from rotator.core.model.snapshot import Identity, Settings
 from rotator.core.target import HookEvent, Target
-from rotator.engine.context import Context, Fleet
+from rotator.engine.context import Context
 from rotator.engine.customers.registry import Groups
+from rotator.engine.fleet import Fleet
 from rotator.engine.observation.copied_ledgers import CopiedLedgers
 from rotator.engine.observation.installation import NONE_YET, open_installation, seen_installation
 from rotator.engine.observation.key_listing import Account
@@ -216,8 +217,7 @@ class Services:
                 raise
             tell(f"left out the customers of a group: {error}")
         targets = (*self.config.targets, *self.groups.targets())
-        self.fleet.configure(targets)
-        self.fleet.complete = not self.config.ignored and self.groups.are_known()
+        self.fleet.configure(targets, complete=not self.config.ignored and self.groups.are_known())
         return replace(context, settings=settings_of(self.config, len(targets))), targets
 
     def audit_start(self, context: Context) -> None:
@@ -281,7 +281,7 @@ def connect(
     """
     clock = clock or SystemClock()
     patience = Patience(clock.monotonic, EMERGENCY if emergency is not None else inf)
-    fleet = Fleet(config.targets, complete=not config.ignored)
+    fleet = Fleet.for_targets(config.targets, complete=not config.ignored)
     allowed = config.openrouter
     gate = Gate(clock, allowed.writes_per_minute, stopping, allowed.writes_per_day)
     groups = Groups(config.groups, accepts=mode not in READ_ONLY)

@@ -23,6 +23,7 @@ from rotator.core.model.alerts import Told, encode_told
 from rotator.core.model.liveness import LastRun
 from rotator.core.spending.usage import Books, Period
 from rotator.engine.context import Context
+from rotator.engine.fleet.document_size import DocumentSizeLimit
 from rotator.engine.observation import installation
 from rotator.engine.storage import quota
 from rotator.engine.storage.chunking import write_whole
@@ -102,7 +103,7 @@ def _write_quota() -> Mapping[str, Any]:
 
 def _first_part() -> Mapping[str, Any]:
     context = _context()
-    context.fleet.largest = 2000
+    context = replace(context, fleet=replace(context.fleet, document_size=DocumentSizeLimit(2000)))
     too_large = {"targets": {NAME: "x" * 900, "second": "x" * 900}}
     write_whole(context, "large", too_large, 0, "spending")
     return context.ledgers.read("large").document

@@ -31,8 +31,9 @@ from rotator.config import Config, References, load
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import NewKey, Spent
 from rotator.daemon.controller.target_registry import Table
-from rotator.engine.context import Context, Fleet
+from rotator.engine.context import Context
 from rotator.engine.customers.registry import Groups
+from rotator.engine.fleet import Fleet
 from rotator.engine.observation.key_watch import watch
 from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import reconcile

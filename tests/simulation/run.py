@@ -23,7 +23,8 @@ from rotator.core.model.snapshot import Identity, Settings, Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.scheduling.schedule import BACKOFF_CAP
 from rotator.core.target import Access, Target
-from rotator.engine.context import Context, Fleet
+from rotator.engine.context import Context
+from rotator.engine.fleet import Fleet
 from rotator.engine.observation.key_watch import observe_with, watch
 from rotator.engine.observation.secret_watch import SecretWatch
 from rotator.engine.operations import Command
@@ -112,7 +113,7 @@ class Process:
             gate=Gate(self.clock, 60),
             draw=sim.draw,
             current=self.current,
-            fleet=Fleet(self.targets),
+            fleet=Fleet.for_targets(self.targets),
         )
 
     def read_file(self) -> None:

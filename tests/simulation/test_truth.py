@@ -18,7 +18,8 @@ from rotator.config import parse
 from rotator.core.model.snapshot import Identity, Settings
 from rotator.core.reasons import State
 from rotator.core.target import Access
-from rotator.engine.context import Context, Fleet
+from rotator.engine.context import Context
+from rotator.engine.fleet import Fleet
 from rotator.engine.rate_limiter import Gate
 from rotator.services.health_check.served_keys import application_checks
 from rotator.services.status_query import look_at_all
@@ -69,7 +70,7 @@ def onlooker(sim: Simulation) -> Context:
         settings=Settings(sim.scenario.claim_timeout, timedelta(days=7), 3),
         gate=Gate(clock, 60),
         draw=lambda: "0" * 16,
-        fleet=Fleet(sim.targets),
+        fleet=Fleet.for_targets(sim.targets),
     )
 
 

@@ -70,7 +70,7 @@ class Reconciler:
             lambda: self._look(name, account),
             urgent=is_new
             or entry.target.access is Access.SUSPENDED
-            or name in state.context.fleet.dead()
+            or name in state.context.fleet.dead_keys.dead_targets()
             or (planned is not None and planned.urgent),
             due=entry.wake_at.timestamp() if entry.wake_at is not None else 0.0,
             ended=partial(state.table.unqueue, name),
@@ -84,7 +84,8 @@ class Reconciler:
     ) -> list[Report]:
         """Do some work on many targets, remember each report, and return all of them."""
         state = self._state
-        dead = state.context.fleet.dead() if state.context is not None else frozenset()
+        context = state.context
+        dead = context.fleet.dead_keys.dead_targets() if context is not None else frozenset()
 
         def one(target: Target) -> Report:
             if target.configured and not state.table.has(target):  # a reload took it away
@@ -109,7 +110,7 @@ class Reconciler:
         if found is None or context is None or self._state.stop.is_set():
             return
         target, earlier, demand = found
-        if account is None and name in context.fleet.dead():
+        if account is None and name in context.fleet.dead_keys.dead_targets():
             account = self._state.listing  # else the next look would take the key for a living one
 
         def work() -> Report:

@@ -152,7 +152,7 @@ class Attempt:
 
     def as_heard_by_now(self, key: str) -> Snapshot:
         """Return what was seen, with what other targets' ledgers are known to say of a key by now."""
-        words = self.context.fleet.words(self.snapshot.target.name, [key])
+        words = self.context.fleet.index.peer_entries(self.snapshot.target.name, [key])
         return replace(self.snapshot, words=words, now=self.context.clock.now())
 
     def late_now(self) -> datetime:

@@ -57,17 +57,16 @@ def report_lost_settings(attempt: Attempt, *, hurried: bool) -> None:
     look = attempt.snapshot.look(before.hash) if before is not None else None
     if look is None or look.key is None:
         return
-    old, reported = look.key, context.fleet.lost_settings
+    old, warnings = look.key, context.fleet.inheritance
     new = attempt.key.key
-    if lost_settings(old, new) <= reported:
+    if not warnings.has_unreported_settings(lost_settings(old, new)):
         return
     if not hurried:
         try:  # The response to a create may have fewer fields than a lookup.
             new = context.issuer.get(new.hash) or new
         except ServiceError:
             return
-    if lost := lost_settings(old, new) - reported:
-        reported.update(lost)
+    if lost := warnings.mark_settings_reported(lost_settings(old, new)):
         report_not_inherited(
             attempt,
             f"The new key lacks settings of the old key: {', '.join(sorted(lost))}. Set them at "
@@ -77,6 +76,6 @@ def report_lost_settings(attempt: Attempt, *, hurried: bool) -> None:
 
 def report_not_inherited(attempt: Attempt, sentence: str) -> None:
     """Log what the new key does not get, and keep it for the command that asked for the rotation."""
-    name, notes = attempt.snapshot.target.name, attempt.context.fleet.not_inherited
+    name = attempt.snapshot.target.name
     log.warning("target %s: %s", name, sentence)
-    notes[name] = (*notes.get(name, ()), sentence)
+    attempt.context.fleet.inheritance.add_warning(name, sentence)

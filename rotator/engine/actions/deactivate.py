@@ -41,7 +41,7 @@ def switch_off(attempt: Attempt, change: SwitchOff) -> None:
     known = next(each for each in attempt.snapshot.ledger.known_keys() if each.hash == key)
     outside = held_outside(attempt.context, attempt.snapshot.target, known, at_last=True)
     waits = outside and change.claim.reason is not Reason.SUSPENDED
-    if waits or attempt.context.fleet.others_serving(key, name):
+    if waits or attempt.context.fleet.index.other_targets_serving(key, name):
         raise ChangeFailed(Reason.STILL_SERVED, quiet=True)
     obtain_place(attempt)
     attempt.take_claim(change.claim)
@@ -76,7 +76,9 @@ def switch_off_by_name(context: Context, target: Target, off: set[str]) -> bool:
         if marker is None or marker.target not in names or not marker.is_of(me.instance):
             continue
         found = True
-        if not key.disabled and not context.fleet.others_serving(key.hash, target.name):
+        if not key.disabled and not context.fleet.index.other_targets_serving(
+            key.hash, target.name
+        ):
             event = KeyDisable(
                 phase=Phase.INTENT,
                 op=f"{context.draw()}/disable",

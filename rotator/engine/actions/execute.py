@@ -54,7 +54,7 @@ def carry_out(context: Context, observation: Observation, plan: Plan) -> Attempt
     assert plan.change is not None
     attempt = Attempt.of(context, observation, plan.reason, urgent=plan.urgent)
     try:
-        with context.fleet.changing():
+        with context.fleet.shutdown.track_change():
             _carry_out(attempt, plan.change)
     except (ChangeFailed, AuditUnavailable, Stopping, ServiceError) as error:
         attempt.failed = _translated(error)

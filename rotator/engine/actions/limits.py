@@ -15,10 +15,8 @@ from rotator.events import KeyLimitSet, Phase, Result, TargetByokSpending, Targe
 _AFTER_A_NO = 3600.0
 """Seconds after which a refused limit is tried again."""
 
-_OFTEN, _DAY = 2, 86400.0
-"""So often in so many seconds a key gets the same lower limit again, although somebody raises it."""
-
-_MOST_MADE = 10_000
+_MAX_DAILY_REPEATS = 2
+"""How often in a day a key gets the same lower limit, although another writer keeps raising it."""
 
 
 def set_limit(attempt: Attempt, change: SetLimit) -> None:
@@ -51,10 +49,8 @@ def set_limit(attempt: Attempt, change: SetLimit) -> None:
     except ServiceError as error:
         wait = _AFTER_A_NO if isinstance(error, Refused) else error.retry_after
         raise ChangeFailed(Reason.LIMIT_NOT_SET, str(error), retry_after=wait) from None
-    made = attempt.context.fleet.limits_made
-    if len(made) > _MOST_MADE:
-        made.clear()  # a dispute is then noticed a little later
-    made[change.key] = limit, (*_made(attempt, change), attempt.context.clock.monotonic())
+    now = attempt.context.clock.monotonic()
+    attempt.context.fleet.limit_history.record_write(change.key, limit, now)
 
 
 def _is_raised_each_time(attempt: Attempt, change: SetLimit) -> bool:
@@ -62,14 +58,10 @@ def _is_raised_each_time(attempt: Attempt, change: SetLimit) -> bool:
     look, amount = attempt.snapshot.look(change.key), change.limit.amount
     present = look.key.limit if look is not None and look.key is not None else None
     lowers = amount is not None and (present is None or present > amount)
-    return lowers and len(_made(attempt, change)) >= _OFTEN
-
-
-def _made(attempt: Attempt, change: SetLimit) -> tuple[float, ...]:
-    """Return when this process gave the key just this limit within a day, and no other since."""
-    limit, times = attempt.context.fleet.limits_made.get(change.key, (None, ()))
-    since = attempt.context.clock.monotonic() - _DAY
-    return tuple(each for each in times if limit == change.limit and each > since)
+    history, now = attempt.context.fleet.limit_history, attempt.context.clock.monotonic()
+    return (
+        lowers and history.count_recent_writes(change.key, change.limit, now) >= _MAX_DAILY_REPEATS
+    )
 
 
 def warn(attempt: Attempt, edit: Warn) -> None:

@@ -163,7 +163,7 @@ def _assert_others_known(attempt: Attempt, entry: RetiringKey, *, hurried: bool)
     Raises:
         ChangeFailed: some could not be read; the target's turn comes later.
     """
-    if not (attempt.context.fleet.complete or hurried or entry.never_served):
+    if not (attempt.context.fleet.index.is_complete or hurried or entry.never_served):
         detail = "The configuration has a mistake or a group cannot be read: mend that first."
         raise ChangeFailed(Reason.OTHERS_UNREAD, detail, retry_after=_LOOK_AGAIN, quiet=True)
     seconds = EMERGENCY if hurried else None
@@ -261,7 +261,7 @@ def _assert_unserved(attempt: Attempt, change: Disable | Delete, entry: Retiring
     if _served_where_configured(attempt, change, entry, read):
         raise ChangeFailed(Reason.STILL_SERVED, ending=dropped, quiet=True)
     outside = held_outside(context, target, entry, at_last=True)
-    if outside or context.fleet.others_serving(entry.hash, target.name):
+    if outside or context.fleet.index.other_targets_serving(entry.hash, target.name):
         raise ChangeFailed(Reason.STILL_SERVED, ending=dropped, quiet=True)
     own = change.secret.path == target.secret.path
     needed = not (entry.compromised or attempt.snapshot.ledger.has_ended())

@@ -64,7 +64,7 @@ def rotate(attempt: Attempt, change: Rotate) -> None:
     """
     _assert_still_leaked(attempt)
     obtain_place(attempt)
-    attempt.context.fleet.not_inherited.pop(attempt.snapshot.target.name, None)
+    attempt.context.fleet.inheritance.pop_warnings(attempt.snapshot.target.name)
     is_refused = attempt.urgent and attempt.reason is not Reason.EXPIRING
     hurried = is_refused or change.leaked is not None
     attempt.attached, unguarded = () if hurried else inherited(attempt), False

@@ -251,7 +251,7 @@ def accept(
     old: OldList | None = None
     how = {"named": named, "release": release, "raises": raises}
     for _ in range(_TRIES):
-        largest = context.fleet.largest
+        largest = context.fleet.document_size.max_bytes
         stored, before = _roster(context, group, path)
         found = _followed(context, group, path, before, old, settings=settings, **how)
         try:
@@ -271,7 +271,7 @@ def accept(
         except TooLarge:
             if largest == ON_CONSUL:
                 raise
-            context.fleet.largest = ON_CONSUL
+            context.fleet.document_size.lower_to_consul_limit()
             continue
         return found
     raise Transient("vault", f"follow {path}", "other processes keep changing it")
@@ -336,7 +336,7 @@ def _followed(
             fields = fixed = mended | lost
     fields = {**fields, **changed}
     followed = follow_now(context, group, before, fields, now, **how)
-    followed = with_room(before, followed, context.fleet.largest)
+    followed = with_room(before, followed, context.fleet.document_size.max_bytes)
     writes = remembered(known, followed.roster) if group.leads else ()
     if old is None and known.old is not None:
         wrote = fields_of(context.secrets.read(path, known.old.version))
@@ -458,7 +458,7 @@ def _write(
         removed=len(old.keys() - new.keys()),
     )
     name = document_name(group, path)
-    document = encode_roster(after, stored.version + 1, context.fleet.largest)
+    document = encode_roster(after, stored.version + 1, context.fleet.document_size.max_bytes)
     if stored.document is not None:
         document = merged(stored.document, encode_roster(before, stored.version), document)
     audited(context, event, lambda: context.ledgers.write(name, document, stored.version))

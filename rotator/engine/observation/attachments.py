@@ -19,12 +19,12 @@ from rotator.core.keys.attachments import (
 from rotator.core.ledger.model import KnownKey, Ledger, ServedKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.rules.conditions import PUBLISHED_LATELY
-from rotator.engine.context import Attached, Context
+from rotator.engine.context import Context
+from rotator.engine.fleet.attachment_cache import AttachmentListing, ListingScope
 from rotator.engine.observation.policies import (
     known_policies,
     needs_lookup,
     note_policies,
-    policy_refusals,
     read_key_policies,
     read_workspace_policies,
 )
@@ -38,7 +38,7 @@ _GLANCE = 3.0
 MOST_COMPARED = 200
 """Recently replaced keys whose policies one resync looks up, newest first. Each takes calls."""
 
-Readings = Mapping[Attachable, Attached]
+Readings = Mapping[Attachable, AttachmentListing]
 
 
 def read_attached(
@@ -60,50 +60,55 @@ def read_attached(
     Raises:
         ServiceError: OpenRouter does not say, and some keys were attached to something before.
     """
-    fleet, clock = context.fleet, context.clock
-    began, found = clock.monotonic(), dict[Attachable, Attached]()
-    if not fleet.reading_attached.acquire(timeout=seconds):
-        raise Transient("openrouter", "list what keys are attached to", "another worker still does")
-    try:
+    cache, clock = context.fleet.attachments, context.clock
+    began, listings = clock.monotonic(), dict[Attachable, AttachmentListing]()
+    with cache.single_flight(seconds) as acquired:
+        if not acquired:
+            operation = "list what keys are attached to"
+            raise Transient("openrouter", operation, "another worker still does")
         for kind in LISTED:
-            place, now = (kind, workspace if kind.is_list else None), clock.monotonic()
-            known = fleet.attached.get(place, Attached())
-            if known.at <= (began if afresh else since) or now >= known.good_until:
-                known = _read(context, place, known, began + seconds - now, afresh=afresh)
-            fleet.attached[place] = found[kind] = known
-        return found
-    finally:
-        fleet.reading_attached.release()
+            scope, now = _listing_scope(kind, workspace), clock.monotonic()
+            listing = cache.get_listing(scope) or AttachmentListing()
+            if listing.read_at <= (began if afresh else since) or now >= listing.expires_at:
+                listing = _read(context, scope, listing, began + seconds - now, afresh=afresh)
+                cache.store_listing(scope, listing)
+            listings[kind] = listing
+    return listings
+
+
+def _listing_scope(kind: Attachable, workspace: str | None) -> ListingScope:
+    """Return the scope of a listing: only allowlists are listed for each workspace."""
+    return kind, workspace if kind.is_list else None
 
 
 def _read(
     context: Context,
-    place: tuple[Attachable, str | None],
-    before: Attached,
+    scope: ListingScope,
+    before: AttachmentListing,
     seconds: float,
     *,
     afresh: bool,
-) -> Attached:
+) -> AttachmentListing:
     """Read one listing. If it fails, an account that had nothing there still has nothing."""
     now = context.clock.monotonic()
-    had_none = before.is_known and not before.found and not afresh
+    had_none = before.is_known and not before.by_key and not afresh
     try:
-        found = context.issuer.attached(*place, min(seconds, _GLANCE) if had_none else seconds)
+        found = context.issuer.attached(*scope, min(seconds, _GLANCE) if had_none else seconds)
     except ServiceError as error:
         if isinstance(error, Refused) and error.status in (403, 404):
             # A 404 says that the workspace or the feature does not exist, which can change sooner.
-            return Attached(
+            return AttachmentListing(
                 now, now + (_REFUSED_FOR if error.status == 403 else _GOOD_FOR), {}, error
             )
         if not had_none:
             raise
-        return replace(before, good_until=now + _GOOD_FOR)
-    return Attached(now, context.clock.monotonic() + _GOOD_FOR, found)
+        return replace(before, expires_at=now + _GOOD_FOR)
+    return AttachmentListing(now, context.clock.monotonic() + _GOOD_FOR, found)
 
 
 def of(readings: Readings, key: str) -> frozenset[Attachment]:
     """Return what a key is attached to by some readings."""
-    return frozenset(place for each in readings.values() for place in each.found.get(key, ()))
+    return frozenset(place for each in readings.values() for place in each.by_key.get(key, ()))
 
 
 def of_keys(readings: Readings, ledger: Ledger) -> dict[str, frozenset[Attachment]]:
@@ -140,9 +145,7 @@ def note_attached(context: Context, key: ServedKey, places: Collection[Attachmen
     by_kind = {kind: frozenset(each for each in places if each.kind is kind) for kind in LISTED}
     note_policies(context, key, places)
     for kind, has in by_kind.items():
-        where = kind, key.workspace if kind.is_list else None
-        known = context.fleet.attached[where]
-        context.fleet.attached[where] = replace(known, found={**known.found, key.hash: has})
+        context.fleet.attachments.update_key(_listing_scope(kind, key.workspace), key.hash, has)
 
 
 def with_attached(context: Context, snapshot: Snapshot, *, ask_for_policies: bool) -> Snapshot:
@@ -165,7 +168,7 @@ def with_attached(context: Context, snapshot: Snapshot, *, ask_for_policies: boo
         found = with_policies(found, look_up_policies(context, readings, keys, _GOOD_FOR))
     else:
         read_workspace_policies(context, served.workspace, _GOOD_FOR)
-    lookup = context.fleet.key_policies.get(served.hash)
+    lookup = context.fleet.policies.get_lookup(served.hash)
     if not ask_for_policies or (lookup is not None and lookup.refused is not None):
         unknown |= {policy.kind for policy in policies(served.attached)}
     unseen = {place for place in served.attached if place.kind in unknown}
@@ -175,9 +178,9 @@ def with_attached(context: Context, snapshot: Snapshot, *, ask_for_policies: boo
 
 def missing_rights(context: Context) -> str | None:
     """Say what to do, after a colon, if the management key may not ask what keys are attached to."""
-    known = context.fleet.attached
+    known = context.fleet.attachments.all_listings()
     refused = [each.refused for each in known.values() if each.refused is not None]
-    refused += policy_refusals(context)
+    refused += context.fleet.policies.permission_errors()
     for kind in {*LISTED} - {kind for kind, _ in known}:
         try:
             context.issuer.attached(kind, None, _GLANCE, glance=True)
@@ -195,7 +198,7 @@ def missing_rights(context: Context) -> str | None:
 
 def full_lists(context: Context) -> list[Attachment]:
     """Return the lists that take no more keys, as last read."""
-    found = (each.found.values() for each in context.fleet.attached.values())
+    found = (each.by_key.values() for each in context.fleet.attachments.all_listings().values())
     keys = Counter(place for places in chain.from_iterable(found) for place in places)
     return sorted(place for place, count in keys.items() if place.kind.is_list and count >= MOST)
 
@@ -206,7 +209,7 @@ def known_of(context: Context, snapshot: Snapshot) -> dict[str, frozenset[Attach
     if ledger is None or ledger.served is None:
         return {}
     since, latest = _since(context, snapshot), _latest(context, ledger.served)
-    listed = of_keys({kind: each for kind, each in latest.items() if each.at > since}, ledger)
+    listed = of_keys({kind: each for kind, each in latest.items() if each.read_at > since}, ledger)
     own = known_policies(context, ledger, published(context, snapshot) - 2 * _GOOD_FOR)
     return with_policies(listed, own)
 
@@ -234,9 +237,9 @@ def _is_listed(served: ServedKey) -> bool:
 
 def _latest(context: Context, served: ServedKey) -> Readings:
     """Return what was last read of a key's workspace."""
-    known = context.fleet.attached
-    places = {kind: (kind, served.workspace if kind.is_list else None) for kind in LISTED}
-    return {kind: known[place] for kind, place in places.items() if place in known}
+    cache = context.fleet.attachments
+    listings = {kind: cache.get_listing(_listing_scope(kind, served.workspace)) for kind in LISTED}
+    return {kind: listing for kind, listing in listings.items() if listing is not None}
 
 
 def read_if_outdated(context: Context, snapshots: Iterable[Snapshot]) -> None:
@@ -252,7 +255,7 @@ def read_if_outdated(context: Context, snapshots: Iterable[Snapshot]) -> None:
         served = snapshot.served
         if served is None or served.claimed_at is None:
             continue
-        read_at = min((each.at for each in _latest(context, served).values()), default=-inf)
+        read_at = min((each.read_at for each in _latest(context, served).values()), default=-inf)
         is_new = snapshot.vault_now - served.published_at < PUBLISHED_LATELY
         if is_new and read_at <= _since(context, snapshot):
             read_attached(context, served.workspace, _GOOD_FOR, afresh=_is_listed(served))

@@ -119,7 +119,7 @@ def _made_again(context: Context, wanted: Wanted, record: LedgerRecord) -> Insta
     if found.copied_from is not None:
         raise _refused(_DELETED)
     names = {each.hash: marker for each in keys if (marker := parse_marker(each.name))}
-    for target in context.fleet.configured():
+    for target in context.fleet.index.all_targets():
         document = context.ledgers.read(ledger_name(target.name)).document
         ledger = decode_ledger(document, lenient=True) if document is not None else None
         known = {each.hash for each in (ledger.known_keys() if ledger else ())} & names.keys()

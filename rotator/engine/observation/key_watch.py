@@ -51,9 +51,9 @@ def count_dead(context: Context, seen: Iterable[Snapshot], account: Account) -> 
     Not those in which somebody put a key that rotator had removed: that tells nothing about others.
     """
     now, left_out = context.clock.now(), account.left_out.items()
-    context.fleet.unlisted = frozenset(each for each, why in left_out if isinstance(why, Refused))
+    missing = (workspace for workspace, error in left_out if isinstance(error, Refused))
     dead = [each for each in seen if _is_dead(each, account, now) and not each.serves_removed_key()]
-    context.fleet.listed(each.target.name for each in dead)
+    context.fleet.dead_keys.record_listing((each.target.name for each in dead), missing)
 
 
 def _is_dead(snapshot: Snapshot, account: Account, now: datetime) -> bool:
@@ -82,7 +82,7 @@ def _is_news(context: Context, snapshot: Snapshot, account: Account, now: dateti
         return True
     seen = _as_listed(snapshot, account, now)
     assert seen.listing is not None
-    words = context.fleet.words(snapshot.target.name, seen.listing.keys)
+    words = context.fleet.index.peer_entries(snapshot.target.name, seen.listing.keys)
     before = snapshot.listing.keys if snapshot.listing is not None else None
     served = snapshot.ledger.served
     is_there = served is None or served.hash in seen.listing.keys
@@ -103,10 +103,11 @@ def _is_news(context: Context, snapshot: Snapshot, account: Account, now: dateti
 
 def _last_plan(context: Context, snapshot: Snapshot) -> Plan:
     """Return what was planned for the last look at a target. Many listings are compared with it."""
-    known, name = context.fleet.planned, snapshot.target.name
-    if name not in known or known[name][0] is not snapshot:
-        known[name] = snapshot, plan(replace(snapshot, demand=None))
-    return known[name][1]
+    last = context.fleet.plans.get(snapshot)
+    if last is None:
+        last = plan(replace(snapshot, demand=None))
+        context.fleet.plans.store(snapshot, last)
+    return last
 
 
 def _has_switched_key(snapshot: Snapshot, account: Account) -> bool:

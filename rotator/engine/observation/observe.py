@@ -86,7 +86,7 @@ def observe(
             raise Refused("vault", f"find {target.secret.path}", found.mistake)
     except ServiceError as error:
         if stored.ledger is not None:
-            context.fleet.heard(target, stored.ledger)
+            context.fleet.index.record_ledger_entries(target, stored.ledger)
         _serves_as_last_known(context, target, stored.ledger, record.vault_time, error)
         raise
     if demand is not None and stored.trouble is None:
@@ -137,14 +137,15 @@ def held_outside(
     if key.compromised:
         return ()
     found: list[Outside] = []
-    words = context.fleet.words(target.name, [key.hash]).get(key.hash, ())
+    index = context.fleet.index
+    words = index.peer_entries(target.name, [key.hash]).get(key.hash, ())
     counted = {each.target.secret for each in words}  # their ledgers say how long it stays
-    left = {each.target.secret for each in words if not context.fleet.targets([each.target.name])}
-    fields = {**dict.fromkeys(left - {target.secret}), **context.fleet.sharing(target, key)}
+    left = {each.target.secret for each in words if index.find_target(each.target.name) is None}
+    fields = {**dict.fromkeys(left - {target.secret}), **index.other_references(target, key)}
     for secret, name in fields.items():
         if name is not None and not at_last:
             continue
-        user = next(iter(context.fleet.targets([name] if name else ())), target)
+        user = (index.find_target(name) if name else None) or target
         try:
             now = read = context.secrets.read(secret.path)
             while not holds(read.fields, secret, key.hash, key.value_sha256):
@@ -155,7 +156,7 @@ def held_outside(
                 if name is None or read is not now:
                     found.append(Outside(secret))
                 else:
-                    context.fleet.serves(name, key.hash, looked_at=None)
+                    index.record_served_key(name, key.hash, observed_at=None)
         except ServiceError as error:
             if name is None:
                 found.append(Outside(secret, error.detail))
@@ -176,9 +177,9 @@ def with_others(context: Context, snapshot: Snapshot) -> Snapshot:
     """Note what the target's ledger says and which key it serves, and add what others are known to."""
     name, fleet = snapshot.target.name, context.fleet
     if snapshot.stored.ledger is not None:
-        fleet.heard(snapshot.target, snapshot.stored.ledger)
+        fleet.index.record_ledger_entries(snapshot.target, snapshot.stored.ledger)
     hashes = {*own_keys(snapshot), *(snapshot.listing.keys if snapshot.listing else ())}
-    snapshot = replace(snapshot, words=fleet.words(name, hashes) or NONE)
+    snapshot = replace(snapshot, words=fleet.index.peer_entries(name, hashes) or NONE)
     _note_served(context, snapshot)
     failure = snapshot.stored.ledger.failure if snapshot.stored.ledger is not None else None
     refused_until = None
@@ -188,7 +189,7 @@ def with_others(context: Context, snapshot: Snapshot) -> Snapshot:
     sharing = {
         each.hash: {
             field
-            for field, user in fleet.sharing(snapshot.target, each).items()
+            for field, user in fleet.index.other_references(snapshot.target, each).items()
             # Of fields that nobody configures any more, only an old key has to know.
             if user is not None or isinstance(each, RetiringKey)
         }
@@ -196,12 +197,12 @@ def with_others(context: Context, snapshot: Snapshot) -> Snapshot:
     }
     return replace(
         snapshot,
-        shared=fleet.shared(name, hashes) or NONE,
+        shared=fleet.index.find_shared_keys(name, hashes) or NONE,
         last_spent=_last_spent(context, snapshot.stored.ledger),
         sharing={key: frozenset(fields) for key, fields in sharing.items() if fields} or NONE,
-        witnesses=once(fleet.witnesses(name)),
-        dead=fleet.dead_besides(name),
-        unlisted=fleet.unlisted,
+        witnesses=once(fleet.index.canary_keys(name)),
+        dead=fleet.dead_keys.count_excluding(name),
+        unlisted=fleet.dead_keys.missing_workspaces,
         refused_until=refused_until,
         attached=known_of(context, snapshot) or NONE,
     )
@@ -212,7 +213,7 @@ def _last_spent(context: Context, ledger: Ledger | None) -> Mapping[str, Spendin
     if ledger is None:
         return {}
     seen = [(each.hash, each.spending) for each in ledger.deleted]
-    if (books := context.fleet.books) is not None:
+    if (books := context.fleet.usage.latest) is not None:
         listed = ((each.hash, books.of_key(each.hash)) for each in ledger.known_keys())
         seen += [(key_hash, each.spent) for key_hash, each in listed if each is not None]
     known = [(key_hash, spent) for key_hash, spent in seen if spent is not None]
@@ -242,10 +243,12 @@ def _note_served(context: Context, snapshot: Snapshot) -> None:
     if ledger is not None and ledger.may_not_work() and served and is_leaked(snapshot, served):
         served = None  # once it may work again, it gets another key
     looked_at = context.clock.monotonic() if sure else None
-    context.fleet.serves(snapshot.target.name, served, looked_at=looked_at)
+    context.fleet.index.record_served_key(snapshot.target.name, served, observed_at=looked_at)
     if ledger is not None and ledger.served is not None and ledger.served.hash != served:
         # Maybe until just now.
-        context.fleet.held(ledger.served.hash, ledger.secret, snapshot.target.name)
+        context.fleet.index.record_reference(
+            ledger.served.hash, ledger.secret, snapshot.target.name
+        )
 
 
 def _serves_as_last_known(
@@ -266,7 +269,7 @@ def _serves_as_last_known(
     since = ledger.unread_since if ledger is not None else None
     lasts = since is not None and vault_now - since >= context.settings.resync
     looked_at = context.clock.monotonic() if lasts or isinstance(error, Refused) else None
-    context.fleet.serves(target.name, served, looked_at=looked_at)
+    context.fleet.index.record_served_key(target.name, served, observed_at=looked_at)
 
 
 def observe_unread(context: Context, target: Target) -> Observation | None:

@@ -23,7 +23,7 @@ def look_at_others(context: Context, name: str, seconds: float | None = None) ->
     Returns:
         The names of those that could not be read.
     """
-    clock, fleet = context.clock, context.fleet
+    clock, index = context.clock, context.fleet.index
     began = clock.monotonic()
     since = began - context.settings.resync.total_seconds()
 
@@ -35,9 +35,9 @@ def look_at_others(context: Context, name: str, seconds: float | None = None) ->
         except ServiceError as error:
             log.warning("target %s: %s", target.name, error)
 
-    if others := fleet.not_looked_at_since(since, but=name):
+    if others := index.targets_not_observed_since(since, excluding=name):
         context.in_parallel(look, others, seconds)
-    return tuple(each.name for each in fleet.not_looked_at_since(since, but=name))
+    return tuple(each.name for each in index.targets_not_observed_since(since, excluding=name))
 
 
 _LONGEST = 3600.0
@@ -56,22 +56,22 @@ def hear_other_ledgers(context: Context, seconds: float = _LONGEST) -> ServiceEr
         Why not all of it is known, or None. Nobody waits for the end of a refusal.
     """
     seconds = min(seconds, context.patience.left)
-    if not context.fleet.hearing.acquire(timeout=seconds if seconds < _LONGEST else -1):
-        return Transient("vault", f"read {ledger_name('')}", "another worker still does")
-    try:
+    timeout = seconds if seconds < _LONGEST else None
+    with context.fleet.peer_scan.single_flight(timeout) as acquired:
+        if not acquired:
+            return Transient("vault", f"read {ledger_name('')}", "another worker still does")
         with context.patience.waiting():
             return _hear_others(context, seconds)
-    finally:
-        context.fleet.hearing.release()
 
 
 def _hear_others(context: Context, seconds: float) -> ServiceError | None:
     fleet, now, folder = context.fleet, context.clock.monotonic(), ledger_name("")
-    if now - fleet.told_at < context.settings.resync.total_seconds():
-        return fleet.untold
+    last_scan = fleet.peer_scan.last_result
+    if now - last_scan.started_at < context.settings.resync.total_seconds():
+        return last_scan.error
     refused: Refused | Unauthorised | None = None
     try:
-        names = list(fleet.others(context.ledgers.names(folder)))
+        names = list(fleet.index.unconfigured_names(context.ledgers.names(folder)))
         for each in [each for each in names if each.endswith("/")]:
             names += [each + name for name in context.ledgers.names(folder + each)]
         for name in (each for each in names if not each.endswith("/")):
@@ -88,7 +88,7 @@ def _hear_others(context: Context, seconds: float) -> ServiceError | None:
         refused = error
     if refused is not None:
         log.info("ledgers of other configurations are not read: %s", refused)
-    fleet.told_at, fleet.untold = now, refused
+    fleet.peer_scan.record(now, refused)
     return refused
 
 
@@ -104,7 +104,7 @@ def hear_again(context: Context, target: str, key_hash: str) -> dict[str, ClaimK
         ServiceError: one could not be read.
     """
     busy = {}
-    for name in sorted(context.fleet.knowing(key_hash) - {target}):
+    for name in sorted(context.fleet.index.targets_listing_key(key_hash) - {target}):
         with suppress(Refused):
             claim = _hear(context, name)
             if claim is not None and claim.key == key_hash:
@@ -116,6 +116,6 @@ def _hear(context: Context, name: str) -> Claim | None:
     """Read a ledger, and return its claim unless that has expired."""
     record = context.ledgers.read(ledger_name(name))
     seen = ledger_seen(record)
-    context.fleet.tell(name, seen.ledger)
+    context.fleet.index.update_from_ledger(name, seen.ledger)
     claim = seen.ledger.claim if seen.ledger is not None else None
     return claim if claim is not None and record.vault_time < seen.claim_expires_at() else None

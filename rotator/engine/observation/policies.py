@@ -13,7 +13,8 @@ from rotator.core.keys.attachments import Attachment, policies
 from rotator.core.keys.policies import own_policies, types_in_use
 from rotator.core.ledger.model import KnownKey, Ledger
 from rotator.core.rules.conditions import PUBLISHED_LATELY
-from rotator.engine.context import Context, KeyPolicies, WorkspacePolicies
+from rotator.engine.context import Context
+from rotator.engine.fleet.policy_cache import KeyPolicies, WorkspacePolicies
 from rotator.errors import Refused, ServiceError, Transient
 
 _GOOD_FOR = 60.0
@@ -33,19 +34,18 @@ def read_workspace_policies(
     Raises:
         ServiceError: the listing failed, and the workspace is not known to be without policies.
     """
-    fleet, clock = context.fleet, context.clock
-    ends = clock.monotonic() + seconds
-    if not fleet.reading_policies.acquire(timeout=seconds):
-        raise Transient("openrouter", "list guardrail policies", "another worker is still listing")
-    try:
-        known, now = fleet.policies.get(workspace), clock.monotonic()
-        if known is None or now >= known.good_until:
-            known = _list(context, workspace, known, max(_LEAST, ends - now))
-            fleet.policies[workspace] = known
-            _forget_old_lookups(context)
-        return known
-    finally:
-        fleet.reading_policies.release()
+    cache, clock = context.fleet.policies, context.clock
+    deadline = clock.monotonic() + seconds
+    with cache.single_flight(seconds) as acquired:
+        if not acquired:
+            operation = "list guardrail policies"
+            raise Transient("openrouter", operation, "another worker is still listing")
+        listing, now = cache.get_listing(workspace), clock.monotonic()
+        if listing is None or now >= listing.expires_at:
+            listing = _list(context, workspace, listing, max(_LEAST, deadline - now))
+            cache.store_listing(workspace, listing)
+            cache.evict_lookups_before(clock.monotonic() - PUBLISHED_LATELY.total_seconds())
+        return listing
 
 
 def _list(
@@ -61,17 +61,9 @@ def _list(
             return WorkspacePolicies(now, now + _GOOD_FOR, refused=error)
         if before is None or not had_none:
             raise
-        # An outage must not stop accounts that use no policies. `at` stays, so it is listed later.
-        return replace(before, good_until=now + _GOOD_FOR)
+        # An outage must not stop accounts that use no policies. `read_at` stays: it is listed later.
+        return replace(before, expires_at=now + _GOOD_FOR)
     return WorkspacePolicies(now, context.clock.monotonic() + _GOOD_FOR, summaries)
-
-
-def _forget_old_lookups(context: Context) -> None:
-    lookups = context.fleet.key_policies
-    oldest = context.clock.monotonic() - PUBLISHED_LATELY.total_seconds()
-    for key_hash, lookup in lookups.copy().items():
-        if lookup.at < oldest:
-            lookups.pop(key_hash, None)
 
 
 def read_key_policies(
@@ -91,8 +83,8 @@ def read_key_policies(
     listed = read_workspace_policies(context, key.workspace, seconds)
     kinds = types_in_use(listed.summaries) | {policy.kind for policy in policies(key.attached)}
     if not kinds:
-        context.fleet.key_policies.pop(key.hash, None)
-        return KeyPolicies(listed.at, refused=listed.refused)
+        context.fleet.policies.evict_lookup(key.hash)
+        return KeyPolicies(listed.read_at, refused=listed.refused)
     try:
         assignments = {
             kind: context.issuer.policy_assignment(
@@ -103,13 +95,13 @@ def read_key_policies(
     except Refused as error:
         if error.status != 403:
             raise
-        lookup = KeyPolicies(listed.at, kinds, refused=error)
+        lookup = KeyPolicies(listed.read_at, kinds, refused=error)
     else:
         assigned = (policy for found in assignments.values() for policy in found.policies)
         opted_out = frozenset(kind for kind, found in assignments.items() if found.opted_out)
         own = own_policies(assigned, listed.summaries, attached)
-        lookup = KeyPolicies(listed.at, kinds, own, opted_out, listed.refused)
-    context.fleet.key_policies[key.hash] = lookup
+        lookup = KeyPolicies(listed.read_at, kinds, own, opted_out, listed.refused)
+    context.fleet.policies.store_lookup(key.hash, lookup)
     return lookup
 
 
@@ -122,32 +114,26 @@ def needs_lookup(context: Context, old: KnownKey, replaced_at: float) -> bool:
     Raises:
         ServiceError: the policies of its workspace could not be listed.
     """
-    listed = context.fleet.policies.get(old.workspace)
-    if listed is None or listed.at <= replaced_at:
+    listed = context.fleet.policies.get_listing(old.workspace)
+    if listed is None or listed.read_at <= replaced_at:
         listed = read_workspace_policies(context, old.workspace, _GOOD_FOR)
-    lookup = context.fleet.key_policies.get(old.hash)
-    if lookup is None or lookup.at <= replaced_at - 2 * _GOOD_FOR:
+    lookup = context.fleet.policies.get_lookup(old.hash)
+    if lookup is None or lookup.listed_at <= replaced_at - 2 * _GOOD_FOR:
         return bool(types_in_use(listed.summaries))
     return not types_in_use(listed.summaries) <= lookup.types
 
 
 def note_policies(context: Context, key: KnownKey, attached: Collection[Attachment]) -> None:
     """Update the last lookup of a key after policies were assigned to it."""
-    if (lookup := context.fleet.key_policies.get(key.hash)) is not None:
-        context.fleet.key_policies[key.hash] = replace(lookup, own=policies(attached))
+    context.fleet.policies.update_lookup(key.hash, policies(attached))
 
 
 def known_policies(
     context: Context, ledger: Ledger, since: float
 ) -> dict[str, frozenset[Attachment]]:
     """Return by hash the policies of a target's keys, from lookups after a monotonic time."""
-    lookups = ((key.hash, context.fleet.key_policies.get(key.hash)) for key in ledger.known_keys())
-    return {key: found.own for key, found in lookups if found is not None and found.at > since}
-
-
-def policy_refusals(context: Context) -> list[Refused]:
-    """Return the missing permissions that the last listings and lookups ran into."""
-    listings, lookups = context.fleet.policies.copy(), context.fleet.key_policies.copy()
-    errors = [listing.refused for listing in listings.values()]
-    errors += [lookup.refused for lookup in lookups.values()]
-    return [error for error in errors if error is not None]
+    cache = context.fleet.policies
+    lookups = ((key.hash, cache.get_lookup(key.hash)) for key in ledger.known_keys())
+    return {
+        key: found.own for key, found in lookups if found is not None and found.listed_at > since
+    }

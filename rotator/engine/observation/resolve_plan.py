@@ -24,8 +24,8 @@ def settled_plan(context: Context, observation: Observation) -> Plan:
             return chosen
         probes = any(isinstance(need, NeedProbe) for need in chosen.needs)
         if probes and not observation.snapshot.serves_removed_key():
-            context.fleet.died(observation.snapshot.target.name)
+            context.fleet.dead_keys.mark_dead(observation.snapshot.target.name)
         satisfy(context, observation, chosen.needs)
         if observation.snapshot.served_works:
-            context.fleet.lives(observation.snapshot.target.name)
+            context.fleet.dead_keys.mark_alive(observation.snapshot.target.name)
     raise Transient("rotator", "plan", f"still asks for more after {_LOOKS} observations")

@@ -176,7 +176,7 @@ class Passes:
             detail = failure.reason.because(failure.detail)
         if served.unguarded:
             detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
-        detail = " ".join((detail, *self._context.fleet.not_inherited.pop(name, ()))).strip()
+        detail = " ".join((detail, *self._context.fleet.inheritance.pop_warnings(name))).strip()
         former = ledger.entry(old or "")
         stays = former is not None and former.removal is Removal.AFTER_GRACE
         until = former.since + self._target.policy.grace if former and stays else None

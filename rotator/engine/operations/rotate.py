@@ -143,7 +143,7 @@ class Rotation(Passes):
             return self._await_ledger(report)
         outcome = self._proved(report, ledger, served_before(report.demand), Verdict.ROTATED)
         terms = ledger.served.terms if ledger.served is not None else None
-        others = self._context.fleet.others_serving(outcome.old or "", self.name)
+        others = self._context.fleet.index.other_targets_serving(outcome.old or "", self.name)
         if not others or terms is None or terms.limit is None or outcome.detail:
             return outcome
         each = few(sorted({self.name, *others}))
@@ -162,7 +162,7 @@ class Rotation(Passes):
                 return found
             books = open_books(context)
             names = books.sharing_with(self.name) if books is not None else ()
-            for target in context.fleet.targets(names):
+            for target in context.fleet.index.find_targets(names):
                 look_at(context, target)
             found.snapshot = with_others(context, found.snapshot)
             return found
@@ -191,7 +191,7 @@ class Rotation(Passes):
         stopped = all(each.disabled_at is not None for each in old_keys)
         context = self._unhurried if stopped else self._context
         unread = look_at_others(context, self._target.name, EMERGENCY)
-        if shared := self._context.fleet.shared(self._target.name, keys):
+        if shared := self._context.fleet.index.find_shared_keys(self._target.name, keys):
             key, names = next(iter(shared.items()))
             blocked, served = self._replace_elsewhere(key, names), ledger.served
             if blocked is None or served is None:
@@ -225,16 +225,16 @@ class Rotation(Passes):
         fleet = self._context.fleet
         unheard = hear_other_ledgers(self._unhurried, EMERGENCY) is not None
         fields = {
-            secret: fleet.served_outside(key.hash).get(secret, "NAME")
+            secret: fleet.index.unmanaged_references(key.hash).get(secret, "NAME")
             for key in keys
-            for secret, name in fleet.sharing(self._target, key).items()
+            for secret, name in fleet.index.other_references(self._target, key).items()
             if name is None
         }
         if fields:
             yield replace_outside(fields)
         elif unheard and not all(key.minted_by_us for key in keys):
             yield UNHEARD
-        if not fleet.complete:
+        if not fleet.index.is_complete:
             yield _MISSING
 
     def _tell_all(self, leaked: Iterable[str]) -> None:
@@ -254,7 +254,7 @@ class Rotation(Passes):
             ChangeFailed, Refused, ServiceError: as `_write`.
         """
         leaked, fleet = isinstance(edit, edits.OldKeyLeaked), self._context.fleet
-        for word in fleet.words(self.name, [key]).get(key, ()):
+        for word in fleet.index.peer_entries(self.name, [key]).get(key, ()):
             if word.key.compromised is not leaked:
                 other = Rotation(self._context, word.target, by=self._by, limit=self._limit)
                 other._write(edit)
@@ -264,7 +264,7 @@ class Rotation(Passes):
         """Return the outcome for a target that gets no new key: nobody else may use the leaked one."""
         leaked = tuple(each.hash for each in ledger.known_keys() if each.compromised)
         look_at_others(self._unhurried, self.name, EMERGENCY)
-        if shared := self._context.fleet.shared(self._target.name, leaked):
+        if shared := self._context.fleet.index.find_shared_keys(self._target.name, leaked):
             return self._replace_elsewhere(*next(iter(shared.items())))
         if (outcome := self._hindered(report)) is not None:
             self._tell_all(leaked)
@@ -298,7 +298,7 @@ class Rotation(Passes):
         """
         demand = Demand(compromised=True, elsewhere=True, before=Before(served=key))
         failed: Outcome | None = None
-        targets = self._context.fleet.targets(names)
+        targets = self._context.fleet.index.find_targets(names)
         for index, target in enumerate(targets):
             left = max(0.0, self._give_up - self._context.clock.monotonic())
             share = left / (len(targets) - index)

@@ -60,7 +60,8 @@ def audited(
     def ended(result: Result, **more: Any) -> None:
         append(context, replace(intent, phase=Phase.OUTCOME, result=result, **more), patience)
 
-    with context.fleet.changing():  # a process does not end between an intent and its outcome
+    # The process must not exit between an intent and its outcome.
+    with context.fleet.shutdown.track_change():
         append(context, intent, patience)
         try:
             guard()

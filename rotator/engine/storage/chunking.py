@@ -65,7 +65,7 @@ def write_whole(
     """
     rest = {key: each for key, each in document.items() if key not in _DIVIDED}
     fields = {key: document[key] for key in _DIVIDED if key in document}
-    largest = context.fleet.largest
+    largest = context.fleet.document_size.max_bytes
     first, *others = in_parts(fields, size_of(rest) + _BESIDE, largest)
     try:
         if others:
@@ -79,7 +79,7 @@ def write_whole(
     except TooLarge:
         if largest == ON_CONSUL:
             raise
-        context.fleet.largest = ON_CONSUL
+        context.fleet.document_size.lower_to_consul_limit()
         return write_whole(context, name, document, version, what)
 
 

@@ -38,7 +38,7 @@ def look_at_credit(context: Context) -> Credit | None:
         return None
     credit = replace(credit, per_day=_pace(context))
     trouble = credit.trouble()
-    if context.fleet.news("", frozenset((kind, None) for kind in trouble)):
+    if context.fleet.findings.record("", frozenset((kind, None) for kind in trouble)):
         for text in trouble.values():
             log.warning("%s", text)
         event = AccountCredit(
@@ -68,7 +68,7 @@ def runaways_now(context: Context) -> dict[str, str]:
         last_month = read_period(context.ledgers, name)
     of_all, of_byok = runaways(books, last_month), runaways(books, last_month, only_byok=True)
     found: dict[str, str] = {}
-    for target in context.fleet.targets({*of_all, *of_byok}):
+    for target in context.fleet.index.find_targets({*of_all, *of_byok}):
         name, has_limit = target.name, target.key.limit not in (None, inf)
         if not has_limit and name in of_all:
             found[name] = (
@@ -86,7 +86,7 @@ def _limit_counts_byok(context: Context, target: Target) -> bool:
     """Return the configured `include_byok_in_limit`, or else that of the served key."""
     if target.key.include_byok_in_limit is not None:
         return target.key.include_byok_in_limit
-    served = context.fleet.served_key(target.name)
+    served = context.fleet.index.served_key(target.name)
     key = context.issuer.get(served) if served is not None else None
     return key is not None and key.include_byok_in_limit
 
@@ -94,7 +94,7 @@ def _limit_counts_byok(context: Context, target: Target) -> bool:
 def look_for_runaways(context: Context) -> dict[str, str]:
     """Do as `runaways_now`, and note what is new in the log and the audit trail."""
     found = runaways_now(context)
-    for name, _ in context.fleet.news("*", frozenset((each, None) for each in found)):
+    for name, _ in context.fleet.findings.record("*", frozenset((each, None) for each in found)):
         log.warning("target %s: %s", name, found[name])
         with suppress(AuditUnavailable):  # that is logged, and this is no change
             note_attention(context, name, found[name])

@@ -75,9 +75,9 @@ def open_books(context: Context) -> Books | None:
     Raises:
         ServiceError: Vault did not answer.
     """
-    if context.fleet.books is None:
+    if context.fleet.usage.latest is None:
         try:
-            context.fleet.books = read_books(context.ledgers)[1]
+            context.fleet.usage.store(read_books(context.ledgers)[1])
         except Refused as error:  # a right that is missing must not keep a target without a key
             log.warning("what deleted keys had spent is unknown: %s", error)
-    return context.fleet.books
+    return context.fleet.usage.latest

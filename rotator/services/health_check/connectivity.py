@@ -378,7 +378,7 @@ def _applications(
 
 def _other_configurations(services: Services, account: Account) -> Iterator[Result]:
     """Ask for the right to see other ledgers if there are keys of targets that are not configured."""
-    names = services.fleet.others(
+    names = services.fleet.index.unconfigured_names(
         name
         for name, keys in account.marked.items()
         if any(not account.keys[each].disabled for each in keys)

@@ -8,9 +8,9 @@ from collections.abc import Collection, Iterator
 from rotator.core.formatting import few
 from rotator.core.keys.attachments import Attachable
 from rotator.core.keys.model import lost_settings
-from rotator.core.keys.policies import describe_opt_outs, types_in_use
+from rotator.core.keys.policies import describe_opt_outs
 from rotator.core.ledger.model import KnownKey, Ledger
-from rotator.engine.context import Fleet
+from rotator.engine.fleet import Fleet
 from rotator.services.health_check.result import Result
 from rotator.services.status_query import MOST_POLICY_LOOKUPS, Overview, Row
 from rotator.wiring import Services
@@ -35,7 +35,7 @@ def inheritance_checks(
 
 def _opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[Result]:
     def opted_out(key: KnownKey | None) -> frozenset[Attachable]:
-        lookup = fleet.key_policies.get(key.hash) if key is not None else None
+        lookup = fleet.policies.get_lookup(key.hash) if key is not None else None
         return lookup.opted_out if lookup is not None else frozenset()
 
     will_lose, has_lost = defaultdict(list), defaultdict(list)
@@ -55,7 +55,7 @@ def _opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[Result]:
     for kinds, names in has_lost.items():
         detail = f"{few(names)}: the old key was opted out of {describe_opt_outs(kinds)}, but the served key is not"
         yield Result("policies", True, detail, hint, warning=True)
-    in_use = any(types_in_use(listed.summaries) for listed in fleet.policies.values())
+    in_use = fleet.policies.has_policies_in_use()
     if in_use and len(ledgers) > MOST_POLICY_LOOKUPS:
         detail = f"with more than {MOST_POLICY_LOOKUPS} targets, only the policies of named targets are checked"
         yield Result("policies", True, f"{detail}: run `rotator check NAME`")

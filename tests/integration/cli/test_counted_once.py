@@ -71,7 +71,7 @@ def test_what_only_the_daemon_had_seen_stays_in_the_report_if_somebody_deletes_t
         stand.sandbox.account.spend(key, 7.0)
 
         def seen() -> bool:
-            books = daemon.state.context and daemon.state.context.fleet.books
+            books = daemon.state.context and daemon.state.context.fleet.usage.latest
             return bool(books and books.of("billing-api").credits.total == 7.0)
 
         eventually(seen, "the daemon has seen what was spent")

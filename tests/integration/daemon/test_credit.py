@@ -79,7 +79,7 @@ def test_people_hear_of_a_runaway_program_only_if_no_limit_stops_it() -> None:
         lab.clock.advance(timedelta(days=10))
         at = lab.clock.now()
         spent = Spending(at, Spent(80.0, 80.0, 80.0, 80.0), NOTHING)
-        lab.context.fleet.books = Books(at, {"billing": spent})
+        lab.context.fleet.usage.store(Books(at, {"billing": spent}))
         wild = [look_for_runaways(lab.context) for _ in range(2)][-1]
         reports = {"billing": Report(seen.target, NOW, plan(seen), seen)}
         assert [{*each.troubles} for _, each in looks_at(reports, None, wild)] == [troubles]
@@ -106,7 +106,7 @@ def test_byok_spending_that_a_limit_does_not_count_can_run_away(
     lab.targets = (target(key=KeySettings(limit=90.0, include_byok_in_limit=configured)),)
     at = lab.clock.now() + timedelta(days=10)
     spent = Spending(at, Spent(80.0, 80.0, 80.0, 80.0), Spent(byok, byok, byok, byok))
-    lab.context.fleet.books = Books(at, {"app": spent})
+    lab.context.fleet.usage.store(Books(at, {"app": spent}))
     found = look_for_runaways(lab.context)
     assert [*found] == (["app"] if is_reported else [])
     assert all("`include_byok_in_limit = true`" in text for text in found.values())
@@ -131,7 +131,7 @@ def test_status_names_a_runaway_program_without_a_message(
 
 def test_the_end_is_told_once_and_again_when_it_has_come() -> None:
     lab = Lab()
-    lab.context.fleet.books = books(lab.clock.now(), 140.0)
+    lab.context.fleet.usage.store(books(lab.clock.now(), 140.0))
     told = []
     for left in (60.0, 55.0, 0.004, -0.2, 600.0, 60.0):
         lab.account.credit = left

@@ -206,7 +206,7 @@ def test_a_reload_while_vault_is_away_is_in_force_when_it_is_back(stand: Stand) 
 
 def all_looked_at(context: Context) -> bool:
     """Whether it is known of every target which key it serves."""
-    return not context.fleet.not_looked_at_since(0.0, but="")
+    return not context.fleet.index.targets_not_observed_since(0.0)
 
 
 def test_nothing_is_disabled_after_a_reload_before_every_target_was_looked_at(

@@ -16,7 +16,8 @@ from rotator.core.ledger.model import Failure, Ledger
 from rotator.core.model.request import Demand
 from rotator.core.model.snapshot import Identity, Settings
 from rotator.core.target import Drain, KeySettings, Policy, SecretRef, Target
-from rotator.engine.context import Context, Fleet
+from rotator.engine.context import Context
+from rotator.engine.fleet import Fleet
 from rotator.engine.operations import Command
 from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import Report, reconcile
@@ -89,7 +90,7 @@ class Process:
             gate=Gate(lab.clock, 6000),
             draw=lab.draw,
             current=lab.current,
-            fleet=Fleet(lab.targets),
+            fleet=Fleet.for_targets(lab.targets),
         )
         self.reports: dict[str, Report] = {}
         self.booted = False

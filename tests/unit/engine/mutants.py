@@ -37,7 +37,8 @@ from rotator.engine import reconcile
 from rotator.engine.actions import attempt as attempts
 from rotator.engine.actions import recover, retire, rotate
 from rotator.engine.actions.attempt import Attempt, ChangeFailed
-from rotator.engine.context import Context, Fleet
+from rotator.engine.context import Context
+from rotator.engine.fleet.key_index import KeyIndex
 from rotator.engine.observation import key_listing, observe, resolve_plan
 from rotator.engine.observation.observe import Observation
 from rotator.engine.storage import audit
@@ -753,7 +754,7 @@ def deleted_keys_forgotten(patch: Patch) -> None:
 
 
 def other_targets_ignored(patch: Patch) -> None:
-    patch.setattr(Fleet, "others_serving", lambda *_: frozenset())
+    patch.setattr(KeyIndex, "other_targets_serving", lambda *_: frozenset())
 
 
 def nothing_settled(patch: Patch) -> None:

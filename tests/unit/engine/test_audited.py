@@ -41,17 +41,19 @@ def test_a_process_waits_until_what_was_announced_has_its_outcome() -> None:
     lab = Lab()
     seen: list[bool] = []
 
-    audited(lab.context, INTENT, lambda: seen.append(lab.context.fleet.is_changing()))
+    audited(
+        lab.context, INTENT, lambda: seen.append(lab.context.fleet.shutdown.has_active_changes())
+    )
 
     assert seen == [True]
-    assert not lab.context.fleet.is_changing()
+    assert not lab.context.fleet.shutdown.has_active_changes()
 
 
 def test_nothing_is_announced_once_the_process_ends() -> None:
     lab = Lab()
     fleet = lab.context.fleet
-    assert audited(lab.context, INTENT, fleet.end) is False
-    assert fleet.end()
+    assert audited(lab.context, INTENT, fleet.shutdown.try_close) is False
+    assert fleet.shutdown.try_close()
     with pytest.raises(Stopping):
         audited(lab.context, INTENT, lambda: None)
     assert len(_results(lab)) == 2, "those of the first call"

@@ -1,68 +1,103 @@
-"""What a process knows of all its targets together."""
+"""The indexes and caches that the workers of a process share."""
 
 from __future__ import annotations
 
-from rotator.engine.context import Fleet
+from rotator.core.keys.model import KeyLimit
+from rotator.engine.fleet.dead_keys import DeadKeyTracker
+from rotator.engine.fleet.finding_deduplicator import FindingDeduplicator
+from rotator.engine.fleet.key_index import KeyIndex
+from rotator.engine.fleet.limit_history import LimitHistory
+from rotator.engine.fleet.single_flight import SingleFlight
 from tests.unit.engine.harness import target
 
 ONE, TWO = "1" * 64, "2" * 64
 A, B = target("a", path="secret/a"), target("b", path="secret/b")
 
 
-def test_who_serves_a_key_follows_each_target() -> None:
-    fleet = Fleet((A, B))
-    fleet.serves("a", ONE, looked_at=0.0)
-    fleet.serves("b", ONE, looked_at=0.0)
-    assert fleet.others_serving(ONE, "c") == {"a", "b"}
-    assert fleet.others_serving(ONE, "a") == {"b"}
-    fleet.serves("a", TWO, looked_at=1.0)
-    assert fleet.shared("a", (ONE, TWO)) == {ONE: {"b"}}
-    assert fleet.witnesses("a") == (ONE,)
-    fleet.serves("b", None, looked_at=1.0)
-    assert not fleet.others_serving(ONE, "a")
-    assert fleet.witnesses("a") == ()
+def test_the_index_follows_the_served_key_of_each_target() -> None:
+    index = KeyIndex((A, B))
+    index.record_served_key("a", ONE, observed_at=0.0)
+    index.record_served_key("b", ONE, observed_at=0.0)
+    assert index.other_targets_serving(ONE, "c") == {"a", "b"}
+    assert index.other_targets_serving(ONE, "a") == {"b"}
+    index.record_served_key("a", TWO, observed_at=1.0)
+    assert index.find_shared_keys("a", (ONE, TWO)) == {ONE: {"b"}}
+    assert index.canary_keys("a") == (ONE,)
+    index.record_served_key("b", None, observed_at=1.0)
+    assert not index.other_targets_serving(ONE, "a")
+    assert index.canary_keys("a") == ()
 
 
-def test_a_target_counts_as_looked_at_only_if_its_secret_was() -> None:
-    fleet = Fleet((A, B))
-    assert fleet.not_looked_at_since(0.0, but="a") == (B,)
-    fleet.serves("b", ONE, looked_at=None)
-    assert fleet.not_looked_at_since(0.0, but="a") == (B,)
-    assert fleet.others_serving(ONE, "a") == {"b"}, "what is only written down keeps a key as well"
-    fleet.serves("b", ONE, looked_at=10.0)
-    assert fleet.not_looked_at_since(10.0, but="a") == ()
-    assert fleet.not_looked_at_since(10.1, but="a") == (B,)
+def test_a_target_counts_as_observed_only_if_its_secret_was() -> None:
+    index = KeyIndex((A, B))
+    assert index.targets_not_observed_since(0.0, excluding="a") == (B,)
+    index.record_served_key("b", ONE, observed_at=None)
+    assert index.targets_not_observed_since(0.0, excluding="a") == (B,)
+    assert index.other_targets_serving(ONE, "a") == {"b"}, "a ledger alone protects a key, too"
+    index.record_served_key("b", ONE, observed_at=10.0)
+    assert index.targets_not_observed_since(10.0, excluding="a") == ()
+    assert index.targets_not_observed_since(10.1, excluding="a") == (B,)
 
 
-def test_only_configured_targets_count_and_only_at_the_path_where_they_are_now() -> None:
-    fleet = Fleet((A, B))
-    fleet.serves("a", ONE, looked_at=0.0)
-    fleet.serves("b", ONE, looked_at=0.0)
+def test_removed_and_moved_targets_no_longer_count_as_serving() -> None:
+    index = KeyIndex((A, B))
+    index.record_served_key("a", ONE, observed_at=0.0)
+    index.record_served_key("b", ONE, observed_at=0.0)
     moved = target("b", path="secret/elsewhere")
-    fleet.configure((moved,))
-    fleet.serves("a", ONE, looked_at=1.0)
-    assert not fleet.others_serving(ONE, "c")
-    assert fleet.not_looked_at_since(0.0, but="a") == (moved,)
+    index.configure((moved,))
+    index.record_served_key("a", ONE, observed_at=1.0)
+    assert not index.other_targets_serving(ONE, "c")
+    assert index.targets_not_observed_since(0.0, excluding="a") == (moved,)
+    assert index.unmanaged_references(ONE) == {A.secret: "a"}
 
 
-def test_the_dead_are_counted_afresh_by_a_listing() -> None:
-    fleet = Fleet()
-    fleet.died("a")
-    fleet.died("b")
-    fleet.lives("a")
-    assert fleet.dead() == {"b"}
-    fleet.listed({"c", "d"})
-    assert fleet.dead() == {"c", "d"}
-    assert (fleet.dead_besides("c"), fleet.dead_besides("a")) == (1, 2)
+def test_an_index_stays_incomplete_until_it_is_declared_complete() -> None:
+    index = KeyIndex((A,), complete=False)
+    index.configure(())
+    assert not index.is_complete
+    index.configure((A, B), complete=True)
+    assert index.is_complete
 
 
-def test_a_finding_is_news_until_it_is_over() -> None:
-    fleet = Fleet()
+def test_a_listing_replaces_the_set_of_dead_targets() -> None:
+    tracker = DeadKeyTracker()
+    tracker.mark_dead("a")
+    tracker.mark_dead("b")
+    tracker.mark_alive("a")
+    assert tracker.dead_targets() == {"b"}
+    tracker.record_listing({"c", "d"}, missing_workspaces=())
+    assert tracker.dead_targets() == {"c", "d"}
+    assert (tracker.count_excluding("c"), tracker.count_excluding("a")) == (1, 2)
+
+
+def test_a_finding_is_new_again_only_after_it_was_resolved() -> None:
+    findings = FindingDeduplicator()
     blocked, gone = ("blocked", ONE), ("gone", None)
-    assert fleet.news("a", frozenset({blocked})) == {blocked}
-    assert fleet.news("a", frozenset({blocked, gone})) == {gone}
-    assert fleet.news("a", frozenset(), complete=False) == frozenset()
-    assert fleet.news("a", frozenset({blocked})) == frozenset()
-    assert fleet.news("b", frozenset({blocked})) == {blocked}
-    assert fleet.news("a", frozenset()) == frozenset()
-    assert fleet.news("a", frozenset({blocked})) == {blocked}
+    assert findings.record("a", frozenset({blocked})) == {blocked}
+    assert findings.record("a", frozenset({blocked, gone})) == {gone}
+    assert findings.record("a", frozenset(), complete=False) == frozenset()
+    assert findings.record("a", frozenset({blocked})) == frozenset()
+    assert findings.record("b", frozenset({blocked})) == {blocked}
+    assert findings.record("a", frozenset()) == frozenset()
+    assert findings.record("a", frozenset({blocked})) == {blocked}
+
+
+def test_limit_writes_count_for_a_day_and_until_another_limit_is_set() -> None:
+    history, low, high = LimitHistory(), KeyLimit(5.0, None, False), KeyLimit(9.0, None, False)
+    history.record_write(ONE, low, now=0.0)
+    history.record_write(ONE, low, now=10.0)
+    assert history.count_recent_writes(ONE, low, now=10.0) == 2
+    assert history.count_recent_writes(ONE, low, now=86400.0) == 1
+    history.record_write(ONE, high, now=20.0)
+    assert history.count_recent_writes(ONE, low, now=20.0) == 0
+
+
+def test_a_worker_that_times_out_does_not_release_the_holders_lock() -> None:
+    single_flight = SingleFlight()
+    with single_flight.acquire(None) as first:
+        assert first
+        for _ in range(2):
+            with single_flight.acquire(0.0) as second:
+                assert not second
+    with single_flight.acquire(0.0) as third:
+        assert third

@@ -165,4 +165,4 @@ def test_a_target_whose_key_is_asked_about_counts_as_dead_until_it_answers() -> 
     del lab.account.keys[served]
     lab.faults.choose = lambda _service, name, _acts: Kind.ERROR if name == "whoami" else None
     lab.run(full=True)
-    assert lab.context.fleet.dead() == {"app"}
+    assert lab.context.fleet.dead_keys.dead_targets() == {"app"}

@@ -214,7 +214,7 @@ def test_what_a_deleted_key_had_spent_is_known_without_the_books_if_its_value_is
     assert last_spent() == {back: spent}
     for listed_at, latest in ((now - DAY, spent), (now + DAY, replace(spent, seen_at=now + DAY))):
         listed = KeySpending("app", replace(spent, seen_at=listed_at))
-        lab.context.fleet.books = Books(listed_at, {}, keys={back[:16]: listed})
+        lab.context.fleet.usage.store(Books(listed_at, {}, keys={back[:16]: listed}))
         assert last_spent() == {back: latest}
 
 

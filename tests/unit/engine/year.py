@@ -155,7 +155,7 @@ class Year:
             return
         seen = [each.snapshot for each in self._reports.values() if each.snapshot is not None]
         account, news = watch(context, seen)
-        books = context.fleet.books
+        books = context.fleet.usage.latest
         if self.keeps_books and (books is None or books.at < window_start("daily", self.now)):
             keep_books(context, seen, account)
         for target in self.lab.targets:

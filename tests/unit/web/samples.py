@@ -25,7 +25,8 @@ from rotator.core.target import SecretRef, Target
 from rotator.daemon.controller.state import State
 from rotator.daemon.controller.target_registry import Table
 from rotator.daemon.controller.watchdog import Activity, Progress
-from rotator.engine.context import Context, Fleet
+from rotator.engine.context import Context
+from rotator.engine.fleet import Fleet
 from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import Report
 from rotator.events import (

@@ -168,9 +168,9 @@ def _look(
     )
     if reach.targets and leak.listed and digest not in owners.known:
         unheard = hear_other_ledgers(context, EMERGENCY) is not None
-        outside = [*context.fleet.served_outside(digest).values()]
+        outside = [*context.fleet.index.unmanaged_references(digest).values()]
         if unheard and leak.owner.role is Role.LEFT_BEHIND:  # the key's name says for whom
-            outside += context.fleet.others([leak.owner.target or ""])
+            outside += context.fleet.index.unconfigured_names([leak.owner.target or ""])
         leak = replace(leak, outside=next(iter(outside), None), unheard=unheard)
     return leak, asked
 

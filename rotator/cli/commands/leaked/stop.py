@@ -203,7 +203,7 @@ def _replace_where_served(
         tried: the target that could get no new key just now.
     """
     unread = look_at_others(reach.context, tried)
-    others = reach.context.fleet.others_serving(key.hash, tried)
+    others = reach.context.fleet.index.other_targets_serving(key.hash, tried)
     replaced = ending.replaced
     if others:
         rest = _through_target(reach, found, key, Replace(min(others)), user, confirmed=True)

@@ -15,7 +15,8 @@ from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.core.keys.model import NewKey
 from rotator.core.model.request import Demand
 from rotator.core.model.snapshot import Identity, Settings
-from rotator.engine.context import Context, Fleet
+from rotator.engine.context import Context
+from rotator.engine.fleet import Fleet
 from rotator.engine.rate_limiter import Gate
 from rotator.engine.resync import resync
 from rotator.secret import Secret
@@ -62,7 +63,7 @@ class Process:
             gate=Gate(clock, 6000),
             draw=lambda: f"{name}{next(draws):015x}",
             current=lambda each: each,
-            fleet=Fleet(self.targets),
+            fleet=Fleet.for_targets(self.targets),
         )
         made = self.issuer.create(NewKey("made by hand", limit=5.0, limit_reset="daily"))
         self.vault.put(PATH, {FIELD: made.secret.reveal()})

@@ -16,7 +16,7 @@ from rotator.core.model.snapshot import Draft, LedgerSeen, SecretSeen, Snapshot,
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings, SecretRef
 from rotator.engine.actions.attempt import Attempt
-from rotator.engine.context import Fleet
+from rotator.engine.fleet import Fleet
 from rotator.engine.observation.key_listing import list_account
 from rotator.engine.observation.observe import ledger_seen, observe, satisfy, secret_seen
 from rotator.errors import Refused, ServiceError
@@ -44,10 +44,10 @@ def drawn(snapshot: Snapshot) -> Snapshot:
 
 def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None:
     lab = living()
-    lab.context.fleet.died("other")
+    lab.context.fleet.dead_keys.mark_dead("other")
     served = lab.served_hash() or ""
     lab.context.fleet.configure((*lab.targets, target("other")))
-    lab.context.fleet.serves("other", served, looked_at=0.0)
+    lab.context.fleet.index.record_served_key("other", served, observed_at=0.0)
     demand = Demand(named=False)
     seen = observe(lab.context, lab.targets[0], demand=demand, may_read_values=False)
     record, now = lab.context.ledgers.read("targets/app"), lab.context.secrets.metadata(PATH)
@@ -143,8 +143,7 @@ def test_after_a_change_what_was_written_is_known_and_the_rest_is_asked_for_anew
     before = seen.snapshot
     lab.clock.advance(timedelta(hours=13))
     lab.run()
-    lab.context.fleet.listed({"other"})
-    lab.context.fleet.unlisted = frozenset({"w9"})
+    lab.context.fleet.dead_keys.record_listing({"other"}, missing_workspaces={"w9"})
     stored = ledger_seen(lab.context.ledgers.read("targets/app"))
     fresh = Attempt(lab.context, seen, stored, "", Reason.EVERY).following()
     now = lab.context.secrets.metadata(PATH)
@@ -217,7 +216,7 @@ def test_what_the_ledger_says_is_served_counts_where_the_secret_cannot_be_read(
     lab = living()
     served = lab.served_hash() or ""
     seen = observe(lab.context, lab.targets[0])
-    lab.process.context = replace(lab.context, fleet=Fleet(lab.targets))
+    lab.process.context = replace(lab.context, fleet=Fleet.for_targets(lab.targets))
     lab.faults.choose = lambda _service, name, _acts: kind if name == call else None
     if call == "read":
         with pytest.raises(ServiceError):
@@ -225,19 +224,19 @@ def test_what_the_ledger_says_is_served_counts_where_the_secret_cannot_be_read(
     else:
         with pytest.raises(ServiceError):
             observe(lab.context, lab.targets[0])
-    assert lab.context.fleet.others_serving(served, "other") == {"app"}
-    unseen = lab.context.fleet.not_looked_at_since(0.0, but="other")
+    assert lab.context.fleet.index.other_targets_serving(served, "other") == {"app"}
+    unseen = lab.context.fleet.index.targets_not_observed_since(0.0, excluding="other")
     assert unseen == (lab.targets if waits else ())
 
 
 def test_of_a_target_whose_secret_moved_it_is_not_known_yet_what_it_serves() -> None:
     lab = living()
-    lab.process.context = replace(lab.context, fleet=Fleet(lab.targets))
+    lab.process.context = replace(lab.context, fleet=Fleet.for_targets(lab.targets))
     lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
     seen = observe(lab.context, lab.targets[0])
-    assert lab.context.fleet.not_looked_at_since(0.0, but="other") == lab.targets
+    assert lab.context.fleet.index.targets_not_observed_since(0.0, excluding="other") == lab.targets
     satisfy(lab.context, seen, (NeedValue(),))
-    assert lab.context.fleet.not_looked_at_since(0.0, but="other") == ()
+    assert lab.context.fleet.index.targets_not_observed_since(0.0, excluding="other") == ()
 
 
 def test_a_value_without_a_ledger_counts_as_served_by_its_own_hash() -> None:
@@ -247,7 +246,7 @@ def test_a_value_without_a_ledger_counts_as_served_by_its_own_hash() -> None:
     lab.vault.put(PATH, {FIELD: "made by hand", "OTHER": "stays"})
     seen = observe(lab.context, lab.targets[0])
     satisfy(lab.context, seen, (NeedValue(),))
-    assert lab.context.fleet.others_serving(digest, "other") == {"app"}
+    assert lab.context.fleet.index.other_targets_serving(digest, "other") == {"app"}
 
 
 def test_a_read_value_brings_vault_s_clock_with_it() -> None:

@@ -87,7 +87,7 @@ def test_a_finding_that_cannot_be_written_into_the_audit_trail_stops_the_pass() 
     lab.vault.put(PATH, {FIELD: "theirs", "OTHER": "stays"})
     lab.excused.add(lab.served_hash() or "")
     lab.run(full=True)
-    lab.context.fleet.news("app", frozenset())  # as in a new process
+    lab.context.fleet.findings.record("app", frozenset())  # as in a new process
     before = lab.account.minted
     lab.faults.choose = nth("audit.append", 1, Kind.ERROR)
     report = reconcile.reconcile(lab.context, lab.targets[0])
@@ -190,7 +190,7 @@ def test_every_workspace_that_a_target_names_is_listed() -> None:
     lab.run(full=True)
     report = resync(lab.context, lab.targets)
     assert (report.keys, report.foreign) == (3, 0)
-    assert lab.context.fleet.dead() == frozenset()
+    assert lab.context.fleet.dead_keys.dead_targets() == frozenset()
 
 
 def test_a_listing_that_is_refused_for_our_credential_stops_all_changes() -> None:
@@ -224,7 +224,7 @@ def test_the_dead_are_those_whose_key_is_gone_disabled_by_others_or_expired() ->
     found: list[frozenset[str]] = []
 
     def for_each(work: Callable[[Target], Report], targets: Iterable[Target]) -> Iterable[Report]:
-        found.append(lab.context.fleet.dead())
+        found.append(lab.context.fleet.dead_keys.dead_targets())
         return (
             [work(each) for each in targets if each.name == "alive"]
             if found[1:]
@@ -325,7 +325,7 @@ def test_a_key_of_a_workspace_that_is_not_listed_does_not_count_as_dead() -> Non
     found: list[frozenset[str]] = []
 
     def for_each(work: Callable[[Target], Report], targets: Iterable[Target]) -> Iterable[Report]:
-        found.append(lab.context.fleet.dead())
+        found.append(lab.context.fleet.dead_keys.dead_targets())
         return [work(each) for each in targets]
 
     resync(lab.context, lab.targets, for_each=for_each)

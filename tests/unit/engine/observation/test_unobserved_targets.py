@@ -127,7 +127,9 @@ def test_a_secret_that_may_not_be_read_keeps_what_its_ledger_names_and_no_other_
     _boot(lab, blind=DENIED)
     lab.run(full=True)
     assert _disabled(lab, old)
-    assert lab.context.fleet.others_serving(lab.served_hash(OTHER) or "", "app") == {"two"}
+    assert lab.context.fleet.index.other_targets_serving(lab.served_hash(OTHER) or "", "app") == {
+        "two"
+    }
 
 
 def test_a_key_of_an_unreadable_secret_is_kept_where_its_ledger_names_it() -> None:
@@ -224,7 +226,7 @@ def test_a_target_let_go_whose_secret_cannot_be_read_holds_up_no_other() -> None
     report = lab.run(full=True)
     assert report.failure is None
     assert _disabled(lab, old)
-    assert not lab.context.fleet.others_serving(lab.served_hash(OTHER) or "", "app")
+    assert not lab.context.fleet.index.other_targets_serving(lab.served_hash(OTHER) or "", "app")
 
 
 def test_the_keys_of_a_target_let_go_whose_ledger_is_gone_too_are_left_alone() -> None:

@@ -59,7 +59,7 @@ def test_a_served_key_that_somebody_moved_to_another_workspace_lives() -> None:
     lab.account.change(served, workspace_id="elsewhere")
     assert watcher.watch() == ("app",)
     assert watcher.watch() == ()
-    assert not lab.context.fleet.dead()
+    assert not lab.context.fleet.dead_keys.dead_targets()
     lab.run(full=True)
     assert lab.served_hash() == served
 

@@ -371,7 +371,7 @@ def test_retire_ends_an_emergency_although_a_group_cannot_be_read() -> None:
     lab = living()
     leaked = lab.served_hash() or ""
     lab.excused.add(leaked)
-    lab.context.fleet.complete = False
+    lab.context.fleet.configure(lab.targets, complete=False)
     lab.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
     assert given(lab, 60.0).rotate(Demand(compromised=True)).verdict is Verdict.FAILED
     lab.faults.choose = lambda *_: None

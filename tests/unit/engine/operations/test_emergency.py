@@ -18,7 +18,7 @@ from rotator.adapters.audit import EmergencyAuditTrail
 from rotator.core.keys.model import IssuedKey
 from rotator.core.model.request import Demand
 from rotator.core.target import Blackout, Target
-from rotator.engine.context import Fleet
+from rotator.engine.fleet import Fleet
 from rotator.engine.observation.key_owners import find_owner
 from rotator.engine.operations import Command, Outcome, Verdict
 from rotator.engine.operations.rotate import hurried
@@ -85,7 +85,7 @@ def the_ledger_is_lost(lab: Lab) -> None:
 
 @state
 def another_target_is_missing_in_the_configuration(lab: Lab) -> None:
-    fleet = Fleet(lab.targets[:1], complete=False)
+    fleet = Fleet.for_targets(lab.targets[:1], complete=False)
     lab.process.context = replace(lab.context, fleet=fleet)
 
 

@@ -14,7 +14,7 @@ from rotator.core.keys.installation import Installation, Wanted
 from rotator.core.ledger.model import Claim, ClaimKind
 from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.engine.context import Fleet
+from rotator.engine.fleet import Fleet
 from rotator.engine.observation.installation import open_installation
 from rotator.engine.operations import Outcome, Verdict
 from rotator.engine.reconcile import reconcile
@@ -418,7 +418,9 @@ def test_a_key_is_kept_if_a_target_that_serves_it_was_left_out_of_the_configurat
     lab.vault.put(OTHER, {"OTHER": "stays", FIELD: value})
     seeing = lab.another().context
     assert command(seeing, lab.targets[0], limit=5.0).retire(None).verdict is Verdict.FAILED
-    fleet = Fleet(lab.targets[:1], complete=False)  # there is a mistake in the other one
+    fleet = Fleet.for_targets(
+        lab.targets[:1], complete=False
+    )  # there is a mistake in the other one
     blind = replace(lab.another().context, fleet=fleet)
     assert command(blind, lab.targets[0]).rotate(Demand()).verdict is Verdict.ROTATED
     assert lab.account.accepts(shared)

@@ -126,7 +126,7 @@ def test_a_key_that_another_target_begins_to_serve_meanwhile_is_not_disabled() -
 
     def other_serves_it() -> None:
         lab.context.fleet.configure((*lab.targets, target("other")))
-        lab.context.fleet.serves("other", old, looked_at=lab.clock.monotonic())
+        lab.context.fleet.index.record_served_key("other", old, observed_at=lab.clock.monotonic())
 
     done = just_before(lab, "vault.read", other_serves_it)
     before = len(lab.faults.calls)

@@ -1,0 +1,53 @@
+"""In-memory state that spans all targets of one process.
+
+Each part has one job, private state and its own lock, so all parts are thread-safe. No part calls
+another, and no method does I/O. Only the `single_flight` locks are held during calls to a service.
+Times given as floats are monotonic.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from rotator.core.target import Target
+from rotator.engine.fleet.attachment_cache import AttachmentCache
+from rotator.engine.fleet.dead_keys import DeadKeyTracker
+from rotator.engine.fleet.document_size import DocumentSizeLimit
+from rotator.engine.fleet.finding_deduplicator import FindingDeduplicator
+from rotator.engine.fleet.inheritance_warnings import InheritanceWarnings
+from rotator.engine.fleet.key_index import KeyIndex
+from rotator.engine.fleet.limit_history import LimitHistory
+from rotator.engine.fleet.peer_scan import PeerScan
+from rotator.engine.fleet.plan_cache import PlanCache
+from rotator.engine.fleet.policy_cache import PolicyCache
+from rotator.engine.fleet.shutdown_barrier import ShutdownBarrier
+from rotator.engine.fleet.usage_cache import UsageCache
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Fleet:
+    """The indexes and caches that all workers of a process share."""
+
+    index: KeyIndex = field(default_factory=KeyIndex)
+    peer_scan: PeerScan = field(default_factory=PeerScan)
+    dead_keys: DeadKeyTracker = field(default_factory=DeadKeyTracker)
+    usage: UsageCache = field(default_factory=UsageCache)
+    attachments: AttachmentCache = field(default_factory=AttachmentCache)
+    policies: PolicyCache = field(default_factory=PolicyCache)
+    plans: PlanCache = field(default_factory=PlanCache)
+    limit_history: LimitHistory = field(default_factory=LimitHistory)
+    findings: FindingDeduplicator = field(default_factory=FindingDeduplicator)
+    inheritance: InheritanceWarnings = field(default_factory=InheritanceWarnings)
+    document_size: DocumentSizeLimit = field(default_factory=DocumentSizeLimit)
+    shutdown: ShutdownBarrier = field(default_factory=ShutdownBarrier)
+
+    @classmethod
+    def for_targets(cls, targets: Iterable[Target], *, complete: bool = True) -> Fleet:
+        """Create the state of a process that has not observed any of its targets yet."""
+        return cls(KeyIndex(targets, complete=complete))
+
+    def configure(self, targets: Iterable[Target], *, complete: bool | None = None) -> None:
+        """Replace the configured targets (see `KeyIndex.configure`), and drop cached plans."""
+        self.index.configure(targets, complete=complete)
+        self.plans.clear()  # Otherwise the snapshots of removed targets would stay in memory.

@@ -1,0 +1,251 @@
+"""Index of the configured targets, and of which targets and Vault fields reference each key."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Mapping
+from math import inf
+
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import KnownKey, Ledger, RetiringKey
+from rotator.core.model.snapshot import Word
+from rotator.core.target import Policy, SecretRef, Target
+
+_MAX_CANARY_KEYS = 3
+
+
+class KeyIndex:
+    """Tracks who else uses a key, so that one target does not disable a key that another needs.
+
+    The index records three relations: the key that each configured target serves, the entries that
+    ledgers have for a key, and the Vault fields that once contained a key. One lock covers them and
+    the configured targets, because a reload moves keys from the first relation to the third, and no
+    reader may find such a key in neither.
+    """
+
+    def __init__(self, targets: Iterable[Target] = (), *, complete: bool = True) -> None:
+        self._lock = threading.RLock()
+        self._complete = complete
+        self._targets: dict[str, Target] = {}
+        self._target_by_secret: dict[SecretRef, str] = {}
+        self._observed_at: dict[str, float] = {}
+        self._served_key_by_target: dict[str, str] = {}
+        # Tuples, because a set with one element takes four times as much memory.
+        self._serving_targets_by_key: dict[str, tuple[str, ...]] = {}
+        self._entries_by_key: dict[str, dict[str, Word]] = {}
+        self._entry_keys_by_target: dict[str, tuple[str, ...]] = {}
+        self._references_by_key: dict[str, dict[SecretRef, str]] = {}
+        self.configure(targets)
+
+    # Configured targets
+
+    def configure(self, targets: Iterable[Target], *, complete: bool | None = None) -> None:
+        """Replace the configured targets. A target whose secret has moved counts as unobserved.
+
+        Args:
+            complete: the new value of `is_complete`, or None to keep the current one.
+        """
+        with self._lock:
+            if complete is not None:
+                self._complete = complete
+            previous, self._targets = self._targets, {target.name: target for target in targets}
+            self._target_by_secret = {target.secret: name for name, target in self._targets.items()}
+            for name, old in previous.items():
+                new = self._targets.get(name)
+                if new is not None and new.secret == old.secret:
+                    continue
+                if new is None and (served := self._served_key_by_target.get(name)) is not None:
+                    # The field of a removed target still contains its key.
+                    self.record_reference(served, old.secret, name)
+                self._observed_at.pop(name, None)
+                self._set_served_key(name, None)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the index has all targets.
+
+        It does not if an invalid part of the configuration was skipped, or a customer list is
+        unreadable. A missing target may then serve any retiring key.
+        """
+        with self._lock:
+            return self._complete
+
+    def all_targets(self) -> tuple[Target, ...]:
+        with self._lock:
+            return tuple(self._targets.values())
+
+    def find_target(self, name: str) -> Target | None:
+        """Return the configured target with this name, or None."""
+        with self._lock:
+            return self._targets.get(name)
+
+    def find_targets(self, names: Iterable[str]) -> tuple[Target, ...]:
+        """Return the configured targets with these names, sorted by name. Others are skipped."""
+        with self._lock:
+            return tuple(self._targets[name] for name in sorted(names) if name in self._targets)
+
+    def unconfigured_names(self, names: Iterable[str]) -> tuple[str, ...]:
+        """Return the target names and group folders (``GROUP/``) that are not configured."""
+        with self._lock:
+            known = {*self._targets, *(f"{name.partition('/')[0]}/" for name in self._targets)}
+        return tuple(name for name in names if name not in known)
+
+    # Served keys
+
+    def record_served_key(
+        self, target: str, key_hash: str | None, *, observed_at: float | None
+    ) -> None:
+        """Record which key a target serves. Unconfigured targets are ignored.
+
+        Args:
+            key_hash: None if the target serves no key.
+            observed_at: when the target was observed. None if only its ledger names the key, so
+                that the secret may contain another key by now.
+        """
+        with self._lock:
+            if target not in self._targets:
+                return
+            if observed_at is not None:
+                self._observed_at[target] = observed_at
+            self._set_served_key(target, key_hash)
+
+    def _set_served_key(self, target: str, key_hash: str | None) -> None:
+        """Update both directions of the relation. The caller holds the lock."""
+        serving = self._serving_targets_by_key
+        previous = self._served_key_by_target.pop(target, None)
+        if previous is not None:
+            remaining = tuple(name for name in serving.pop(previous) if name != target)
+            if remaining:
+                serving[previous] = remaining
+        if key_hash is not None:
+            self._served_key_by_target[target] = key_hash
+            serving[key_hash] = (*serving.get(key_hash, ()), target)
+
+    def targets_not_observed_since(
+        self, since: float, *, excluding: str | None = None
+    ) -> tuple[Target, ...]:
+        """Return the configured targets that were last observed before `since`, or never."""
+        with self._lock:
+            observed_at = self._observed_at
+            return tuple(
+                target
+                for name, target in self._targets.items()
+                if name != excluding and observed_at.get(name, -inf) < since
+            )
+
+    def served_key(self, target: str) -> str | None:
+        """Return the hash of the key that a target was last known to serve."""
+        with self._lock:
+            return self._served_key_by_target.get(target)
+
+    def other_targets_serving(self, key_hash: str, target: str) -> frozenset[str]:
+        """Return the names of the targets, except `target`, that serve a key."""
+        with self._lock:
+            return frozenset(self._serving_targets_by_key.get(key_hash, ())) - {target}
+
+    def find_shared_keys(self, target: str, hashes: Iterable[str]) -> Mapping[str, frozenset[str]]:
+        """Map each of these keys that other targets serve to the names of those targets."""
+        serving = {key_hash: self.other_targets_serving(key_hash, target) for key_hash in hashes}
+        return {key_hash: names for key_hash, names in serving.items() if names}
+
+    def canary_keys(self, target: str) -> tuple[str, ...]:
+        """Return a few keys that other targets serve.
+
+        If OpenRouter does not know these keys either, the management key probably belongs to
+        another account.
+        """
+        with self._lock:
+            canaries: list[str] = []
+            for name, key_hash in self._served_key_by_target.items():
+                if name != target and key_hash not in canaries:
+                    canaries.append(key_hash)
+                if len(canaries) == _MAX_CANARY_KEYS:
+                    break
+            return tuple(canaries)
+
+    # Ledger entries
+
+    def update_from_ledger(self, name: str, ledger: Ledger | None) -> None:
+        """Index a ledger that was read without its target's secret.
+
+        For an unconfigured target, trust the ledger's served key, because no reconcile observes
+        that secret.
+        """
+        if ledger is None:
+            return
+        configured = self.find_target(name)
+        self.record_ledger_entries(configured or build_unconfigured_target(name, ledger), ledger)
+        if configured is None and ledger.served is not None:
+            self.record_reference(ledger.served.hash, ledger.secret, name)
+
+    def record_ledger_entries(self, target: Target, ledger: Ledger) -> None:
+        """Index a target's retiring and compromised keys, replacing its previous entries.
+
+        A healthy served key is not indexed here. The served key of a deactivated target is,
+        because other targets must treat it like a retiring key.
+        """
+        ledger = edits.with_served_retired(ledger) if ledger.paused is not None else ledger
+        keys = [key for key in ledger.known_keys() if key is not ledger.served or key.compromised]
+        with self._lock:
+            entries = self._entries_by_key
+            for key_hash in self._entry_keys_by_target.pop(target.name, ()):
+                del entries[key_hash][target.name]
+                if not entries[key_hash]:
+                    del entries[key_hash]
+            for key in keys:
+                entries.setdefault(key.hash, {})[target.name] = Word(target, key, ledger.policy)
+            if keys:
+                self._entry_keys_by_target[target.name] = tuple({key.hash for key in keys})
+
+    def peer_entries(self, target: str, hashes: Iterable[str]) -> Mapping[str, tuple[Word, ...]]:
+        """Map each of these keys that other targets' ledgers list to their entries for it."""
+        with self._lock:
+            indexed = self._entries_by_key
+            peers = {
+                key_hash: tuple(entry for name, entry in by_target.items() if name != target)
+                for key_hash in hashes
+                if (by_target := indexed.get(key_hash)) is not None
+            }
+        return {key_hash: entries for key_hash, entries in peers.items() if entries}
+
+    def targets_listing_key(self, key_hash: str) -> frozenset[str]:
+        """Return the targets that have a ledger entry for a key, or an unmanaged reference to it."""
+        with self._lock:
+            unmanaged = self.unmanaged_references(key_hash)
+            return frozenset((*self._entries_by_key.get(key_hash, ()), *unmanaged.values()))
+
+    # Vault fields that reference a key
+
+    def record_reference(self, key_hash: str, secret: SecretRef, target: str) -> None:
+        """Record that a target's Vault field contained a key, and may still contain it."""
+        with self._lock:
+            self._references_by_key.setdefault(key_hash, {})[secret] = target
+
+    def unmanaged_references(self, key_hash: str) -> Mapping[SecretRef, str]:
+        """Map each unconfigured field that may contain a key to the target that it belonged to."""
+        with self._lock:
+            return {
+                secret: name
+                for secret, name in self._references_by_key.get(key_hash, {}).items()
+                if secret not in self._target_by_secret
+            }
+
+    def other_references(self, target: Target, key: KnownKey) -> Mapping[SecretRef, str | None]:
+        """Map each other field that may contain a target's key to its configured target, or None.
+
+        These are candidates: only a read of a field shows whether it still contains the key.
+        """
+        own = {target.secret, *((key.secret,) if isinstance(key, RetiringKey) else ())}
+        with self._lock:
+            serving = self._serving_targets_by_key.get(key.hash, ())
+            secrets = {
+                *key.elsewhere,
+                *self._references_by_key.get(key.hash, ()),
+                *(self._targets[name].secret for name in serving),
+            }
+            return {secret: self._target_by_secret.get(secret) for secret in secrets - own}
+
+
+def build_unconfigured_target(name: str, ledger: Ledger) -> Target:
+    """Reconstruct from its ledger a target that was removed or belongs to another configuration."""
+    return Target(name, ledger.secret, Policy(), configured=False)

@@ -1,0 +1,46 @@
+"""The result of the last scan for ledgers of targets that only other configurations define."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from math import inf
+
+from rotator.engine.fleet.single_flight import SingleFlight
+from rotator.errors import Refused, Unauthorised
+
+
+@dataclass(frozen=True, slots=True)
+class PeerScanResult:
+    """One finished scan.
+
+    Attributes:
+        started_at: the monotonic time at which the scan started.
+        error: the rejection that kept some ledgers from being read, or None.
+    """
+
+    started_at: float = -inf
+    error: Refused | Unauthorised | None = None
+
+
+class PeerScan:
+    """Lets all workers share one scan per resync interval. The ledgers go into the `KeyIndex`."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._single_flight = SingleFlight()
+        self._last_result = PeerScanResult()
+
+    def single_flight(self, timeout: float | None) -> AbstractContextManager[bool]:
+        """Become the only worker that scans; see `SingleFlight.acquire`."""
+        return self._single_flight.acquire(timeout)
+
+    @property
+    def last_result(self) -> PeerScanResult:
+        with self._lock:
+            return self._last_result
+
+    def record(self, started_at: float, error: Refused | Unauthorised | None) -> None:
+        with self._lock:
+            self._last_result = PeerScanResult(started_at, error)
