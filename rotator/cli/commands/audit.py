@@ -15,11 +15,11 @@ from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import pass_session, services_for
-from rotator.cli.compat import add_released_verdict
 from rotator.cli.output import counted, document, safe, say, warn
 from rotator.core.ledger.codec import Undecodable, decode_ledger
 from rotator.core.ledger.model import AuditHead
 from rotator.engine.context import ledger_versions
+from rotator.services.audit_compat import add_released_verdict
 from rotator.services.connection import in_threads
 
 _LARGE = 50_000_000
