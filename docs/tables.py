@@ -34,11 +34,11 @@ from rotator.config.schema import Listen, SecretSource, Table
 from rotator.core.keys.owner import Role
 from rotator.core.ledger.history import What
 from rotator.core.model.actions import Change
+from rotator.core.model.outcome import Verdict
 from rotator.core.reasons import NEEDS_A_PERSON, Reason, State
 from rotator.core.rules.drain import Stage
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.target import AtMost
-from rotator.engine.operations import Verdict
 from rotator.events import CATALOGUE
 from rotator.web.metrics import DESCRIBED
 

@@ -43,12 +43,11 @@ ALIASES: Mapping[str, Mapping[str, str]] = {
         "tell_people": "rotator.daemon.notifications.tell_people",
     },
     "rotator.engine.commands": {
-        "Command": "rotator.engine.operations.command.Command",
-        "Outcome": "rotator.engine.operations.outcome.Outcome",
-        "UnknownKey": "rotator.engine.operations.rollback_retire.UnknownKey",
-        "Verdict": "rotator.engine.operations.outcome.Verdict",
-        "hurried": "rotator.engine.operations.rotate.hurried",
-        "whole_hash": "rotator.engine.operations.rollback_retire.whole_hash",
+        "Outcome": "rotator.core.model.outcome.Outcome",
+        "UnknownKey": "rotator.engine.operations.key_prefix.UnknownKey",
+        "Verdict": "rotator.core.model.outcome.Verdict",
+        "hurried": "rotator.engine.operations.emergency.hurried",
+        "whole_hash": "rotator.engine.operations.key_prefix.whole_hash",
         "why_of": "rotator.engine.operations.outcome.why_of",
     },
     "rotator.web": {

@@ -13,7 +13,11 @@ from rotator.core.keys.model import NewKey, Spent
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.request import Demand
 from rotator.core.target import Access, Target
-from rotator.engine.operations import Command
+from rotator.engine.operations.hold import place_hold, release_hold
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.retire import retire_keys
+from rotator.engine.operations.rollback import roll_back_key
+from rotator.engine.operations.rotate import rotate_key
 from rotator.ports import MintedKey
 from tests.simulation.scenario import Trouble, policy_for
 from tests.support.fakes.vault import FakeLedgers
@@ -75,7 +79,7 @@ def act(sim: Simulation, trouble: Trouble) -> bool:
         case "hold":
             ends = sim.hub.now() + timedelta(seconds=trouble.seconds)
             until = ends if rng.random() < 0.5 else None
-            sim.command(target, lambda command: command.hold("sim", until))
+            sim.command(target, lambda command: place_hold(command, "sim", until))
         case "release" | "retire":
             _command(sim, target, trouble.what)
         case "remove_target" | "add_target" | "change_policy":
@@ -143,7 +147,7 @@ def _resume(sim: Simulation, name: str) -> None:
 def _rotate_all(sim: Simulation) -> None:
     sim.judge.asked.update(target.name for target in sim.targets)
     for target in sim.targets:
-        sim.command(target, lambda command: command.rotate(Demand(named=False)))
+        sim.command(target, lambda command: rotate_key(command, Demand(named=False)))
 
 
 def _rollback(sim: Simulation, target: Target, rng: random.Random) -> bool:
@@ -151,7 +155,7 @@ def _rollback(sim: Simulation, target: Target, rng: random.Random) -> bool:
     known = [entry.hash for entry in book.retiring] if book is not None else []
     if known:
         key = rng.choice(known)
-        sim.command(target, lambda command: command.roll_back(key))
+        sim.command(target, lambda command: roll_back_key(command, key))
     return bool(known)
 
 
@@ -167,9 +171,9 @@ def _leaked(sim: Simulation, target: Target, rng: random.Random) -> bool:
 def _command(sim: Simulation, target: Target, what: str) -> None:
     if what == "retire":
         sim.judge.may_retire[target.name] += 1
-    commands: dict[str, Callable[[Command], object]] = {
-        "release": lambda command: command.release(),
-        "retire": lambda command: command.retire(None),
+    commands: dict[str, Callable[[Operation], object]] = {
+        "release": release_hold,
+        "retire": lambda command: retire_keys(command, None),
     }
     sim.command(target, commands[what])
 

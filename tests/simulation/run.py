@@ -27,7 +27,9 @@ from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
 from rotator.engine.observation.key_watch import observe_with, watch
 from rotator.engine.observation.secret_watch import SecretWatch
-from rotator.engine.operations import Command
+from rotator.engine.operations.emergency import stop_leak
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import Report, reconcile
 from rotator.engine.resync import resync, settle_interrupted
@@ -519,13 +521,15 @@ class Simulation:
 
     # Commands.
 
-    def command(self, target: Target, work: Callable[[Command], object]) -> Process:
+    def command(self, target: Target, work: Callable[[Operation], object]) -> Process:
         """Let an operator's command run as a process of its own, beside the daemons."""
         self._commands += 1
         process = Process(self, f"operator{self._commands}")
 
         def run() -> None:
-            command = Command(process.context, target, by="somebody", limit=COMMAND_TRIES)
+            command = Operation.start(
+                process.context, target, operator="somebody", timeout=COMMAND_TRIES
+            )
             try:
                 with contextlib.suppress(RotatorError, ServiceError):
                     work(command)
@@ -539,7 +543,7 @@ class Simulation:
         """Let an operator rotate one target now."""
         demand = Demand(compromised=compromised, overwrite_foreign=foreign)
         self.judge.asked[target.name] += 1
-        process = self.command(target, lambda command: command.rotate(demand))
+        process = self.command(target, lambda command: rotate_key(command, demand))
         if compromised:
             self.judge.emergencies[process.holder] = frozenset(self.judge.keys_of(target.name))
 
@@ -547,7 +551,7 @@ class Simulation:
         """Let an operator stop one key that leaked."""
         self.judge.asked[target.name] += 1
         self.judge.compromised(target.name)
-        process = self.command(target, lambda command: command.stop_leak(key))
+        process = self.command(target, lambda command: stop_leak(command, key))
         self.judge.emergencies[process.holder] = frozenset({key})
 
     # The life.

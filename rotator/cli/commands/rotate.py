@@ -20,11 +20,12 @@ from rotator.cli.common.options import json_option, timeout_option
 from rotator.cli.common.runner import GOOD, command_each, new_key, replaced, say_what_follows
 from rotator.cli.common.session import agrees, ask, complete_target, pass_session, say_where
 from rotator.cli.output import counted, document, safe, say, short, warn
+from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.model.request import Before, Demand
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.context import Context
-from rotator.engine.operations import Outcome, Verdict
+from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import ServiceError
 
 _WITHOUT_VAULT = (
@@ -107,8 +108,8 @@ def rotate(
             config,
             "rotate",
             names,
-            lambda command: command.rotate(
-                replace(demand, before=begun.get(command.name)), reads_newer=reads_newer
+            lambda command: rotate_key(
+                command, replace(demand, before=begun.get(command.name)), reads_newer=reads_newer
             ),
             timeout=timeout,
             emergency=compromised,

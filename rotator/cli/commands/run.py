@@ -19,7 +19,7 @@ from rotator.cli.output import counted, document, say, short, warn
 from rotator.config import Config
 from rotator.core.model.actions import Change
 from rotator.core.reasons import State
-from rotator.engine.operations import why_of
+from rotator.engine.operations.outcome import why_of
 from rotator.engine.reconcile import Report
 from rotator.engine.storage.credit import look_at_credit, look_for_runaways
 from rotator.engine.storage.liveness import give_sign

@@ -15,10 +15,15 @@ from rotator.cli.output import counted, document, say, short, warn
 from rotator.config import Config
 from rotator.core.customers.group import Group
 from rotator.core.formatting import few
+from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.reasons import Reason
 from rotator.engine.context import Context
 from rotator.engine.observation.installation import adopt_all
-from rotator.engine.operations import Command, Outcome, Verdict
+from rotator.engine.operations.adopt import adopt_key
+from rotator.engine.operations.hold import is_backing_off, place_hold, release_hold
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.retire import retire_keys
+from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.storage.audit import note
 from rotator.services.connection import operator
 from rotator.wiring import Services
@@ -55,7 +60,7 @@ def hold(
       rotator hold billing-api --why "code freeze" --until friday
       rotator hold billing-api --why "code freeze" --until 2026-12-28
     """
-    outcome, code = command_one(session, name, lambda each: each.hold(why, until), timeout)
+    outcome, code = command_one(session, name, lambda each: place_hold(each, why, until), timeout)
     ends = f" until {until:%A, %Y-%m-%d %H:%M %Z}" if until is not None else ""
     held = f"{name} is on hold{ends}: {why} (`rotator release {name}` ends it)"
     return finished(outcome, code, held)
@@ -92,7 +97,7 @@ def release(session: Session, *, name: str, timeout: timedelta | None) -> int:
         config,
         "release",
         [name],
-        lambda each: each.release(follow=bool(waited)),
+        lambda each: release_hold(each, apply_settings=bool(waited)),
         timeout=timeout,
         first=first,
     )
@@ -112,9 +117,9 @@ def _release_group(config: Config, group: Group, timeout: timedelta | None) -> i
         if released:
             say(f"{group.name}: {counted(len(released), 'customer')} released: {few(released, 5)}")
 
-    def again(each: Command) -> Outcome:
-        is_meant = each.name.startswith(f"{group.name}/") and each.only_failed()
-        return each.release() if is_meant else Outcome(each.name, Verdict.UNCHANGED)
+    def again(each: Operation) -> Outcome:
+        is_meant = each.name.startswith(f"{group.name}/") and is_backing_off(each)
+        return release_hold(each) if is_meant else Outcome(each.name, Verdict.UNCHANGED)
 
     outcomes, _ = command_each(config, "release", None, again, timeout=timeout, first=first)
     if tried := [each.name.partition("/")[2] for each in outcomes if each.verdict is Verdict.DONE]:
@@ -151,7 +156,7 @@ def retire(
       rotator retire billing-api
       rotator retire billing-api 3f9a21c07b44
     """
-    outcome, code = command_one(session, name, lambda command: command.retire(key), timeout)
+    outcome, code = command_one(session, name, lambda command: retire_keys(command, key), timeout)
     done = [f"{name}: {short(each)} is disabled" for each in outcome.keys]
     none = f"{name} has no old key that still works"
     shown = {"disabled": list(outcome.keys)} if as_json else None
@@ -198,7 +203,7 @@ def adopt(
         raise click.UsageError(both if everything else "name a target, or use --all")
     if name is None:
         return _adopt_all(session, as_json=as_json)
-    outcome, code = command_one(session, name, Command.adopt, timeout)
+    outcome, code = command_one(session, name, adopt_key, timeout)
     is_new = outcome.verdict is Verdict.ADOPTED
     how = "is managed by rotator now" if is_new else "was made by rotator"
     done = f"{name}: {short(outcome.new)} {how} (version {outcome.version})"
@@ -247,7 +252,7 @@ def rollback(
       rotator rollback billing-api
       rotator rollback billing-api 3f9a21c07b44
     """
-    outcome, code = command_one(session, name, lambda command: command.roll_back(key), timeout)
+    outcome, code = command_one(session, name, lambda command: roll_back_key(command, key), timeout)
     done = f"{name}: {replaced(outcome)}"
     if outcome.verdict is Verdict.UNCHANGED:
         done = f"{name}: {short(outcome.new)} is already served (version {outcome.version})"

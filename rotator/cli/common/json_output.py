@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from rotator.core.formatting import moment
 
 if TYPE_CHECKING:
-    from rotator.engine.operations import Outcome
+    from rotator.core.model.outcome import Outcome
 
 
 def fields_of(value: object, *names: str) -> Any:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -13,18 +11,19 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.json_output import outcome_document
-from rotator.cli.common.session import Interrupt, services_for
+from rotator.cli.common.session import Interrupt, terminal_caller
 from rotator.cli.output import document, explain, say, short, warn
 from rotator.config import Config
 from rotator.core.formatting import day_of
-from rotator.core.reasons import Reason
+from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.target import Target
 from rotator.engine.context import Context
-from rotator.engine.operations import Command, Outcome, UnknownKey, Verdict
-from rotator.engine.storage.ledger_changes import record_ledger_changes
-from rotator.errors import AuditUnavailable, ServiceError
-from rotator.services.connection import in_threads, operator
-from rotator.services.selection import named_targets, not_served, refuse_unknown
+from rotator.engine.operations.operation import Operation
+from rotator.services.operation_runner import (
+    describe_propagation,
+    run_operations,
+    warn_about_propagation,
+)
 from rotator.wiring import Services
 
 GOOD = frozenset(
@@ -47,7 +46,7 @@ def command_each(
     config: Config,
     name: str,
     names: Iterable[str] | None,
-    do: Callable[[Command], Outcome],
+    do: Callable[[Operation], Outcome],
     *,
     timeout: timedelta | None,
     emergency: bool = False,
@@ -70,68 +69,35 @@ def command_each(
         ServiceError, AuditUnavailable: it cannot even begin.
         click.UsageError: there is no such target, or it does not have the key that was named.
     """
-    refuse_unknown(config, names or ())
-    limit = (timeout or 2 * config.daemon.claim_timeout).total_seconds()
-    with (
-        Interrupt().listening() as interrupt,
-        services_for(config, name, interrupt, emergency=emergency) as services,
-    ):
-        context = services.context()
-        services.audit_start(context)
-        first(services, context)
-        context, targets = services.with_members(context, warn)
-        if names is not None:
-            targets = named_targets(config, targets, names, not_served(services))
-        agree(context, targets)
-
-        def one(target: Target) -> Outcome:
-            command = Command(context, target, by=operator(), limit=limit, tell=warn)
-            try:
-                outcome = do(command)
-            except (ServiceError, AuditUnavailable) as error:
-                outcome = Outcome(
-                    target.name, Verdict.FAILED, reason=Reason(error.reason), detail=str(error)
-                )
-            tell(outcome)
-            return outcome
-
-        try:
-            outcomes = in_threads(config.daemon.workers, one, targets)
-        except UnknownKey as error:
-            raise click.UsageError(str(error)) from None
-        outcomes = [_with_propagation(context, outcome) for outcome in outcomes]
-        warn_of_propagation(context)
-        if name in _CHANGE_ONLY_THE_LEDGER:
-            _notify_daemons(context, outcomes)
-        return outcomes, code_of(outcomes, refused=context.gate.refused() is not None)
-
-
-def _with_propagation(context: Context, outcome: Outcome) -> Outcome:
-    seconds = context.propagation.remaining(context.clock.monotonic(), outcome.keys)
-    return replace(outcome, propagation_seconds=math.ceil(seconds))
+    with Interrupt().listening() as interrupt:
+        results = run_operations(
+            config,
+            terminal_caller(interrupt),
+            name,
+            names,
+            do,
+            timeout=timeout,
+            emergency=emergency,
+            notify_daemons=name in _CHANGE_ONLY_THE_LEDGER,
+            prepare=first,
+            confirm=agree,
+            on_outcome=tell,
+        )
+    return list(results.outcomes), code_of(
+        results.outcomes, refused=results.management_key_rejected
+    )
 
 
 def may_be_accepted(seconds: float) -> str:
-    return f"OpenRouter may accept it for up to {math.ceil(seconds)} more seconds."
+    return describe_propagation(seconds)
 
 
 def warn_of_propagation(context: Context) -> None:
-    """Say for how long keys that this command has disabled may still work."""
-    if seconds := context.propagation.remaining(context.clock.monotonic()):
-        warn(f"a disabled key is not rejected immediately. {may_be_accepted(seconds)}")
-
-
-def _notify_daemons(context: Context, outcomes: Iterable[Outcome]) -> None:
-    """Let running daemons show the change. A failed command may have changed the ledger too."""
-    names = [outcome.name for outcome in outcomes if outcome.verdict is not Verdict.UNCHANGED]
-    try:
-        record_ledger_changes(context, names)
-    except (ServiceError, AuditUnavailable) as error:
-        warn(f"the status page and the metrics may be outdated until the next resync: {error}")
+    warn_about_propagation(context, terminal_caller())
 
 
 def command_one(
-    session: Session, name: str, do: Callable[[Command], Outcome], timeout: timedelta | None
+    session: Session, name: str, do: Callable[[Operation], Outcome], timeout: timedelta | None
 ) -> tuple[Outcome, int]:
     """Do something for one target, and return the outcome and the exit code."""
     config, command = session.config(), click.get_current_context().info_name or ""

@@ -1,14 +1,8 @@
-"""What an operator asks for, done in the operator's own process by the functions of the daemon.
+"""Operations that an operator requests for one target, such as rotate, roll back and suspend.
 
-The claim in a target's ledger keeps processes apart. So a command works without a daemon, beside
-one, and beside several; if another process is changing the target, it waits for the end of that.
+Each operation is a function that takes an `Operation` and returns an `Outcome`. It runs in the
+operator's own process, and calls the same reconciler as the daemon, through `loop.run_until`.
+
+The claim in a target's ledger keeps processes apart, so an operation works with any number of
+daemons, including none. If another process is changing the target, the operation waits for it.
 """
-
-from __future__ import annotations
-
-from rotator.engine.operations.command import Command
-from rotator.engine.operations.outcome import Outcome, Verdict, why_of
-from rotator.engine.operations.rollback_retire import UnknownKey, whole_hash
-from rotator.engine.operations.rotate import hurried
-
-__all__ = ["Command", "Outcome", "UnknownKey", "Verdict", "hurried", "whole_hash", "why_of"]

@@ -1,83 +1,93 @@
-"""How a command ended for one target."""
+"""Builds the `Outcome` of an operation from the reconciler's reports."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from datetime import datetime
-from enum import StrEnum
-
-from rotator.core.keys.leak_response import BY_HAND
-from rotator.core.reasons import Reason
+from rotator.core.ledger.model import Ledger, Removal
+from rotator.core.model.actions import Finding
+from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.model.request import Demand
+from rotator.core.reasons import NO_NEW_KEY, Reason
+from rotator.engine.observation.observe import secret_of
+from rotator.engine.operations.operation import Operation
 from rotator.engine.reconcile import Report
+from rotator.errors import ServiceError
+
+NON_RETRYABLE = NO_NEW_KEY | {
+    Reason.NOT_AS_ORDERED,
+    Reason.REFUSED,
+    Reason.UNAUTHORISED,
+    Reason.AUDIT_UNAVAILABLE,
+}
+"""Failures that end an operation, because an immediate retry would fail in the same way."""
 
 
-class Verdict(StrEnum):
-    """How a command ended for one target: the ``result`` of its ``--json``."""
+def confirm_published(
+    operation: Operation, report: Report | None, ledger: Ledger, old: str | None, verdict: Verdict
+) -> Outcome:
+    """Check that the secret contains the ledger's served key, and return the outcome.
 
-    DONE = "done"
-    """the keys in `disabled` are disabled; the customer is as you asked"""
-    ROTATED = "rotated"
-    """Vault serves `new`. `old` is null for a first key"""
-    ROLLED_BACK = "rolled_back"
-    """Vault serves `new`, the older key, again, and `old` retires"""
-    ADOPTED = "adopted"
-    """rotator manages this key now"""
-    UNCHANGED = "unchanged"
-    """it was like that before"""
-    HELD = "held"
-    """after `rotate --all`: the target is on hold, and was skipped"""
-    ATTENTION = "attention"
-    """something needs attention first. After `member suspend`: the keys are off, but the customers'
-    list could not be changed
+    The secret is read again only if the report does not contain its value.
+
+    Args:
+        old: hash of the key that was served before the operation.
+        verdict: the result code if the check passes. Otherwise the outcome is a failure.
     """
-    FAILED = "failed"
-    """it was refused, or not done in time"""
+    context, target, served = operation.context, operation.target, ledger.served
+    assert served is not None  # callers only ask about a ledger that has a served key
+
+    def unconfirmed(reason: Reason, detail: str) -> Outcome:
+        return Outcome(target.name, Verdict.FAILED, old, served.hash, None, reason, detail)
+
+    observed = report.snapshot.secret if report is not None and report.snapshot else None
+    if observed is not None and observed.value is not None:
+        version, digest = observed.version, observed.value.sha256
+    else:
+        try:
+            secret = context.secrets.read(target.secret.path)
+        except ServiceError as error:
+            detail = f"done, but the secret could not be read back: {error}"
+            return unconfirmed(Reason.UNAVAILABLE, detail)
+        value = secret_of(secret.fields, target.secret)
+        version, digest = secret.version, value.sha256() if value is not None else None
+    if digest != served.value_sha256:
+        detail = f"done, but version {version} of the secret already holds another value"
+        return unconfirmed(Reason.FIELD_CHANGED, detail)
+    failure, detail = ledger.failure, ""
+    if failure is not None and failure.reason is Reason.HOOK_FAILED:
+        detail = failure.reason.because(failure.detail)
+    if served.unguarded:
+        detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
+    detail = " ".join((detail, *context.fleet.inheritance.pop_warnings(target.name))).strip()
+    previous = ledger.entry(old or "")
+    has_grace = previous is not None and previous.removal is Removal.AFTER_GRACE
+    until = previous.since + target.policy.grace if previous and has_grace else None
+    return Outcome(target.name, verdict, old, served.hash, version, detail=detail, until=until)
 
 
-@dataclass(frozen=True, slots=True)
-class Outcome:
-    """How a command ended for one target.
-
-    Attributes:
-        name: the target's.
-        verdict: in one word.
-        old: hash of the key that was served before, or None.
-        new: hash of the key that Vault serves now, if that was asked for and is done.
-        version: the secret's version that serves it.
-        reason: a stable code if it was not done.
-        detail: one line on that, or on what else a person should know.
-        keys: hashes of the old keys that are disabled now, if that was asked for.
-        elsewhere: how the leaked key was replaced in other targets that served it, too.
-        until: how long the former key stays on at least; of an old key or a customer's that is off, when it
-            is deleted.
-        propagation_seconds: for how long OpenRouter may still accept the keys in `keys`.
-    """
-
-    name: str
-    verdict: Verdict
-    old: str | None = None
-    new: str | None = None
-    version: int | None = None
-    reason: Reason | None = None
-    detail: str = ""
-    keys: tuple[str, ...] = ()
-    elsewhere: tuple[Outcome, ...] = ()
-    until: datetime | None = None
-    propagation_seconds: int = 0
+def failure_outcome(operation: Operation, report: Report, old: str | None = None) -> Outcome:
+    """Return the outcome of an operation that ends because of the report's failure or finding."""
+    reason = report.failure.reason if report.failure is not None else None
+    return Outcome(operation.name, Verdict.FAILED, old, reason=reason, detail=why_of(report))
 
 
-def may_work(why: str) -> str:
-    """Say that keys may not be off that should be, and what to do."""
-    return f"its keys may still work: {why.rstrip('.')}. {BY_HAND}"
+def finding_outcome(operation: Operation, finding: Finding, old: str | None = None) -> Outcome:
+    """Return the outcome of an operation that a finding prevents."""
+    verdict = Verdict.ATTENTION if finding.attention else Verdict.FAILED
+    return Outcome(operation.name, verdict, old, reason=finding.reason, detail=finding.sentence)
+
+
+def baseline_key(demand: Demand | None) -> str | None:
+    """Return the hash of the key that was served when the operation first read the ledger."""
+    return demand.before.served if demand is not None and demand.before is not None else None
 
 
 def why_of(report: Report) -> str:
-    """Return in one line what prevents it."""
+    """Return one line that says what kept a reconcile from making progress."""
     if report.put_off:
         return report.put_off
     if report.failure is not None:
         return report.failure.reason.because(report.failure.detail)
-    chosen = report.plan
-    if chosen is None:
+    plan = report.plan
+    if plan is None:
         return "nothing could be observed"
-    return chosen.findings[0].sentence if chosen.findings else chosen.reason.meaning
+    return plan.findings[0].sentence if plan.findings else plan.reason.meaning

@@ -15,6 +15,8 @@ from typing import Any
 
 from rotator.core.keys.model import NewKey
 from rotator.core.reasons import Reason
+from rotator.engine.operations.hold import release_hold
+from rotator.engine.operations.retire import retire_keys
 from rotator.errors import (
     AuditUnavailable,
     OutcomeUnknown,
@@ -23,7 +25,7 @@ from rotator.errors import (
 )
 from tests.support.fakes.faults import Kind
 from tests.support.fakes.vault import Entry
-from tests.unit.engine.harness import PATH, Lab, command
+from tests.unit.engine.harness import PATH, Lab, operation
 from tests.unit.engine.invariants import FIELD, BrokenPromiseError
 
 LEDGER = "state/targets/app"
@@ -506,7 +508,7 @@ def rest(lab: Lab) -> None:
     except BrokenPromiseError:
         book = lab.ledger()
         if book is not None and book.hold is not None and book.hold.reason is Reason.CONTESTED:
-            command(lab.context, lab.targets[0]).release()
+            release_hold(operation(lab.context, lab.targets[0]))
             lab.live(HOUR)
             book = lab.ledger()
         if book is not None and book.unexplained:
@@ -515,5 +517,5 @@ def rest(lab: Lab) -> None:
             book = lab.ledger()
         for entry in book.retiring if book is not None else ():
             if entry.hash not in lab.promises.last_served and entry.disabled_at is None:
-                command(lab.context, lab.targets[0]).retire(entry.hash)
+                retire_keys(operation(lab.context, lab.targets[0]), entry.hash)
     return lab.come_to_rest()

@@ -18,7 +18,7 @@ from rotator.core.model.snapshot import Identity, Settings
 from rotator.core.target import Drain, KeySettings, Policy, SecretRef, Target
 from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
-from rotator.engine.operations import Command
+from rotator.engine.operations.operation import Operation
 from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import Report, reconcile
 from rotator.engine.resync import ResyncReport, resync, settle_interrupted
@@ -57,9 +57,9 @@ def target(
     return Target(name, SecretRef(path, FIELD), policy, key)
 
 
-def command(context: Context, target: Target, limit: float = 600.0) -> Command:
-    """Return a command that a person gives for a target."""
-    return Command(context, target, by="me@here", limit=limit)
+def operation(context: Context, target: Target, timeout: float = 600.0) -> Operation:
+    """Start an operation that an operator requests for a target."""
+    return Operation.start(context, target, operator="me@here", timeout=timeout)
 
 
 class Process:

@@ -16,11 +16,13 @@ import pytest
 
 from rotator.core.keys.model import NewKey
 from rotator.core.model.request import Demand, Rollback
+from rotator.engine.operations.hold import place_hold, release_hold
+from rotator.engine.operations.retire import retire_keys
 from rotator.engine.resync import settle_interrupted
 from rotator.events import Event, LedgerChange, Phase
 from rotator.secret import Secret
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, command, target
+from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
 
 STORIES = Path(__file__).with_name("golden_traces.txt").read_text(encoding="utf-8")
@@ -246,13 +248,13 @@ def commands(lab: Lab) -> Iterator[str]:
     wait(lab, 12)
     lab.run()
     yield "-"
-    command(lab.context, lab.targets[0]).hold("audit week")
-    command(lab.context, lab.targets[0]).release()
+    place_hold(operation(lab.context, lab.targets[0]), "audit week")
+    release_hold(operation(lab.context, lab.targets[0]))
     yield "hold and release"
     book = lab.ledger()
     assert book is not None
     lab.excused.update(each.hash for each in book.retiring)
-    command(lab.context, lab.targets[0]).retire(None)
+    retire_keys(operation(lab.context, lab.targets[0]), None)
     lab.run()
     yield "retire"
     lab.trail.add(

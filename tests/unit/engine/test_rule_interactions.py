@@ -9,9 +9,12 @@ import pytest
 
 from rotator.core.model.request import Demand
 from rotator.core.target import Access, KeySettings, SecretRef
+from rotator.engine.operations.customers import resume_customer
+from rotator.engine.operations.rotate import rotate_key
+from rotator.engine.operations.suspend import suspend_customer
 from rotator.secret import Secret
 from tests.unit.engine.actions.test_paused import turn, working
-from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.invariants import FIELD, key_in
 from tests.unit.engine.observation.test_shared_keys import configure, shared
 
@@ -54,18 +57,20 @@ def test_a_customer_who_is_locked_out_stays_so_in_another_group() -> None:
     lab = Lab((target("old/acme"),))
     lab.run(full=True)
     lab.excused.add(lab.served_hash() or "")
-    command(lab.context, lab.targets[0]).suspend(lock=True)
+    suspend_customer(operation(lab.context, lab.targets[0]), lock=True)
     lab.targets = (replace(target("new/acme"), beside=("old/acme",)),)
     lab.live(timedelta(hours=2))
     assert not working(lab)
-    command(lab.context, lab.targets[0]).resume(["old/acme"])
+    resume_customer(operation(lab.context, lab.targets[0]), ["old/acme"])
     lab.live(timedelta(hours=2))
     assert lab.served_hash() in working(lab)
     lab.excused.add(lab.served_hash() or "")
     lab.targets = (target("old/acme"),)
     lab.live(timedelta(hours=2))
     assert lab.served_hash() in working(lab), "who is free again is free in each"
-    command(lab.context, replace(target("new/acme"), beside=("old/acme",))).suspend(lock=True)
+    suspend_customer(
+        operation(lab.context, replace(target("new/acme"), beside=("old/acme",))), lock=True
+    )
     lab.targets = (replace(target("old/acme"), beside=("new/acme",)),)
     lab.live(timedelta(hours=2))
     assert not working(lab), "although it has a ledger there"
@@ -84,7 +89,7 @@ def test_a_leaked_key_goes_although_it_stands_beside_another_one_in_a_text() -> 
     lab.live(timedelta(hours=2))
     assert not lab.account.accepts(leaked)
     assert lab.account.accepts(Secret(new).sha256())
-    told = command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    told = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     assert "`rotator leaked`" in told.detail, "nobody knows which of them leaked"
 
 

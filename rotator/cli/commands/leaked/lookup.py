@@ -27,7 +27,7 @@ from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.engine.observation.key_owners import find_owner
 from rotator.engine.observation.peer_ledgers import hear_other_ledgers
-from rotator.engine.operations import hurried
+from rotator.engine.operations.emergency import hurried
 from rotator.errors import Refused
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret

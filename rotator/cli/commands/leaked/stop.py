@@ -24,11 +24,13 @@ from rotator.core.keys.leak_response import (
     way_to_stop,
 )
 from rotator.core.keys.model import ASSUMED_PROPAGATION, IssuedKey, cause_of_death
+from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.reasons import Reason
 from rotator.engine.actions.attempt import ChangeFailed
 from rotator.engine.actions.direct import force_delete_key, set_key_disabled
 from rotator.engine.observation.peer_ledgers import look_at_others
-from rotator.engine.operations import Command, Outcome, Verdict
+from rotator.engine.operations.emergency import stop_leak
+from rotator.engine.operations.operation import Operation
 from rotator.engine.storage.audit import note
 from rotator.errors import ServiceError
 from rotator.services.connection import operator
@@ -151,9 +153,11 @@ def _through_target(
 ) -> Ending:
     """Have a target that knows the key do it. If it cannot, the key is disabled all the same."""
     (target,) = (each for each in reach.targets if each.name == way.target)
-    command = Command(reach.context, target, by=operator(), limit=_PATIENCE, tell=user.progress)
+    command = Operation.start(
+        reach.context, target, operator=operator(), timeout=_PATIENCE, on_progress=user.progress
+    )
     try:
-        outcome = command.stop_leak(key.hash)
+        outcome = stop_leak(command, key.hash)
     except (ServiceError, ChangeFailed) as error:
         outcome = Outcome(target.name, Verdict.FAILED, detail=str(error))
     # The target of an old key has served another one all along.

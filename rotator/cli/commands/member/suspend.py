@@ -27,10 +27,13 @@ from rotator.config import Config
 from rotator.core.customers.group import Group, targets_beside
 from rotator.core.customers.scheduled_settings import instead, to_come
 from rotator.core.customers.settings import Member
+from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.reasons import Reason
 from rotator.core.target import Access, Target
 from rotator.engine.context import Context
-from rotator.engine.operations import Command, Outcome, Verdict
+from rotator.engine.operations.customers import clear_manual_suspension
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.suspend import suspend_customer
 from rotator.errors import AuditUnavailable, RotatorError, ServiceError
 from rotator.services.connection import context_in_emergency, in_threads, operator
 from rotator.services.selection import chosen_list, without_key
@@ -97,19 +100,23 @@ def _suspended(
         known = {each.name: each for each in targets}
         elsewhere = services.groups.elsewhere()
 
-        def command_of(place: tuple[str, Group]) -> Command:
+        def command_of(place: tuple[str, Group]) -> Operation:
             """Return the command for what serves a customer's key. That may be another group's target."""
             name, chosen = place
             target = chosen.target_of(name, Member(Access.ACTIVE, context.clock.now()))
             beside = targets_beside(config.groups, target.name)
             found = known.get(elsewhere.get(target.name, target.name))
             target = found or replace(target, beside=beside)
-            return Command(context, target, by=operator(), limit=limit, tell=warn)
+            return Operation.start(
+                context, target, operator=operator(), timeout=limit, on_progress=warn
+            )
 
         def one(place: tuple[str, Group]) -> Outcome:
             entry = f"{place[1].name}/{place[0]}"
             try:
-                return replace(command_of(place).suspend(listed=listed, lock=lock), name=entry)
+                return replace(
+                    suspend_customer(command_of(place), listed=listed, lock=lock), name=entry
+                )
             except AuditUnavailable as error:
                 told = f"its keys still work: {error}"
                 return Outcome(entry, Verdict.FAILED, reason=_UNRECORDED, detail=told)
@@ -134,7 +141,7 @@ def _suspended(
             """Let the list count from now on: nobody else may look at it before it says "active"."""
             command = command_of(place)
             try:
-                command.let_settings_count(targets_beside(config.groups, command.name))
+                clear_manual_suspension(command, targets_beside(config.groups, command.name))
             except RotatorError as error:
                 unsaved[place[0]] = error
 

@@ -22,12 +22,14 @@ from rotator.core.customers.roster import Roster
 from rotator.core.customers.scheduled_settings import what_comes
 from rotator.core.customers.settings import DEFAULT, Member, Raise, change_meant, read_setting
 from rotator.core.formatting import day_of, few, limit_of, limited, moment, similar
+from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.reasons import Reason
 from rotator.core.target import Access, KeySettings, SecretRef
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import WrongSettings
 from rotator.engine.customers.store import follow_now
-from rotator.engine.operations import Command, Outcome, Verdict
+from rotator.engine.operations.customers import apply_customer_settings, resume_customer
+from rotator.engine.operations.operation import Operation
 from rotator.engine.storage.audit import note
 from rotator.errors import AuditUnavailable, ServiceError
 from rotator.services.connection import operator
@@ -140,12 +142,12 @@ def change(
             for each in others:
                 tell(each)
 
-    def do(command: Command) -> Outcome:
+    def do(command: Operation) -> Outcome:
         if command.name in failed:
             raise failed[command.name]
         if not resumes:
-            return command.follow_settings()
-        return command.resume(targets_beside(config.groups, command.name))
+            return apply_customer_settings(command)
+        return resume_customer(command, targets_beside(config.groups, command.name))
 
     def tell(outcome: Outcome) -> None:
         if not as_json:

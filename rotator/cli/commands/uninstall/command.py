@@ -24,7 +24,7 @@ from rotator.core.reasons import Reason
 from rotator.core.rules.drain import stage_of
 from rotator.engine.context import Context, documents_in, ledger_name
 from rotator.engine.observation.observe import ledger_seen
-from rotator.engine.operations import why_of
+from rotator.engine.operations.outcome import why_of
 from rotator.engine.resync import resync
 from rotator.engine.storage.audit import audited, note
 from rotator.engine.storage.liveness import DOCUMENT as LAST_RUN

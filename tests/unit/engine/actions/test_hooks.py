@@ -9,16 +9,17 @@ from datetime import timedelta
 import pytest
 
 from rotator.cli.commands.plan import what_of
+from rotator.core.model.outcome import Verdict
 from rotator.core.model.request import Demand
 from rotator.core.planner.plan import plan
 from rotator.core.planner.status import view
 from rotator.core.reasons import Reason
 from rotator.core.target import HookEvent, KeySettings
 from rotator.engine.observation.observe import observe
-from rotator.engine.operations import Verdict
+from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import Transient
 from rotator.services.status_query import Row
-from tests.unit.engine.harness import POLICY, Lab, command
+from tests.unit.engine.harness import POLICY, Lab, operation
 
 LIFE = timedelta(hours=26)
 """Two rotations, and the end of the first old key."""
@@ -85,7 +86,7 @@ def test_an_old_key_stays_until_the_hook_succeeds(event: HookEvent) -> None:
 
 def test_who_rotates_by_hand_hears_of_a_hook_that_failed() -> None:
     lab = lab_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
-    outcome = command(lab.context, lab.targets[0]).rotate(Demand(named=True))
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), Demand(named=True))
     assert outcome.verdict is Verdict.ROTATED
     assert "A hook failed" in outcome.detail
     assert "exit code 1" in outcome.detail
@@ -115,7 +116,7 @@ def test_a_leaked_key_does_not_wait_for_a_hook() -> None:
     lab.run(full=True)
     leaked = lab.served_hash() or ""
     lab.excused.add(leaked)
-    outcome = command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     assert outcome.new is not None
     assert not lab.account.accepts(leaked)
 
@@ -127,5 +128,5 @@ def test_keys_from_before_the_hooks_are_old_news() -> None:
     lab.process.context = replace(lab.context, hooks=heard)
     lab.live(POLICY.grace)
     assert not heard.calls
-    assert command(lab.context, lab.targets[0]).rotate(Demand()).new == lab.served_hash()
+    assert rotate_key(operation(lab.context, lab.targets[0]), Demand()).new == lab.served_hash()
     assert heard.calls == [(HookEvent.PUBLISHED, lab.served_hash())]

@@ -11,7 +11,8 @@ from rotator.core.keys.model import KeyLimit, NewKey
 from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
-from tests.unit.engine.harness import PATH, Lab, command, target
+from rotator.engine.operations.rollback import roll_back_key
+from tests.unit.engine.harness import PATH, Lab, operation, target
 from tests.unit.engine.invariants import FIELD, around_key, key_in
 
 TEXTS: dict[str, Any] = {
@@ -66,7 +67,7 @@ def test_a_rollback_puts_the_old_key_into_the_text_as_it_is_now() -> None:
     lab.clock.advance(timedelta(hours=12))
     lab.run()
     _put(lab, f'{{"key": "{_value(lab)}"}}')
-    assert command(lab.context, lab.targets[0]).roll_back(None).new == old
+    assert roll_back_key(operation(lab.context, lab.targets[0]), None).new == old
     assert lab.served_hash() == old
     assert around_key(_value(lab)) == around_key(f'{{"key": "{key_in(_value(lab))}"}}')
 

@@ -11,13 +11,18 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.core.model.outcome import Verdict
 from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
 from rotator.core.target import Access, AfterDeadline, SecretRef
-from rotator.engine.operations import Verdict
+from rotator.engine.operations.customers import apply_customer_settings
+from rotator.engine.operations.emergency import stop_leak
+from rotator.engine.operations.hold import place_hold
+from rotator.engine.operations.rollback import roll_back_key
+from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
-from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
 
 SEARCH = "secret/search"
@@ -65,7 +70,7 @@ def test_an_emergency_does_not_enable_the_key_that_it_is_about() -> None:
     lab, leaked = put_back()
     enabled: list[str] = []
     lab.account.on_enable = enabled.append
-    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     assert leaked not in enabled
 
 
@@ -85,7 +90,7 @@ def test_a_finished_emergency_leaves_the_key_off_for_a_suspended_target_too() ->
     lab, leaked = sharing()
     lab.excused.add(leaked)
     let(lab, "search", Access.SUSPENDED)
-    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     let(lab, "search", Access.ACTIVE)
     assert not lab.account.accepts(leaked)
     assert lab.account.accepts(lab.served_hash(SEARCH) or "")
@@ -94,12 +99,12 @@ def test_a_finished_emergency_leaves_the_key_off_for_a_suspended_target_too() ->
 def test_a_rollback_without_a_name_does_not_choose_a_key_that_leaked_from_another_target() -> None:
     lab, leaked = sharing()
     for number, each in enumerate(lab.targets):
-        command(lab.another(f"cli{number}").context, each).rotate(Demand())
+        rotate_key(operation(lab.another(f"cli{number}").context, each), Demand())
     lab.excused.update(lab.account.keys)
     lab.live(1.5 * HOUR)
     assert not lab.account.accepts(leaked), "nobody used it any more"
-    command(lab.context, lab.targets[1]).rotate(Demand(compromised=True))
-    command(lab.context, lab.targets[0]).roll_back(None)
+    rotate_key(operation(lab.context, lab.targets[1]), Demand(compromised=True))
+    roll_back_key(operation(lab.context, lab.targets[0]), None)
     assert not lab.account.accepts(leaked)
 
 
@@ -120,12 +125,12 @@ def test_a_rollback_that_fails_leaves_no_leaked_key_on() -> None:
     lab.run(full=True)
     leaked = lab.served_hash() or ""
     lab.excused.add(leaked)
-    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     lab.excused.update(lab.account.keys)
     lab.faults.choose = lambda service, name, _acts: (
         Kind.REFUSED if (service, name) == ("vault", "write") else None
     )
-    command(lab.context, lab.targets[0], limit=60.0).roll_back(leaked)
+    roll_back_key(operation(lab.context, lab.targets[0], timeout=60.0), leaked)
     lab.faults.choose = lambda *_: None
     lab.live(timedelta(minutes=10))
     assert not lab.account.accepts(leaked), "no application ever got it back"
@@ -136,7 +141,7 @@ def test_an_enable_that_lands_late_leaves_no_leaked_key_on() -> None:
     lab.faults.choose = lambda _service, name, _acts: Kind.LATE if name == "enable" else None
     lab.run()  # the daemon enables the key, and the call is under way for five seconds
     lab.faults.choose = lambda *_: None
-    command(lab.another("cli").context, lab.targets[0]).rotate(Demand(compromised=True))
+    rotate_key(operation(lab.another("cli").context, lab.targets[0]), Demand(compromised=True))
     lab.excused.update(lab.account.keys)
     lab.live(12 * HOUR)
     assert not lab.account.accepts(leaked)
@@ -147,7 +152,7 @@ def test_a_leaked_key_that_a_person_enables_goes_off_again_though_the_first_try_
     lab.run(full=True)
     leaked = lab.served_hash() or ""
     lab.excused.add(leaked)
-    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     lab.account.change(leaked, disabled=False)
     lab.faults.choose = lambda _service, name, _acts: Kind.DIE_BEFORE if name == "disable" else None
     lab.run(full=True)
@@ -176,7 +181,7 @@ def test_a_process_that_stood_still_does_not_enable_a_key_that_leaked_meanwhile(
         return None
 
     def meanwhile(seconds: float) -> None:
-        command(lab.another("cli").context, lab.targets[0]).rotate(Demand(compromised=True))
+        rotate_key(operation(lab.another("cli").context, lab.targets[0]), Demand(compromised=True))
         lab.clock.sleep(seconds)
 
     lab.faults.choose, lab.faults.sleep = stands_still, meanwhile
@@ -200,10 +205,10 @@ def test_a_key_is_not_enabled_for_a_moment_before_its_target_is_suspended_again(
 
 def test_an_old_key_keeps_the_grace_of_the_target_that_served_it_last() -> None:
     lab, key = sharing()
-    command(lab.another("first").context, lab.targets[0]).rotate(Demand())
+    rotate_key(operation(lab.another("first").context, lab.targets[0]), Demand())
     lab.live(5.5 * HOUR)
     assert lab.served_hash(SEARCH) == key
-    command(lab.another("second").context, lab.targets[1]).rotate(Demand())
+    rotate_key(operation(lab.another("second").context, lab.targets[1]), Demand())
     lab.live(timedelta(minutes=10))
     assert lab.account.accepts(key), "search's applications have an hour to take the new one"
     lab.live(12 * HOUR)
@@ -214,9 +219,11 @@ def leaked_from_search() -> tuple[Lab, str]:
     """Return a life in which a former key of both targets leaked, as a person said for search."""
     lab, leaked = sharing()
     for number, each in enumerate(lab.targets):
-        command(lab.another(f"cli{number}").context, each).rotate(Demand())
+        rotate_key(operation(lab.another(f"cli{number}").context, each), Demand())
     lab.excused.update(lab.account.keys)
-    command(lab.another("emergency").context, lab.targets[1]).rotate(Demand(compromised=True))
+    rotate_key(
+        operation(lab.another("emergency").context, lab.targets[1]), Demand(compromised=True)
+    )
     return lab, leaked
 
 
@@ -232,7 +239,7 @@ def test_an_emergency_writes_its_word_into_every_ledger_that_knows_the_key() -> 
 def test_a_person_who_names_a_leaked_key_gets_it_back_whoever_else_had_it() -> None:
     lab, leaked = leaked_from_search()
     assert not lab.account.accepts(leaked)
-    outcome = command(lab.another("back").context, lab.targets[0]).roll_back(leaked)
+    outcome = roll_back_key(operation(lab.another("back").context, lab.targets[0]), leaked)
     assert outcome.verdict is Verdict.ROLLED_BACK, outcome
     lab.live(2 * HOUR)
     assert lab.served_hash() == leaked
@@ -245,9 +252,9 @@ def test_a_key_that_a_person_wanted_back_does_not_leak_again_by_what_a_daemon_re
     lab.run(full=True)
     key, value = lab.served_hash() or "", value_in(lab)
     lab.excused.add(key)
-    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     lab.run(full=True)
-    command(lab.another("back").context, lab.targets[0]).roll_back(key)
+    roll_back_key(operation(lab.another("back").context, lab.targets[0]), key)
     lab.vault.put(SEARCH, {FIELD: value})
     reconcile(lab.context, lab.targets[1])  # it has not looked at app since
     assert lab.account.accepts(key)
@@ -261,7 +268,7 @@ def test_who_does_not_know_the_other_targets_looks_at_them_before_a_key_is_enabl
     lab.run(demand=Demand(compromised=True))
     lab.live(timedelta(minutes=10))
     lab.targets = (lab.targets[0], replace(lab.targets[1], access=Access.ACTIVE))
-    command(lab.another("cli").context, lab.targets[1]).follow_settings()
+    apply_customer_settings(operation(lab.another("cli").context, lab.targets[1]))
     assert not lab.account.accepts(leaked)
     assert lab.account.accepts(lab.served_hash(SEARCH) or "")
 
@@ -273,7 +280,9 @@ def test_the_emergency_of_a_suspended_target_is_heard_everywhere_too() -> None:
     lab.run(demand=Demand())
     lab.live(timedelta(minutes=10))
     let(lab, "search", Access.SUSPENDED)
-    done = command(lab.another("cli").context, lab.targets[1]).rotate(Demand(compromised=True))
+    done = rotate_key(
+        operation(lab.another("cli").context, lab.targets[1]), Demand(compromised=True)
+    )
     assert done.reason is Reason.SUSPENDED
     book = lab.ledger()
     entry = book.entry(leaked) if book is not None else None
@@ -287,7 +296,7 @@ def test_a_suspended_target_that_serves_the_key_hears_of_it_too() -> None:
     lab.excused.add(leaked)
     let(lab, "app", Access.SUSPENDED)
     let(lab, "search", Access.SUSPENDED)
-    command(lab.another("cli").context, lab.targets[1]).rotate(Demand(compromised=True))
+    rotate_key(operation(lab.another("cli").context, lab.targets[1]), Demand(compromised=True))
     book = lab.ledger()
     assert book is not None
     assert book.served is not None
@@ -298,7 +307,7 @@ def test_a_rollback_tells_the_ledgers_of_other_configurations_too() -> None:
     """Their daemon would disable the key again, under the application that got it back."""
     lab, leaked = leaked_from_search()
     lab.targets = lab.targets[:1]
-    outcome = command(lab.another("back").context, lab.targets[0]).roll_back(leaked)
+    outcome = roll_back_key(operation(lab.another("back").context, lab.targets[0]), leaked)
     assert outcome.verdict is Verdict.ROLLED_BACK, outcome
     assert not lab.promises.leaked_from(leaked)
 
@@ -319,10 +328,10 @@ def test_a_rollback_does_not_forgive_a_leak_that_is_reported_while_it_is_under_w
     back, app = lab.another("back"), lab.targets[0]
 
     def meanwhile(_seconds: float) -> None:
-        command(lab.another("emergency").context, app, limit=15).stop_leak(key)
+        stop_leak(operation(lab.another("emergency").context, app, timeout=15), key)
 
     back.faults.choose, back.faults.sleep = nth("openrouter.enable", 1, Kind.SLOW), meanwhile
-    outcome = command(back.context, app).roll_back(None)
+    outcome = roll_back_key(operation(back.context, app), None)
     assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.COMPROMISED)
     assert not lab.account.accepts(key)
     assert lab.account.accepts(lab.served_hash() or "")
@@ -333,8 +342,8 @@ def test_who_settles_a_rollback_forgives_no_leak() -> None:
     back, app = lab.another("back"), lab.targets[0]
     back.faults.choose = nth("vault.write", 1, Kind.DIE_AFTER)
     with pytest.raises(ProcessDeath):
-        command(back.context, app).roll_back(None)
-    command(lab.another("emergency").context, app, limit=15).stop_leak(key)
+        roll_back_key(operation(back.context, app), None)
+    stop_leak(operation(lab.another("emergency").context, app, timeout=15), key)
     lab.live(HOUR)
     assert not lab.account.accepts(key)
     assert lab.account.accepts(lab.served_hash() or "")
@@ -345,8 +354,8 @@ def test_a_hold_keeps_no_leaked_key_that_works() -> None:
     lab.run(full=True)
     leaked, value = lab.served_hash() or "", value_in(lab)
     lab.excused.add(leaked)
-    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
-    command(lab.context, lab.targets[0]).hold("freeze")
+    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
+    place_hold(operation(lab.context, lab.targets[0]), "freeze")
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: value})
     lab.run(full=True)
     lab.account.change(leaked, disabled=False)  # in the console, since applications are refused
@@ -363,7 +372,9 @@ def test_a_rollback_that_is_refused_forgives_nothing_in_other_ledgers() -> None:
     lab.began.discard("app")
     lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)), lab.targets[1])
     lab.run(full=True)
-    command(lab.another("emergency").context, lab.targets[1]).rotate(Demand(compromised=True))
-    outcome = command(lab.another("back").context, lab.targets[0]).roll_back(leaked)
+    rotate_key(
+        operation(lab.another("emergency").context, lab.targets[1]), Demand(compromised=True)
+    )
+    outcome = roll_back_key(operation(lab.another("back").context, lab.targets[0]), leaked)
     assert outcome.reason is Reason.NO_OLDER_KEY
     assert lab.promises.leaked_from(leaked) == ["search"]

@@ -15,9 +15,10 @@ from rotator.core.planner.lost_limit import REMEMBERED_FOR
 from rotator.core.reasons import State
 from rotator.core.target import Access, KeySettings
 from rotator.daemon.notifications import looks_at
+from rotator.engine.operations.rollback import roll_back_key
 from rotator.events import TargetAttention
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
 
 MINUTE = timedelta(minutes=1)
@@ -80,7 +81,7 @@ def test_a_rollback_to_a_key_without_a_limit_is_reported():
     lab.run(demand=Demand())
     set_in_console(lab, 5.0)
     lab.run(full=True)
-    command(lab.context, lab.targets[0]).roll_back(None)
+    roll_back_key(operation(lab.context, lab.targets[0]), None)
     assert len(reports(lab)) == 1
 
 

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import pytest
 
+from rotator.core.model.outcome import Verdict
 from rotator.core.model.request import Demand
 from rotator.core.target import Access
-from rotator.engine.operations import Verdict
+from rotator.engine.operations.retire import retire_keys
+from rotator.engine.operations.rollback import roll_back_key
+from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.actions.test_leaked_stays_off import HOUR, let, sharing
-from tests.unit.engine.harness import Lab, command
+from tests.unit.engine.harness import Lab, operation
 
 
 def off_for_both() -> tuple[Lab, str]:
     """Return a life in which a former key of two targets is in quarantine."""
     lab, key = sharing()
     for number, each in enumerate(lab.targets):
-        command(lab.another(f"cli{number}").context, each).rotate(Demand())
+        rotate_key(operation(lab.another(f"cli{number}").context, each), Demand())
     lab.excused.update(lab.account.keys)
     lab.live(2.5 * HOUR)
     assert not lab.account.accepts(key)
@@ -33,7 +36,9 @@ def test_a_suspended_target_does_not_disable_the_key_that_another_goes_back_to()
         lab.run(full=True)
 
     back.faults.choose, back.faults.sleep = nth("openrouter.whoami", 1, Kind.SLOW_AFTER), meanwhile
-    assert command(back.context, lab.targets[0]).roll_back(key).verdict is Verdict.ROLLED_BACK
+    assert (
+        roll_back_key(operation(back.context, lab.targets[0]), key).verdict is Verdict.ROLLED_BACK
+    )
     assert lab.account.accepts(key)
 
 
@@ -42,8 +47,8 @@ def test_a_key_that_another_target_disables_just_now_is_not_deleted() -> None:
     lab, key = off_for_both()
     app, search = lab.targets
     lab.targets = (app,)
-    command(lab.another("back").context, app).roll_back(key)
-    command(lab.another("on").context, app).rotate(Demand())
+    roll_back_key(operation(lab.another("back").context, app), key)
+    rotate_key(operation(lab.another("on").context, app), Demand())
     lab.clock.advance(3 * HOUR)
     lab.targets = (app, search)
     retiring = lab.another("retire")
@@ -56,7 +61,7 @@ def test_a_key_that_another_target_disables_just_now_is_not_deleted() -> None:
             reconcile(lab.another("daemon").context, search)
 
     retiring.faults.sleep = meanwhile
-    assert command(retiring.context, app).retire(key).verdict is Verdict.DONE
+    assert retire_keys(operation(retiring.context, app), key).verdict is Verdict.DONE
     assert key in lab.account.keys
 
 
@@ -65,11 +70,11 @@ def test_a_rollback_waits_while_another_target_removes_the_key(call: str) -> Non
     lab, key = sharing()
     app, search = lab.targets
     for number, each in enumerate(lab.targets):
-        command(lab.another(f"cli{number}").context, each).rotate(Demand())
+        rotate_key(operation(lab.another(f"cli{number}").context, each), Demand())
     removing, verdicts = lab.another("daemon"), []
     removing.faults.choose = nth(call, 1, Kind.SLOW)
     removing.faults.sleep = lambda _: verdicts.append(
-        command(lab.another("back").context, app, limit=5).roll_back(key).verdict
+        roll_back_key(operation(lab.another("back").context, app, timeout=5), key).verdict
     )
     for _ in ("disable", "delete"):
         lab.clock.advance(3 * HOUR)

@@ -7,15 +7,16 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.core.model.outcome import Verdict
 from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
 from rotator.core.target import Access, OnDisabled
-from rotator.engine.operations import Verdict
+from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.rate_limiter import Gate
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers
-from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.invariants import BrokenPromiseError
 from tests.unit.engine.observation.test_watch import Watcher
 
@@ -213,7 +214,7 @@ def test_a_person_who_asks_for_a_rotation_hears_why_there_is_none() -> None:
     lab.run(full=True)
     turn(lab, Access.SUSPENDED)
     for demand in (Demand(), Demand(compromised=True)):
-        outcome = command(lab.context, lab.targets[0]).rotate(demand)
+        outcome = rotate_key(operation(lab.context, lab.targets[0]), demand)
         assert (outcome.verdict, outcome.reason) == (Verdict.ATTENTION, Reason.SUSPENDED)
     assert not working(lab)
 
@@ -256,7 +257,7 @@ def test_a_key_that_leaks_while_it_is_off_never_works_again() -> None:
     assert len(leaked) == 2
     turn(lab, Access.SUSPENDED)
     lab.run()
-    said = command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    said = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     assert said.reason is Reason.SUSPENDED
     turn(lab, Access.ACTIVE)
     lab.run()
@@ -293,7 +294,7 @@ def test_a_leaked_key_goes_although_a_suspended_target_has_it_too(suspended: int
     lab.run(full=True)
     leaked = lab.served_hash() or ""
     lab.excused.add(leaked)
-    outcome = command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     assert outcome.verdict is (Verdict.ATTENTION if suspended == 0 else Verdict.ROTATED), (
         outcome.detail
     )

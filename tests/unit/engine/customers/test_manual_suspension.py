@@ -7,17 +7,19 @@ from datetime import timedelta
 
 import pytest
 
+from rotator.core.model.outcome import Verdict
 from rotator.core.reasons import Reason
 from rotator.core.target import Access
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import Groups
-from rotator.engine.operations import Verdict
+from rotator.engine.operations.customers import resume_customer
+from rotator.engine.operations.suspend import suspend_customer
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.support.tiers import sample
 from tests.unit.engine.actions.test_paused import ROTATED, turn, working
 from tests.unit.engine.customers.test_members import group
-from tests.unit.engine.harness import POLICY, Lab, command
+from tests.unit.engine.harness import POLICY, Lab, operation
 from tests.unit.engine.invariants import FIELD
 
 
@@ -38,7 +40,7 @@ def customer() -> Lab:
 def test_the_settings_count_again_once_they_say_the_same() -> None:
     lab = customer()
     served = lab.served_hash()
-    assert command(lab.context, lab.targets[0]).suspend().reason is Reason.SUSPENDED
+    assert suspend_customer(operation(lab.context, lab.targets[0])).reason is Reason.SUSPENDED
     lab.live(timedelta(days=2))
     assert not working(lab)
     assert suspended(lab) == "me@here"
@@ -54,14 +56,14 @@ def test_the_settings_count_again_once_they_say_the_same() -> None:
 def test_a_lock_ends_only_by_a_person() -> None:
     lab = customer()
     served = lab.served_hash()
-    command(lab.context, lab.targets[0]).suspend(lock=True)
-    command(lab.context, lab.targets[0]).suspend()
+    suspend_customer(operation(lab.context, lab.targets[0]), lock=True)
+    suspend_customer(operation(lab.context, lab.targets[0]))
     for access in (Access.SUSPENDED, Access.ACTIVE, Access.ENDED, Access.ACTIVE):
         turn(lab, access)
         lab.live(timedelta(hours=1))
         assert not working(lab)
         assert suspended(lab) == "me@here"
-    assert command(lab.context, lab.targets[0]).resume().verdict is Verdict.DONE
+    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is Verdict.DONE
     assert working(lab) >= {served}
     lab.come_to_rest()
 
@@ -69,8 +71,8 @@ def test_a_lock_ends_only_by_a_person() -> None:
 def test_a_person_ends_it_before_the_settings_ever_said_the_same() -> None:
     lab = customer()
     served = lab.served_hash()
-    command(lab.context, lab.targets[0]).suspend()
-    assert command(lab.context, lab.targets[0]).resume().verdict is Verdict.DONE
+    suspend_customer(operation(lab.context, lab.targets[0]))
+    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is Verdict.DONE
     assert working(lab) >= {served}
     lab.come_to_rest()
 
@@ -78,7 +80,7 @@ def test_a_person_ends_it_before_the_settings_ever_said_the_same() -> None:
 def calls_of_a_suspension() -> int:
     lab = customer()
     before = len(lab.faults.calls)
-    command(lab.context, lab.targets[0]).suspend()
+    suspend_customer(operation(lab.context, lab.targets[0]))
     return len(lab.faults.calls) - before
 
 
@@ -92,7 +94,7 @@ def test_a_suspension_that_has_begun_is_finished_whenever_its_process_dies(
     lab = customer()
     lab.faults.plan[len(lab.faults.calls) + number] = kind
     with pytest.raises(ProcessDeath):
-        command(lab.context, lab.targets[0]).suspend()
+        suspend_customer(operation(lab.context, lab.targets[0]))
     begun = suspended(lab)
     lab.process.boot()
     lab.live(timedelta(hours=1))
@@ -111,7 +113,7 @@ def test_a_key_that_another_process_makes_meanwhile_is_off_soon() -> None:
         before(service, name, acts)
         if name == "create" and not suspended(lab):
             with pytest.raises(ProcessDeath):
-                command(rival.context, lab.targets[0]).suspend()
+                suspend_customer(operation(rival.context, lab.targets[0]))
 
     lab.faults.before_each = each
     lab.live(timedelta(days=1))
@@ -143,7 +145,7 @@ def test_a_process_that_dies_before_the_list_says_it_changes_nobody_else(
     lab.targets = tuple(daemon.targets())
     lab.run()
     (first, _), before = lab.targets, working(lab)
-    command(lab.context, first).suspend()
+    suspend_customer(operation(lab.context, first))
     context, faults = own_faults(lab)
     faults.plan[number] = kind
     with pytest.raises(ProcessDeath):
@@ -165,7 +167,7 @@ def test_a_key_that_went_off_while_vault_was_away_works_again_after_the_suspensi
 
     lab.faults.choose, lab.faults.before_each = away, lambda *_: None  # it needs no claim
     lab.excused.update(lab.account.keys)
-    assert command(lab.context, lab.targets[0]).suspend().verdict is Verdict.DONE
+    assert suspend_customer(operation(lab.context, lab.targets[0])).verdict is Verdict.DONE
     assert not working(lab)
-    assert command(lab.context, lab.targets[0]).resume().verdict is Verdict.DONE
+    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is Verdict.DONE
     assert working(lab) == {served}

@@ -12,9 +12,12 @@ from rotator.core.keys.model import NewKey
 from rotator.core.model.request import Demand, Rollback
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings, OnDisabled, SecretRef
+from rotator.engine.operations.hold import place_hold, release_hold
+from rotator.engine.operations.retire import retire_keys
+from rotator.engine.operations.rotate import rotate_key
 from rotator.events import KeyEnable, TargetAttention
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
-from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
 
 
@@ -180,7 +183,7 @@ def test_a_second_paste_back_within_a_period_is_contested_until_a_release() -> N
     served = lab.served_hash()
     lab.live(timedelta(hours=30))
     assert lab.served_hash() == served
-    command(lab.context, lab.targets[0]).release()
+    release_hold(operation(lab.context, lab.targets[0]))
     lab.run()
     assert lab.served_hash() != served
 
@@ -433,13 +436,13 @@ def test_a_held_target_is_not_rotated_and_keeps_its_old_keys() -> None:
     lab.clock.advance(timedelta(hours=12))
     old = lab.served_hash()
     lab.run()
-    command(lab.context, lab.targets[0]).hold("audit")
+    place_hold(operation(lab.context, lab.targets[0]), "audit")
     served = lab.served_hash()
     lab.live(timedelta(hours=40))
     assert lab.served_hash() == served
     assert old is not None
     assert lab.account.accepts(old)
-    command(lab.context, lab.targets[0]).release()
+    release_hold(operation(lab.context, lab.targets[0]))
     lab.live(timedelta(hours=10))
     lab.check_at_rest()
 
@@ -454,7 +457,7 @@ def test_retiring_by_hand_disables_a_blocked_key_at_once() -> None:
     lab.live(timedelta(hours=7))
     assert lab.account.accepts(old)
     lab.excused.add(old)
-    assert command(lab.context, lab.targets[0]).retire(None).keys == (old,)
+    assert retire_keys(operation(lab.context, lab.targets[0]), None).keys == (old,)
     lab.run()
     assert not lab.account.accepts(old)
 
@@ -550,7 +553,7 @@ def test_nobody_is_told_to_enable_an_old_key_of_another_target_that_was_pasted()
     lab.vault.put("secret/other", {})
     lab.run(full=True)
     old, value = lab.served_hash() or "", _value(lab)
-    command(lab.context, lab.targets[0]).rotate(Demand())
+    rotate_key(operation(lab.context, lab.targets[0]), Demand())
     lab.live(timedelta(hours=1, minutes=30))
     assert not lab.account.accepts(old)
     lab.excused.update(lab.account.keys)
@@ -568,7 +571,9 @@ def test_a_leaked_key_that_is_pasted_into_another_target_is_replaced_there() -> 
     lab.run(full=True)
     leaked, value = lab.served_hash() or "", _value(lab)
     lab.excused.update(lab.account.keys)
-    assert command(lab.context, lab.targets[0]).rotate(Demand(compromised=True)).keys == (leaked,)
+    assert rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True)).keys == (
+        leaked,
+    )
     _paste(lab, value, "secret/other")
     lab.run(full=True)
     assert not lab.account.accepts(leaked)
@@ -586,7 +591,7 @@ def test_a_key_that_two_targets_use_is_replaced_in_both_if_the_emergency_was_cut
     operator = lab.another("operator")
     operator.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     with pytest.raises(ProcessDeath):
-        command(operator.context, lab.targets[0]).rotate(Demand(compromised=True))
+        rotate_key(operation(operator.context, lab.targets[0]), Demand(compromised=True))
     lab.live(timedelta(minutes=2))
     assert lab.served_hash() != leaked
 

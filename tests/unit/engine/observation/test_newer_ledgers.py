@@ -9,13 +9,14 @@ from typing import Any
 import pytest
 
 from rotator.core.ledger.codec import encode_ledger
+from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
-from rotator.engine.operations import Outcome, Verdict
+from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.core.builders import claim as a_claim
 from tests.unit.core.builders import ledger
-from tests.unit.engine.harness import Lab, command, target
+from tests.unit.engine.harness import Lab, operation, target
 
 LEDGER = f"{FakeLedgers.prefix}targets/app"
 LEAKED = Demand(compromised=True)
@@ -47,7 +48,7 @@ def write(lab: Lab, **changes: Any) -> dict[str, Any]:
 
 
 def rotate(lab: Lab, demand: Demand = LEAKED, *, reads_newer: bool = True) -> Outcome:
-    return command(lab.context, lab.targets[0]).rotate(demand, reads_newer=reads_newer)
+    return rotate_key(operation(lab.context, lab.targets[0]), demand, reads_newer=reads_newer)
 
 
 def test_such_a_target_is_left_alone(lab: Lab) -> None:

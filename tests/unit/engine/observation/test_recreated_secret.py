@@ -11,8 +11,10 @@ from rotator.core.ledger.codec import encode_ledger
 from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason, State
 from rotator.core.target import Access, AfterDeadline
+from rotator.engine.operations.retire import retire_keys
+from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.observation.test_restarted_waits import DEADLINE, MINUTE, status
 
 DISABLING = replace(
@@ -74,7 +76,7 @@ def test_a_deleted_version_is_no_recreated_secret():
 def test_retire_disables_the_key_and_clears_the_finding():
     lab, old = recreated()
     lab.excused.add(old)
-    command(lab.context, lab.targets[0]).retire(old[:12])
+    retire_keys(operation(lab.context, lab.targets[0]), old[:12])
     assert not lab.account.accepts(old)
     assert_cleared(lab)
     lab.live(POLICY.quarantine + 2 * MINUTE)
@@ -85,7 +87,7 @@ def test_retire_disables_the_key_and_clears_the_finding():
 def test_a_leak_is_not_delayed(before_recreation):
     lab, old = deleted() if before_recreation else recreated()
     lab.excused.update(lab.account.keys)
-    command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     assert not lab.account.accepts(old)
     assert_cleared(lab)
 

@@ -14,9 +14,10 @@ from rotator.core.reasons import Reason, State
 from rotator.core.target import AfterDeadline, SecretRef
 from rotator.engine.observation.observe import observe
 from rotator.engine.observation.resolve_plan import settled_plan
+from rotator.engine.operations.retire import retire_keys
 from rotator.engine.reconcile import Report
 from rotator.events import TargetAttention
-from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
 
 MINUTE = timedelta(minutes=1)
@@ -121,6 +122,6 @@ def test_writes_to_a_path_that_is_no_longer_configured_do_not_postpone_the_deadl
 def test_retire_ends_the_wait():
     lab, old = rotated()
     keep_rewriting(lab, DEADLINE + STEP)
-    command(lab.context, lab.targets[0]).retire(None)
+    retire_keys(operation(lab.context, lab.targets[0]), None)
     assert not lab.account.accepts(old)
     assert status(lab).state is State.OK

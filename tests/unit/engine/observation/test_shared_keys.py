@@ -7,14 +7,15 @@ from datetime import timedelta
 
 from rotator.core.keys.model import NewKey
 from rotator.core.ledger.model import ClaimKind
+from rotator.core.model.outcome import Verdict
 from rotator.core.model.request import Demand
 from rotator.core.target import Access, AfterDeadline, Target
-from rotator.engine.operations import Verdict
+from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import Report
 from rotator.errors import Refused
 from rotator.ports import SecretVersion
 from tests.support.fakes.vault import FakeSecrets
-from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
 
 SEARCH = "secret/search"
@@ -47,7 +48,7 @@ def configure(lab: Lab, *names: str) -> None:
 def rotate(lab: Lab, name: str = "app") -> None:
     """Rotate a target by hand: a command is a process of its own."""
     wanted = next(each for each in lab.targets if each.name == name)
-    outcome = command(lab.another().context, wanted).rotate(Demand())
+    outcome = rotate_key(operation(lab.another().context, wanted), Demand())
     assert outcome.verdict is Verdict.ROTATED, outcome
 
 
@@ -151,7 +152,7 @@ def test_a_field_that_is_deleted_uses_nothing() -> None:
 def test_a_leaked_key_goes_whoever_holds_it_outside_of_the_configuration() -> None:
     lab, key = shared()
     configure(lab, "app")
-    outcome = command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     assert outcome.verdict is Verdict.ROTATED, outcome
     assert not lab.account.accepts(key)
     assert f"{SEARCH}#{FIELD} may still have an old key, which is refused now" in outcome.detail

@@ -10,15 +10,18 @@ import pytest
 from rotator.core.keys.marker import Marker
 from rotator.core.keys.model import NewKey
 from rotator.core.ledger import edits
+from rotator.core.model.outcome import Verdict
 from rotator.core.model.request import Demand
 from rotator.core.model.snapshot import Look, Snapshot
 from rotator.core.reasons import Reason
 from rotator.engine.observation.key_watch import observe_with, watch
-from rotator.engine.operations import Verdict
+from rotator.engine.operations.retire import retire_keys
+from rotator.engine.operations.rollback import roll_back_key
+from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import Report, reconcile
 from rotator.engine.resync import resync
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
-from tests.unit.engine.harness import INSTALLATION, Lab, command, target
+from tests.unit.engine.harness import INSTALLATION, Lab, operation, target
 
 
 class Watcher:
@@ -81,8 +84,8 @@ def test_a_served_key_that_a_late_disable_hit_is_enabled() -> None:
     old = lab.served_hash() or ""
     lab.excused.add(old)
     lab.run(demand=Demand())
-    assert command(lab.context, lab.targets[0]).retire(None).keys == (old,)
-    assert command(lab.context, lab.targets[0]).roll_back(None).new == old
+    assert retire_keys(operation(lab.context, lab.targets[0]), None).keys == (old,)
+    assert roll_back_key(operation(lab.context, lab.targets[0]), None).new == old
     watcher = Watcher(lab)
     lab.account.set_disabled(old, disabled=True)
     assert watcher.watch() == ("app",)
@@ -98,7 +101,7 @@ def test_an_emergency_that_was_cut_off_before_the_disable_is_finished() -> None:
     operator = lab.another("operator")
     operator.faults.choose = nth("openrouter.get", 2, Kind.DIE_BEFORE)  # the look before a disable
     with pytest.raises(ProcessDeath):
-        command(operator.context, lab.targets[0]).rotate(Demand(compromised=True))
+        rotate_key(operation(operator.context, lab.targets[0]), Demand(compromised=True))
     assert lab.served_hash() != leaked
     assert lab.account.accepts(leaked)
     assert watcher.watch() == ("app",)
@@ -109,7 +112,7 @@ def test_a_key_that_another_process_made_is_known_after_one_look() -> None:
     lab = Lab()
     watcher = Watcher(lab)
     before = lab.served_hash()
-    command(lab.another().context, lab.targets[0]).rotate(Demand())
+    rotate_key(operation(lab.another().context, lab.targets[0]), Demand())
     assert lab.served_hash() != before
     assert watcher.watch() == ("app",)
     served = watcher.snapshots()[0].ledger.served
@@ -178,7 +181,9 @@ def test_a_key_that_a_command_served_again_and_somebody_disabled_is_news() -> No
     assert watcher.watch() == ()
     new = lab.served_hash() or ""
     other = lab.another()
-    assert command(other.context, lab.targets[0]).roll_back(None).verdict is Verdict.ROLLED_BACK
+    assert (
+        roll_back_key(operation(other.context, lab.targets[0]), None).verdict is Verdict.ROLLED_BACK
+    )
     old = lab.served_hash() or ""
     assert old != new
     lab.excused.add(old)

@@ -9,13 +9,21 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.keys.model import NewKey
+from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
-from rotator.engine.operations import Command, Outcome, UnknownKey, Verdict, whole_hash, why_of
+from rotator.engine.operations.adopt import adopt_key
+from rotator.engine.operations.hold import place_hold, release_hold
+from rotator.engine.operations.key_prefix import UnknownKey, whole_hash
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.outcome import why_of
+from rotator.engine.operations.retire import retire_keys
+from rotator.engine.operations.rollback import roll_back_key
+from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import Report
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, command, target
+from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
 from tests.unit.engine.mutants import LeapingClock
 
@@ -63,14 +71,14 @@ def interrupted() -> Lab:
     return lab
 
 
-def given(lab: Lab, limit: float = 600.0) -> Command:
+def given(lab: Lab, limit: float = 600.0) -> Operation:
     """Return a command for the first target."""
-    return command(lab.context, lab.targets[0], limit)
+    return operation(lab.context, lab.targets[0], limit)
 
 
 def rotate(lab: Lab, *, named: bool = True, compromised: bool = False) -> Outcome:
     """Give the command to rotate."""
-    return given(lab).rotate(Demand(named=named, compromised=compromised))
+    return rotate_key(given(lab), Demand(named=named, compromised=compromised))
 
 
 def refuse(lab: Lab, call: str) -> None:
@@ -105,7 +113,7 @@ def test_a_rotation_ends_with_the_new_key_read_back() -> None:
 )
 def test_a_target_on_hold_is_left_alone_by_a_rotation_of_all(named: bool, verdict: Verdict) -> None:
     lab = living()
-    given(lab).hold("audit week")
+    place_hold(given(lab), "audit week")
     assert rotate(lab, named=named).verdict is verdict
 
 
@@ -133,8 +141,10 @@ def test_what_cannot_be_observed_at_first_is_waited_for_and_told_once() -> None:
     lab = living()
     vault_away(lab, timedelta(seconds=30))
     told: list[str] = []
-    waiting = Command(lab.context, lab.targets[0], by="me@here", limit=600.0, tell=told.append)
-    assert waiting.rotate(Demand()).verdict is Verdict.ROTATED
+    waiting = Operation.start(
+        lab.context, lab.targets[0], operator="me@here", timeout=600.0, on_progress=told.append
+    )
+    assert rotate_key(waiting, Demand()).verdict is Verdict.ROTATED
     assert len(lab.faults.hit) > 1
     (line,) = told
     assert line.startswith("app: waiting: ")
@@ -144,7 +154,7 @@ def test_a_command_ends_when_its_time_is_over_and_says_what_it_waited_for() -> N
     lab = living()
     vault_away(lab)
     began, old = lab.clock.now(), lab.served_hash()
-    outcome = given(lab, 20.0).rotate(Demand())
+    outcome = rotate_key(given(lab, 20.0), Demand())
     assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.UNAVAILABLE)
     assert outcome.detail.startswith("not done within 20 s: ")
     assert lab.clock.now() - began <= timedelta(seconds=20)
@@ -186,7 +196,7 @@ def test_a_rotation_that_another_process_has_begun_is_waited_for_before_another_
 
 def test_a_command_that_gives_up_says_what_was_served_before() -> None:
     lab = interrupted()
-    outcome = given(lab, 20.0).rotate(Demand())
+    outcome = rotate_key(given(lab, 20.0), Demand())
     assert (outcome.verdict, outcome.old) == (Verdict.FAILED, lab.served_hash())
 
 
@@ -200,9 +210,11 @@ def test_a_command_that_waits_for_a_pause_says_once_when_it_ends() -> None:
     lab.faults.choose = limited
     lab.context.gate.pause(60.0)
     told: list[str] = []
-    waiting = Command(lab.context, lab.targets[0], by="me@here", limit=600.0, tell=told.append)
+    waiting = Operation.start(
+        lab.context, lab.targets[0], operator="me@here", timeout=600.0, on_progress=told.append
+    )
     ends = lab.clock.now() + timedelta(minutes=1)
-    assert waiting.rotate(Demand()).verdict is Verdict.ROTATED
+    assert rotate_key(waiting, Demand()).verdict is Verdict.ROTATED
     assert [f"{ends:%H:%M:%S} UTC" in each for each in told] == [True, False]
     assert all("OpenRouter asked for a pause (HTTP 429)" in each for each in told)
 
@@ -297,8 +309,10 @@ def test_only_the_leaked_key_goes_without_its_grace_in_the_other_targets() -> No
 def test_nobody_is_asked_to_replace_a_key_that_the_command_replaces_itself() -> None:
     lab, _ = shared()
     told: list[str] = []
-    command = Command(lab.context, lab.targets[0], by="me@here", limit=600.0, tell=told.append)
-    assert command.rotate(Demand(compromised=True)).verdict is Verdict.ROTATED
+    command = Operation.start(
+        lab.context, lab.targets[0], operator="me@here", timeout=600.0, on_progress=told.append
+    )
+    assert rotate_key(command, Demand(compromised=True)).verdict is Verdict.ROTATED
     assert told == []
 
 
@@ -319,7 +333,7 @@ def test_a_leaked_key_that_cannot_be_disabled_is_said_to_work_still(kind: Kind) 
     lab = living()
     old = lab.served_hash() or ""
     lab.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
-    outcome = given(lab, 60.0).rotate(Demand(compromised=True))
+    outcome = rotate_key(given(lab, 60.0), Demand(compromised=True))
     assert outcome.verdict is Verdict.FAILED
     assert (outcome.old, outcome.new) == (old, lab.served_hash())
     assert outcome.detail.startswith(f"{old[:12]} still works (`rotator retire app` tries again): ")
@@ -350,7 +364,7 @@ def test_a_leaked_key_that_is_still_served_at_an_old_path_is_not_called_off() ->
     assert outcome.detail.startswith(f"{leaked[:12]} still works, because secret/app#")
     lab.excused.add(leaked)
     lab.vault.delete(PATH)
-    assert given(lab).retire(leaked[:12]).verdict is Verdict.DONE
+    assert retire_keys(given(lab), leaked[:12]).verdict is Verdict.DONE
     assert not lab.account.accepts(leaked)
 
 
@@ -373,9 +387,9 @@ def test_retire_ends_an_emergency_although_a_group_cannot_be_read() -> None:
     lab.excused.add(leaked)
     lab.context.fleet.configure(lab.targets, complete=False)
     lab.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
-    assert given(lab, 60.0).rotate(Demand(compromised=True)).verdict is Verdict.FAILED
+    assert rotate_key(given(lab, 60.0), Demand(compromised=True)).verdict is Verdict.FAILED
     lab.faults.choose = lambda *_: None
-    assert given(lab).retire(None).verdict is Verdict.DONE
+    assert retire_keys(given(lab), None).verdict is Verdict.DONE
     assert not lab.account.accepts(leaked)
 
 
@@ -414,7 +428,7 @@ def test_the_way_back_serves_the_key_that_was_served_before() -> None:
     first = lab.served_hash()
     rotate(lab)
     second = lab.served_hash()
-    outcome = given(lab).roll_back(None)
+    outcome = roll_back_key(given(lab), None)
     assert (outcome.verdict, outcome.old, outcome.new) == (Verdict.ROLLED_BACK, second, first)
     assert lab.served_hash() == first
 
@@ -424,15 +438,15 @@ def test_the_way_back_to_a_key_that_is_named_by_how_its_hash_begins() -> None:
     first = lab.served_hash()
     assert first is not None
     rotate(lab)
-    assert given(lab).roll_back(first[:8]).new == first
-    again = given(lab).roll_back(first[:8])
+    assert roll_back_key(given(lab), first[:8]).new == first
+    again = roll_back_key(given(lab), first[:8])
     assert (again.verdict, again.old, again.new) == (Verdict.UNCHANGED, first, first)
     with pytest.raises(UnknownKey, match="no key whose hash begins with 'xyz'"):
-        given(lab).roll_back("xyz")
+        roll_back_key(given(lab), "xyz")
 
 
 def test_without_an_older_key_there_is_no_way_back() -> None:
-    outcome = given(living()).roll_back(None)
+    outcome = roll_back_key(given(living()), None)
     assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.NO_OLDER_KEY)
 
 
@@ -441,7 +455,7 @@ def test_a_key_that_began_to_be_served_while_the_command_waited_is_for_a_person_
     value = lab.vault.paths[PATH][1].data
     assert value is not None
     lab.vault.put(PATH, value)  # a person was faster, and nobody has noted it yet
-    outcome = given(lab).roll_back(None)
+    outcome = roll_back_key(given(lab), None)
     assert (outcome.verdict, outcome.reason) == (Verdict.ATTENTION, Reason.VALUE_MOVED)
 
 
@@ -451,7 +465,7 @@ def test_an_old_key_that_does_not_work_is_no_way_back() -> None:
     assert first is not None
     rotate(lab)
     lab.account.refuses.add(first)
-    outcome = given(lab).roll_back(None)
+    outcome = roll_back_key(given(lab), None)
     assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.OLD_KEY_REFUSED)
     assert lab.served_hash() != first
 
@@ -460,7 +474,7 @@ def test_there_is_no_way_back_for_a_secret_that_a_person_deleted() -> None:
     lab = living(rotated=True)
     lab.promises.began, lab.promises.other = set(), None  # a person deletes both
     lab.vault.delete(PATH)
-    outcome = given(lab).roll_back(None)
+    outcome = roll_back_key(given(lab), None)
     assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.NO_LIVE_VERSION)
     assert lab.served_hash() is None
 
@@ -470,7 +484,7 @@ def test_a_failure_from_before_a_way_back_does_not_end_it() -> None:
     refuse(lab, "create")
     assert rotate(lab).reason is Reason.MINT_REFUSED
     lab.faults.choose = lambda *_: None
-    assert given(lab).roll_back(None).verdict is Verdict.ROLLED_BACK
+    assert roll_back_key(given(lab), None).verdict is Verdict.ROLLED_BACK
 
 
 # adopt
@@ -478,19 +492,19 @@ def test_a_failure_from_before_a_way_back_does_not_end_it() -> None:
 
 def test_a_key_of_ours_is_under_management_already() -> None:
     lab = living()
-    outcome = given(lab).adopt()
+    outcome = adopt_key(given(lab))
     assert (outcome.verdict, outcome.new) == (Verdict.UNCHANGED, lab.served_hash())
     assert outcome.old == outcome.new
 
 
 def test_a_key_that_a_person_made_is_taken_under_management() -> None:
     lab = by_hand()
-    outcome = given(lab).adopt()
+    outcome = adopt_key(given(lab))
     assert (outcome.verdict, outcome.new) == (Verdict.ADOPTED, lab.served_hash())
 
 
 def test_where_nothing_is_served_there_is_nothing_to_adopt() -> None:
-    outcome = given(Lab()).adopt()
+    outcome = adopt_key(given(Lab()))
     assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.NOTHING_TO_ADOPT)
 
 
@@ -502,13 +516,13 @@ def test_an_earlier_failure_of_the_target_is_none_of_its_adoption() -> None:
     book = lab.ledger()
     assert book is not None
     assert book.failure is not None
-    assert given(lab).adopt().verdict is Verdict.UNCHANGED
+    assert adopt_key(given(lab)).verdict is Verdict.UNCHANGED
 
 
 def test_an_adoption_waits_for_what_another_process_has_begun() -> None:
     lab = interrupted()
     began = lab.clock.now()
-    assert given(lab).adopt().verdict is Verdict.UNCHANGED
+    assert adopt_key(given(lab)).verdict is Verdict.UNCHANGED
     assert lab.clock.now() - began > timedelta(minutes=4)
 
 
@@ -532,7 +546,7 @@ def test_an_adoption_that_cannot_succeed_ends_at_once(
         return kind if each == service and len(asked) > 1 else None  # who asked is written down
 
     lab.faults.choose = choose
-    outcome = given(lab).adopt()
+    outcome = adopt_key(given(lab))
     assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, reason)
 
 
@@ -542,9 +556,9 @@ def test_a_command_waits_until_vault_can_be_asked_again(what: str) -> None:
     waiting = given(lab)
     vault_away(lab, timedelta(seconds=20))
     outcome = {
-        "rotate": lambda: waiting.rotate(Demand()),
-        "roll back": lambda: waiting.roll_back(None),
-        "adopt": waiting.adopt,
+        "rotate": lambda: rotate_key(waiting, Demand()),
+        "roll back": lambda: roll_back_key(waiting, None),
+        "adopt": lambda: adopt_key(waiting),
     }[what]()
     assert outcome.verdict in (Verdict.ROTATED, Verdict.ROLLED_BACK, Verdict.UNCHANGED)
     assert outcome.new == lab.served_hash()
@@ -556,7 +570,7 @@ def test_a_command_waits_until_vault_can_be_asked_again(what: str) -> None:
 def test_a_hold_returns_once_no_change_is_in_progress() -> None:
     lab = interrupted()
     began = lab.clock.now()
-    assert given(lab).hold("audit week").verdict is Verdict.DONE
+    assert place_hold(given(lab), "audit week").verdict is Verdict.DONE
     assert lab.clock.now() - began >= CLAIM_TIMEOUT - timedelta(seconds=10)
     book = lab.ledger()
     assert book is not None
@@ -567,7 +581,7 @@ def test_a_hold_returns_once_no_change_is_in_progress() -> None:
 def test_a_hold_can_end_by_itself() -> None:
     lab = living()
     first, ends = lab.served_hash(), lab.clock.now() + timedelta(hours=20)
-    given(lab).hold("audit week", ends)
+    place_hold(given(lab), "audit week", ends)
     lab.live(timedelta(hours=19))
     assert lab.served_hash() == first
     lab.live(timedelta(hours=2))
@@ -576,7 +590,7 @@ def test_a_hold_can_end_by_itself() -> None:
 
 def test_a_hold_says_that_it_stands_though_a_change_is_not_finished_in_time() -> None:
     lab = interrupted()
-    outcome = given(lab, 20.0).hold("audit week")
+    outcome = place_hold(given(lab, 20.0), "audit week")
     assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.CLAIMED)
     assert outcome.detail.startswith("It is on hold, but process-1 is still finishing a rotate")
 
@@ -584,11 +598,11 @@ def test_a_hold_says_that_it_stands_though_a_change_is_not_finished_in_time() ->
 def test_a_release_ends_the_hold_and_makes_one_pass() -> None:
     lab = living()
     first = lab.served_hash()
-    given(lab).hold("audit week")
+    place_hold(given(lab), "audit week")
     lab.clock.advance(timedelta(hours=13))
     lab.run()
     assert lab.served_hash() == first
-    assert given(lab).release().verdict is Verdict.DONE
+    assert release_hold(given(lab)).verdict is Verdict.DONE
     assert lab.served_hash() != first
 
 
@@ -599,10 +613,10 @@ def test_a_retired_key_is_disabled_once_the_command_returns_and_a_second_one_cha
     old = lab.served_hash() or ""
     rotate(lab)
     lab.excused.add(old)  # it goes without its grace
-    outcome = given(lab).retire(old[:8])
+    outcome = retire_keys(given(lab), old[:8])
     assert (outcome.verdict, outcome.keys) == (Verdict.DONE, (old,))
     assert not lab.account.accepts(old)
-    assert given(lab).retire(None).verdict is Verdict.UNCHANGED
+    assert retire_keys(given(lab), None).verdict is Verdict.UNCHANGED
 
 
 def test_a_key_that_a_person_enabled_again_is_retired_though_nobody_noticed_it_yet() -> None:
@@ -610,9 +624,9 @@ def test_a_key_that_a_person_enabled_again_is_retired_though_nobody_noticed_it_y
     old = lab.served_hash() or ""
     lab.excused.add(old)
     rotate(lab)
-    given(lab).retire(None)
+    retire_keys(given(lab), None)
     lab.account.change(old, disabled=False)
-    outcome = given(lab).retire(None)
+    outcome = retire_keys(given(lab), None)
     assert (outcome.verdict, outcome.keys) == (Verdict.DONE, (old,))
     assert not lab.account.accepts(old)
 
@@ -627,7 +641,7 @@ def test_a_key_that_cannot_be_retired_is_said_to_work_still(kind: Kind, reason: 
     old = lab.served_hash() or ""
     rotate(lab)
     lab.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
-    outcome = given(lab, 60.0).retire(None)
+    outcome = retire_keys(given(lab, 60.0), None)
     assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, reason)
     assert outcome.detail.startswith(f"{old[:12]} still works: ")
     assert lab.account.accepts(old)

@@ -16,19 +16,22 @@ import pytest
 
 from rotator.adapters.audit import EmergencyAuditTrail
 from rotator.core.keys.model import IssuedKey
+from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.model.request import Demand
 from rotator.core.target import Blackout, Target
 from rotator.engine.fleet import Fleet
 from rotator.engine.observation.key_owners import find_owner
-from rotator.engine.operations import Command, Outcome, Verdict
-from rotator.engine.operations.rotate import hurried
+from rotator.engine.operations.emergency import hurried, stop_leak
+from rotator.engine.operations.hold import place_hold
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import Transient
 from rotator.ports import SecretMetadata
 from rotator.wait_budget import EMERGENCY, Patience
 from tests.integration.adapters.audit.samples import notice
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
-from tests.unit.engine.harness import PATH, POLICY, Lab, command, target
+from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 
 OTHER, THIRD = "secret/other", "secret/third"
 TAKES = {"openrouter": 0.4, "vault": 0.1, "audit": 0.01}
@@ -55,7 +58,7 @@ def openrouter_asked_for_a_pause(lab: Lab) -> None:
 
 @state
 def the_target_is_on_hold(lab: Lab) -> None:
-    command(lab.context, lab.targets[0]).hold("audit week")
+    place_hold(operation(lab.context, lab.targets[0]), "audit week")
 
 
 @state
@@ -133,9 +136,9 @@ def another_target_does_not_answer(lab: Lab) -> None:
     silent(lab, OTHER)
 
 
-WAYS: dict[str, Callable[[Command, str], Outcome]] = {
-    "any key leaked": lambda command, _: command.rotate(Demand(compromised=True)),
-    "this key leaked": lambda command, key: command.stop_leak(key),
+WAYS: dict[str, Callable[[Operation, str], Outcome]] = {
+    "any key leaked": lambda command, _: rotate_key(command, Demand(compromised=True)),
+    "this key leaked": stop_leak,
 }
 
 
@@ -165,7 +168,7 @@ def test_a_leaked_key_is_refused_within_ten_seconds(name: str, way: str) -> None
 
     lab.faults.after_each = check
     began = lab.clock.now()
-    outcome = WAYS[way](command(lab.context, lab.targets[0]), leaked)
+    outcome = WAYS[way](operation(lab.context, lab.targets[0]), leaked)
     assert outcome.verdict is Verdict.ROTATED, outcome
     assert refused_at[0] - began <= timedelta(seconds=10)
     assert lab.account.accepts(lab.served_hash() or "")
@@ -193,7 +196,7 @@ def test_while_it_works_the_others_are_waited_for_only_once(way: str) -> None:
         wait(work, targets, seconds)
 
     lab.process.context = replace(lab.context, in_parallel=in_parallel)
-    outcome = WAYS[way](command(lab.context, lab.targets[0]), leaked)
+    outcome = WAYS[way](operation(lab.context, lab.targets[0]), leaked)
     assert outcome.verdict is Verdict.ROTATED, outcome
     assert not lab.account.accepts(leaked)
     assert waits == [EMERGENCY]
@@ -231,7 +234,7 @@ def test_a_full_disk_and_another_process_are_waited_for_together(tmp_path: Path)
     STATES["a process died after vault.write_ledger"](lab)
     began = lab.clock.monotonic()
     after_a_full_disk(lab, tmp_path)
-    outcome = command(lab.context, lab.targets[0]).stop_leak(leaked)
+    outcome = stop_leak(operation(lab.context, lab.targets[0]), leaked)
     assert outcome.verdict is Verdict.ROTATED, outcome
     assert not lab.account.accepts(leaked)
     assert 2 < lab.clock.monotonic() - began < EMERGENCY + 1
@@ -255,6 +258,6 @@ def test_a_full_disk_and_a_vault_that_hangs_are_waited_for_together(
             raise Transient("vault", name, "no answer in time")
 
     lab.faults.instead = hangs
-    outcome = command(lab.context, lab.targets[0]).stop_leak(leaked)
+    outcome = stop_leak(operation(lab.context, lab.targets[0]), leaked)
     assert outcome.verdict is Verdict.FAILED, outcome  # `rotator leaked` disables the key then
     assert 2 < lab.clock.monotonic() - began < EMERGENCY + 1

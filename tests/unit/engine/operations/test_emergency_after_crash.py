@@ -10,12 +10,13 @@ import pytest
 
 from rotator.core.keys.model import NewKey
 from rotator.core.keys.owner import Owner, Role
+from rotator.core.model.outcome import Verdict
 from rotator.core.model.request import Demand
 from rotator.engine.observation.key_owners import find_owners
-from rotator.engine.operations import Verdict
+from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.issuer import FakeIssuer
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, command, target
+from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
 from tests.unit.engine.operations.test_emergency import OTHER, WAYS
 
@@ -72,7 +73,7 @@ def assert_stopped(lab: Lab, way: str, leaked: str | None = None) -> None:
     # Only the emergency may take over a claim that has not expired.
     lab.promises._fits = lambda _path, _old, new: new["holder"] == lab.context.identity.holder  # type: ignore[method-assign]
     began = lab.clock.now()
-    outcome = WAYS[way](command(lab.context, lab.targets[0], limit=15.0), leaked)
+    outcome = WAYS[way](operation(lab.context, lab.targets[0], timeout=15.0), leaked)
     assert outcome.verdict is Verdict.ROTATED, outcome
     assert lab.clock.now() - began <= timedelta(seconds=10)
     assert not lab.account.accepts(leaked)
@@ -160,7 +161,7 @@ def test_without_a_replacement_the_message_begins_with_the_key_that_was_not_disa
     leaked = lab.served_hash() or ""
     lab.excused.update(lab.account.keys)
     lab.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
-    outcome = command(lab.context, lab.targets[0]).rotate(Demand(compromised=True))
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
     assert outcome.verdict is Verdict.FAILED
     assert lab.account.accepts(leaked)
     assert outcome.detail.startswith("the leaked key was not disabled")

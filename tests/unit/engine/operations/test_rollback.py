@@ -12,13 +12,15 @@ from rotator.core.ledger.model import Ledger, RetiringKey, ServedKey
 from rotator.core.model.request import Demand, Rollback
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
+from rotator.engine.operations.hold import place_hold
+from rotator.engine.operations.retire import retire_keys
 from rotator.engine.reconcile import Report
 from rotator.errors import CheckAndSetConflict, OutcomeUnknown
 from rotator.events import KeyEnable, KeyVerify, Phase, SecretPublish
 from rotator.ports import Written
 from rotator.secret import SecretFields
 from tests.support.fakes.faults import Kind, nth
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, command, target
+from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
 
 
@@ -174,7 +176,7 @@ def test_other_fields_stay_as_they_are_now() -> None:
 def test_a_hold_does_not_stop_a_rollback_and_stays() -> None:
     lab = Lab()
     old, new = rotated(lab)
-    command(lab.context, lab.targets[0]).hold("incident")
+    place_hold(operation(lab.context, lab.targets[0]), "incident")
     back(lab, old)
     assert_rolled_back(lab, old, new)
     assert book_of(lab).hold is not None
@@ -545,7 +547,7 @@ def test_an_enable_that_lands_hours_late_is_reported_and_a_person_ends_it() -> N
     entry = entry_of(lab, old)
     assert entry.enabled_by_hand
     lab.excused.add(old)
-    assert command(lab.context, lab.targets[0]).retire(old).keys == (old,)
+    assert retire_keys(operation(lab.context, lab.targets[0]), old).keys == (old,)
     lab.live(timedelta(hours=3))
     lab.check_at_rest()
 

@@ -15,10 +15,12 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.model.request import Demand, Rollback
+from rotator.engine.operations.hold import place_hold, release_hold
+from rotator.engine.operations.retire import retire_keys
 from rotator.errors import RotatorError
 from tests.support.fakes.faults import Kind
 from tests.support.tiers import FULL
-from tests.unit.engine.harness import PATH, Lab, Process, command
+from tests.unit.engine.harness import PATH, Lab, Process, operation
 from tests.unit.engine.invariants import FIELD, BrokenPromiseError
 
 SEEDS = range(40 if FULL else 10)
@@ -132,11 +134,11 @@ class Chaos:
         context, target = self.lab.another("operator").context, self.lab.targets[0]
         match self.random.choice(["hold", "release", "retire"]):
             case "hold":
-                command(context, target).hold("chaos")
+                place_hold(operation(context, target), "chaos")
             case "release":
-                command(context, target).release()
+                release_hold(operation(context, target))
             case _:
-                self.retired |= set(command(context, target).retire(None).keys)
+                self.retired |= set(retire_keys(operation(context, target), None).keys)
 
     def live(self) -> None:
         """Live with everything that goes wrong, and then without, until all is at rest."""
@@ -149,7 +151,7 @@ class Chaos:
         for each in self.processes:
             each.faults.plan = {}
         self.lab.run(full=True)
-        command(self.lab.context, self.lab.targets[0]).release()
+        release_hold(operation(self.lab.context, self.lab.targets[0]))
         self.lab.live(timedelta(hours=40))
         self.retire_what_was_never_used()
         self.lab.come_to_rest()
@@ -160,7 +162,7 @@ class Chaos:
         for entry in book.retiring if book is not None else ():
             if entry.hash not in self.lab.promises.last_served:
                 self.retired |= set(
-                    command(self.lab.context, self.lab.targets[0]).retire(entry.hash).keys
+                    retire_keys(operation(self.lab.context, self.lab.targets[0]), entry.hash).keys
                 )
 
 

@@ -12,18 +12,22 @@ from greenlet import getcurrent, greenlet
 
 from rotator.core.keys.installation import Installation, Wanted
 from rotator.core.ledger.model import Claim, ClaimKind
+from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.model.request import Demand
 from rotator.core.reasons import Reason
 from rotator.engine.fleet import Fleet
 from rotator.engine.observation.installation import open_installation
-from rotator.engine.operations import Outcome, Verdict
+from rotator.engine.operations.hold import place_hold
+from rotator.engine.operations.retire import retire_keys
+from rotator.engine.operations.rollback import roll_back_key
+from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
 from rotator.errors import ServiceError, Transient
 from rotator.ports import SecretMetadata
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeSecrets
 from tests.unit.engine.faults import new_keys_refused
-from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, Process, command, target
+from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, Process, operation, target
 from tests.unit.engine.invariants import FIELD
 
 OTHER = "secret/other"
@@ -70,7 +74,7 @@ def test_a_hold_that_cron_repeats_does_not_keep_a_dead_claim_young() -> None:
     dies_in_a_rotation(lab)
     died = lab.clock.now()
     while claim_in(lab) is not None and lab.clock.now() < died + 2 * CLAIM_TIMEOUT:
-        command(lab.context, lab.targets[0], limit=1.0).hold("repeated by cron")
+        place_hold(operation(lab.context, lab.targets[0], timeout=1.0), "repeated by cron")
         lab.clock.advance(timedelta(seconds=55))
         lab.run()
     assert lab.clock.now() - died < CLAIM_TIMEOUT + timedelta(minutes=2)
@@ -86,7 +90,7 @@ def test_what_a_holder_writes_itself_makes_its_claim_young_again() -> None:
         wrote()
         if lab.faults.calls[-1] == "openrouter.whoami" and not seen:
             lab.clock.advance(timedelta(seconds=30))
-            command(lab.another().context, lab.targets[0], limit=1.0).hold("meanwhile")
+            place_hold(operation(lab.another().context, lab.targets[0], timeout=1.0), "meanwhile")
             seen.append(claim_in(lab))
             lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
         elif lab.faults.calls[-1] == "vault.write_ledger" and len(seen) == 1:
@@ -135,7 +139,7 @@ def test_a_compromised_key_is_refused_within_seconds_though_a_dead_process_holds
     lab.excused.add(lab.served_hash() or "")
     lab.promises._fits = lambda *_: True  # type: ignore[method-assign]
     began = lab.clock.now()
-    outcome = command(lab.context, lab.targets[0]).rotate(COMPROMISED)
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
     assert outcome.verdict is Verdict.ROTATED
     assert old in outcome.keys
     assert not lab.account.accepts(old)
@@ -164,10 +168,10 @@ def test_leaked_keys_are_refused_within_two_minutes_though_the_command_was_kille
     lab.run(demand=Demand())
     old, rival = leaked(lab), lab.another()
     if held:
-        command(lab.context, lab.targets[0]).hold("audit week")
+        place_hold(operation(lab.context, lab.targets[0]), "audit week")
     rival.faults.choose = nth(call, number, Kind.DIE_AFTER)
     with pytest.raises(ProcessDeath):
-        command(rival.context, lab.targets[0]).rotate(COMPROMISED)
+        rotate_key(operation(rival.context, lab.targets[0]), COMPROMISED)
     lab.live(timedelta(minutes=2))
     assert lab.served_hash() not in (old, older)
     assert lab.account.accepts(lab.served_hash() or "")
@@ -185,7 +189,9 @@ def test_an_emergency_makes_no_more_keys_than_it_needs_if_new_ones_do_not_work_a
         lab, f"{service}.{name}", acts, effect
     )
     began = lab.clock.now()
-    assert command(lab.context, lab.targets[0]).rotate(COMPROMISED).verdict is Verdict.ROTATED
+    assert (
+        rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED).verdict is Verdict.ROTATED
+    )
     assert lab.account.minted == made + 2, "the first one was given up too early"
     assert lab.clock.now() - began < timedelta(minutes=3)
     assert not lab.account.accepts(old)
@@ -217,8 +223,8 @@ def test_three_people_who_report_one_leak_get_one_new_key(works_after: int) -> N
         each.faults.instead = lambda service, name, acts, effect: slow(
             lab, f"{service}.{name}", acts, effect
         )
-    commands = [command(each.context, lab.targets[0]) for each in people]
-    outcomes = together(lab, *(partial(each.rotate, COMPROMISED) for each in commands))
+    commands = [operation(each.context, lab.targets[0]) for each in people]
+    outcomes = together(lab, *(partial(rotate_key, each, COMPROMISED) for each in commands))
     assert {each.verdict for each in outcomes} == {Verdict.ROTATED}
     assert {each.new for each in outcomes} == {lab.served_hash()}
     assert not lab.account.accepts(old)
@@ -227,9 +233,9 @@ def test_three_people_who_report_one_leak_get_one_new_key(works_after: int) -> N
 def test_a_leak_that_is_reported_after_the_new_key_was_served_is_another_one() -> None:
     lab = serving()
     leaked(lab)
-    first = command(lab.context, lab.targets[0]).rotate(COMPROMISED).new
+    first = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED).new
     lab.excused.add(first or "")
-    assert command(lab.another().context, lab.targets[0]).rotate(COMPROMISED).old == first
+    assert rotate_key(operation(lab.another().context, lab.targets[0]), COMPROMISED).old == first
     assert lab.served_hash() != first
 
 
@@ -242,13 +248,13 @@ def test_a_rollback_that_hangs_is_waited_for_since_it_could_revive_the_leaked_ke
     ledger = lab.ledger()
     assert ledger is not None
     with pytest.raises(ProcessDeath):
-        command(rival.context, lab.targets[0]).roll_back(ledger.retiring[0].hash)
+        roll_back_key(operation(rival.context, lab.targets[0]), ledger.retiring[0].hash)
     claim = claim_in(lab)
     assert claim is not None
     assert claim.kind is ClaimKind.ROLLBACK
     lab.excused.update(lab.account.keys)
     began = lab.clock.now()
-    outcome = command(lab.context, lab.targets[0]).rotate(COMPROMISED)
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
     assert outcome.verdict is Verdict.ROTATED
     assert lab.clock.now() - began > timedelta(minutes=4)
 
@@ -271,7 +277,7 @@ def test_an_emergency_publishes_first_and_names_the_targets_that_it_could_not_lo
     lab.process.boot()  # it knows nothing of the others
     lab.process.context = replace(lab.context, secrets=Silent(lab.vault, lab.faults))
     old, calls = leaked(lab), len(lab.faults.calls)
-    outcome = command(lab.context, lab.targets[0]).rotate(COMPROMISED)
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
     assert outcome.verdict is Verdict.ROTATED
     assert not lab.account.accepts(old)
     assert "could not check other" in outcome.detail
@@ -293,7 +299,7 @@ def test_a_leaked_key_is_replaced_in_other_targets_though_one_of_them_cannot_be_
     lab.run(full=True)
     lab.process.boot()
     lab.process.context = replace(lab.context, secrets=Silent(lab.vault, lab.faults))
-    outcome = command(lab.context, lab.targets[0], limit=120.0).rotate(COMPROMISED)
+    outcome = rotate_key(operation(lab.context, lab.targets[0], timeout=120.0), COMPROMISED)
     assert outcome.verdict is Verdict.FAILED
     assert f"{old[:12]} still works, because other uses it: not done" in outcome.detail
     assert outcome.new == lab.served_hash() != old
@@ -344,7 +350,7 @@ def test_a_key_that_was_put_back_too_late_is_enabled_at_once_though_the_first_tr
     raced(lab, "openrouter.disable", lambda: lab.vault.put(PATH, value))
     lab.faults.choose = nth("openrouter.enable", 1, Kind.ERROR)
     began = lab.clock.now()
-    command(lab.context, lab.targets[0]).retire(None)
+    retire_keys(operation(lab.context, lab.targets[0]), None)
     assert lab.faults.hit
     assert lab.served_hash() == old
     assert lab.account.accepts(old)
@@ -366,7 +372,7 @@ def test_a_leaked_key_is_refused_though_an_ordinary_rotation_was_faster() -> Non
     old = leaked(lab)
     rival = lab.another()
     raced(lab, "vault.write_ledger", lambda: lab.excused.add(served_after_a_rotation(rival)))
-    outcome = command(lab.context, lab.targets[0]).rotate(COMPROMISED)
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
     assert outcome.verdict is Verdict.ROTATED
     assert not lab.account.accepts(old)
 
@@ -386,7 +392,7 @@ def test_a_leaked_key_is_refused_though_the_late_publish_of_another_process_came
     lab.promises._fits = lambda *_: True  # type: ignore[method-assign]
     landed = lab.clock.now() + timedelta(hours=1)
     raced(lab, "vault.write", lambda: lab.late.land(landed))  # after the take-over
-    outcome = command(lab.context, lab.targets[0]).rotate(COMPROMISED)
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
     assert outcome.verdict is Verdict.ROTATED
     assert not lab.account.accepts(old)
 
@@ -417,15 +423,17 @@ def test_a_key_is_kept_if_a_target_that_serves_it_was_left_out_of_the_configurat
     lab.excused.add(lab.served_hash(OTHER) or "")
     lab.vault.put(OTHER, {"OTHER": "stays", FIELD: value})
     seeing = lab.another().context
-    assert command(seeing, lab.targets[0], limit=5.0).retire(None).verdict is Verdict.FAILED
+    assert (
+        retire_keys(operation(seeing, lab.targets[0], timeout=5.0), None).verdict is Verdict.FAILED
+    )
     fleet = Fleet.for_targets(
         lab.targets[:1], complete=False
     )  # there is a mistake in the other one
     blind = replace(lab.another().context, fleet=fleet)
-    assert command(blind, lab.targets[0]).rotate(Demand()).verdict is Verdict.ROTATED
+    assert rotate_key(operation(blind, lab.targets[0]), Demand()).verdict is Verdict.ROTATED
     assert lab.account.accepts(shared)
     lab.excused.update(lab.account.keys)
-    outcome = command(blind, lab.targets[0]).rotate(COMPROMISED)
+    outcome = rotate_key(operation(blind, lab.targets[0]), COMPROMISED)
     assert outcome.verdict is Verdict.ROTATED
     assert not lab.account.accepts(shared)
     assert "left out may still use an old key" in outcome.detail
@@ -435,4 +443,4 @@ def test_a_command_beside_a_silent_vault_says_so_in_the_end() -> None:
     lab = serving()
     lab.faults.choose = lambda service, *_: Kind.ERROR if service == "vault" else None
     with pytest.raises(ServiceError):
-        command(lab.context, lab.targets[0], limit=5.0).hold("audit week")
+        place_hold(operation(lab.context, lab.targets[0], timeout=5.0), "audit week")

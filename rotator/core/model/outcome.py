@@ -1,0 +1,70 @@
+"""The result of an operator's command for one target."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+
+from rotator.core.reasons import Reason
+
+
+class Verdict(StrEnum):
+    """How a command ended for one target: the ``result`` of its ``--json``."""
+
+    DONE = "done"
+    """the keys in `disabled` are disabled; the customer is as you asked"""
+    ROTATED = "rotated"
+    """Vault serves `new`. `old` is null for a first key"""
+    ROLLED_BACK = "rolled_back"
+    """Vault serves `new`, the older key, again, and `old` retires"""
+    ADOPTED = "adopted"
+    """rotator manages this key now"""
+    UNCHANGED = "unchanged"
+    """it was like that before"""
+    HELD = "held"
+    """after `rotate --all`: the target is on hold, and was skipped"""
+    ATTENTION = "attention"
+    """something needs attention first. After `member suspend`: the keys are off, but the customers'
+    list could not be changed
+    """
+    FAILED = "failed"
+    """it was refused, or not done in time"""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The result of an operation on one target.
+
+    Attributes:
+        name: the target's name.
+        verdict: the result code.
+        old: hash of the key that was served before, or None.
+        new: hash of the key that Vault serves now, if the operation was to serve a key and did so.
+        version: the version of the secret that contains the new key.
+        reason: a stable code for why the operation did not complete, or why a customer's keys are
+            disabled.
+        detail: one line that explains the reason, or a remark for the operator.
+        keys: hashes of the old keys that the operation was to disable, and that are disabled now.
+        elsewhere: the outcomes of replacing a leaked key in other targets that also served it.
+        until: after a replacement, the earliest time at which the previous key is disabled. For a
+            disabled key, the time at which it is deleted.
+        propagation_seconds: for how long OpenRouter may still accept the keys in `keys`.
+    """
+
+    name: str
+    verdict: Verdict
+    old: str | None = None
+    new: str | None = None
+    version: int | None = None
+    reason: Reason | None = None
+    detail: str = ""
+    keys: tuple[str, ...] = ()
+    elsewhere: tuple[Outcome, ...] = ()
+    until: datetime | None = None
+    propagation_seconds: int = 0
+
+    @property
+    def is_success(self) -> bool:
+        """Whether nothing is left to do for the target. Skipping a held target is a success."""
+        return self.verdict not in (Verdict.ATTENTION, Verdict.FAILED)

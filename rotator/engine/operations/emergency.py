@@ -1,0 +1,326 @@
+"""Emergency rotation: replaces leaked keys wherever they are served, and disables them.
+
+The steps, in order:
+
+1. Take a claim that records which keys leaked, so that a daemon finishes the work if this process
+   dies. Holds and schedules are ignored, and another process's claim is respected only until the
+   wait budget is spent.
+2. Create, verify and publish a new key.
+3. Publish a new key in every other target that serves a leaked key.
+4. Disable the leaked keys.
+5. Confirm that the secret contains the new key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from math import inf
+
+from rotator.core.formatting import few
+from rotator.core.keys.leak_response import UNHEARD, replace_outside, stop_anyway
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import Ledger, Removal, RetiringKey
+from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.model.request import Before, Demand
+from rotator.core.planner.emergency import keys_not_disabled, replaced_key, serves_own_replacement
+from rotator.core.reasons import Reason
+from rotator.core.target import Target
+from rotator.engine.context import Context
+from rotator.engine.observation.observe import look_at
+from rotator.engine.observation.peer_ledgers import hear_other_ledgers, look_at_others
+from rotator.engine.operations.ledger_edits import edit_ledger, edit_peer_ledgers
+from rotator.engine.operations.loop import WaitReporter, run_until
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.outcome import baseline_key, confirm_published
+from rotator.engine.operations.rotation_checks import (
+    SKIP_REASONS,
+    check_blocked,
+    check_rotated,
+    check_stale_ledger,
+    ledger_if_rotated,
+    may_serve_leaked_key,
+)
+from rotator.engine.reconcile import Report, reconcile
+from rotator.errors import RotatorError, ServiceError
+from rotator.wait_budget import EMERGENCY, Patience
+
+_REASONS_WITHOUT_ADVICE = frozenset(
+    {Reason.SUSPENDED, Reason.ENDED, Reason.OVER_LIMIT, Reason.LEDGER_NEWER}
+)
+"""A deactivated target's keys are disabled without a replacement. For a newer ledger, `rotate` asks."""
+
+_STILL_ENABLED_WARNING = (
+    "the leaked key is not disabled yet and may still work. To stop it without waiting for a "
+    "replacement, run `rotator leaked`"
+)
+
+_INCOMPLETE_CONFIG_WARNING = (
+    "targets that were left out may still use an old key, which is refused now: "
+    "correct the configuration, then run `rotator status`"
+)
+
+
+def rotate_compromised(operation: Operation, demand: Demand) -> Outcome:
+    """Replace the served key and disable all old keys. The caller has audited the request."""
+    outcome = _EmergencyRotation(operation, fail_fast=False).run(demand)
+    return _add_leak_advice(operation, outcome)
+
+
+def stop_leak(operation: Operation, key: str) -> Outcome:
+    """Disable one leaked key, served or old, after replacing it wherever it is served.
+
+    Other old keys keep their grace period. A ledger that a newer release wrote is changed too.
+    After a failure, the operation gives up as soon as the wait budget is spent, so that the caller
+    can disable the key without a replacement.
+    """
+    operation = replace(operation, context=replace(operation.context, reads_newer=True))
+    operation.audit("leaked", "", key)
+    return _EmergencyRotation(operation, fail_fast=True).run(_single_key_demand(key))
+
+
+def hurried(context: Context) -> Context:
+    """Return a context in which reading other targets is charged to an emergency's wait budget.
+
+    Each step reads the targets that it does not know yet. Without a shared budget, thousands of
+    targets would delay every step.
+    """
+    budget = context.patience
+    if budget.left == inf:
+        budget = Patience(context.clock.monotonic, EMERGENCY)
+    has_run = False
+
+    def in_parallel(
+        work: Callable[[Target], None], targets: Iterable[Target], seconds: float | None
+    ) -> None:
+        nonlocal has_run
+        targets = tuple(targets)
+        # Run at least once: waiting for a full audit disk may have spent the whole budget.
+        if targets and (budget.left > 0 or not has_run):
+            has_run = True
+            with budget.waiting():
+                context.in_parallel(work, targets, budget.for_one(seconds or inf))
+
+    return replace(context, in_parallel=in_parallel, patience=budget)
+
+
+class _EmergencyRotation:
+    """One emergency rotation, and the progress that it has made across reconciles."""
+
+    def __init__(self, operation: Operation, *, fail_fast: bool) -> None:
+        """Start the wait budget.
+
+        Args:
+            fail_fast: give up after a retryable failure, once the wait budget is spent.
+        """
+        self._operation = replace(operation, context=hurried(operation.context))
+        # For reads that do not delay a disable, and so may take longer than the budget allows.
+        self._follow_up_context = operation.context
+        self._fail_fast = fail_fast
+        self._reporter = WaitReporter(
+            operation, failure_warning=None if fail_fast else _STILL_ENABLED_WARNING
+        )
+        self._related_outcomes: list[Outcome] = []
+        self._rotated_ledger: Ledger | None = None
+
+    def run(self, demand: Demand) -> Outcome:
+        """Reconcile until the leaked keys are disabled, or that is blocked or times out."""
+        outcome = run_until(self._operation, demand, self._check_stopped, reporter=self._reporter)
+        outcome = replace(outcome, elsewhere=tuple(self._related_outcomes))
+        if outcome.new is not None or self._rotated_ledger is None:
+            return outcome
+        return _partial_outcome(outcome, self._rotated_ledger, demand)
+
+    def _check_stopped(self, report: Report) -> Outcome | None:
+        """Continue after a reconcile, and return the outcome, or None to reconcile again."""
+        operation, context = self._operation, self._operation.context
+        if (ledger := ledger_if_rotated(report)) is None:
+            if report.ledger is not None and report.ledger.may_not_work():
+                return self._check_deactivated(report, report.ledger)
+            return check_blocked(operation, report, fail_fast=self._fail_fast)
+        demand = report.demand
+        assert demand is not None  # otherwise the ledger would not count as rotated
+        is_stale, leaked = may_serve_leaked_key(report), _keys_to_disable(ledger, demand)
+        self._rotated_ledger = None if is_stale else ledger
+        if unflagged := [key.hash for key in leaked if not (key.compromised or key.never_served)]:
+            # These keys were already retiring, or another process was faster with an ordinary rotation.
+            for key_hash in unflagged:
+                edit_ledger(context, operation.target, edits.OldKeyLeaked(key_hash))
+            return self._check_stopped(reconcile(context, operation.target, demand=demand))
+        if is_stale:
+            return check_stale_ledger(operation, report, fail_fast=self._fail_fast)
+        return self._check_disabled(report, ledger, demand, leaked)
+
+    def _check_disabled(
+        self, report: Report, ledger: Ledger, demand: Demand, leaked: Collection[RetiringKey]
+    ) -> Outcome | None:
+        """Perform steps 3 to 5, once the target serves a new key."""
+        operation, context = self._operation, self._operation.context
+        hashes, baseline = tuple(key.hash for key in leaked), baseline_key(demand)
+        old = baseline if demand.elsewhere else replaced_key(ledger, baseline)
+        all_disabled = all(key.disabled_at is not None for key in leaked)
+        read_context = self._follow_up_context if all_disabled else context
+        unread = look_at_others(read_context, operation.name, EMERGENCY)
+        if shared := context.fleet.index.find_shared_keys(operation.name, hashes):
+            blocked = self._replace_in_other_targets(*next(iter(shared.items())))
+            served = ledger.served
+            if blocked is None or served is None:
+                return blocked  # None: the next reconcile disables the key
+            return replace(blocked, old=old, new=served.hash, version=served.secret_version)
+        if not all_disabled:
+            return check_blocked(operation, report, fail_fast=self._fail_fast)
+        self._flag_in_peer_ledgers(hashes)
+        outcome = confirm_published(operation, report, ledger, old, Verdict.ROTATED)
+        entry = ledger.entry(baseline or "")
+        if entry is not None and entry.removal is Removal.NEVER:
+            return _left_behind_outcome(outcome, entry)
+        warnings = "; ".join((*self._external_use_warnings(leaked), *_unread_warnings(unread)))
+        return replace(outcome, keys=hashes, detail=outcome.detail or warnings)
+
+    def _check_deactivated(self, report: Report, ledger: Ledger) -> Outcome | None:
+        """Handle a target that gets no new key. Other targets must still stop serving its keys."""
+        operation = self._operation
+        hashes = tuple(key.hash for key in ledger.known_keys() if key.compromised)
+        look_at_others(self._follow_up_context, operation.name, EMERGENCY)
+        if shared := operation.context.fleet.index.find_shared_keys(operation.name, hashes):
+            return self._replace_in_other_targets(*next(iter(shared.items())))
+        if (outcome := check_blocked(operation, report, fail_fast=self._fail_fast)) is not None:
+            self._flag_in_peer_ledgers(hashes)
+        return outcome
+
+    def _replace_in_other_targets(self, key: str, names: frozenset[str]) -> Outcome | None:
+        """Replace a leaked key in the other targets that serve it.
+
+        Each target gets an equal share of the remaining time, so that one failing target does not
+        keep the others from being rotated.
+
+        Returns:
+            None on success, or an outcome that names the first target that still serves the key.
+        """
+        operation, context = self._operation, self._operation.context
+        first_failure: Outcome | None = None
+        targets = context.fleet.index.find_targets(names)
+        for index, target in enumerate(targets):
+            remaining = max(0.0, operation.deadline - context.clock.monotonic())
+            other = Operation.start(
+                context,
+                target,
+                operator=operation.operator,
+                timeout=remaining / (len(targets) - index),
+                on_progress=operation.on_progress,
+            )
+            outcome: Outcome = run_until(
+                other,
+                _single_key_demand(key),
+                partial(check_rotated, other),
+                reporter=WaitReporter(other, failure_warning=_STILL_ENABLED_WARNING),
+            )
+            self._related_outcomes.append(outcome)
+            self._reporter.skip_next()  # the last report still says that this target has the key
+            is_deactivated = outcome.reason in (Reason.SUSPENDED, Reason.ENDED)
+            if outcome.verdict is not Verdict.ROTATED and not is_deactivated:
+                first_failure = first_failure or outcome
+        if first_failure is None:
+            return None
+        cause = f"{first_failure.name} uses it: {first_failure.detail}"
+        return Outcome(
+            operation.name,
+            first_failure.verdict,
+            reason=first_failure.reason,
+            detail=f"{key[:12]} still works, because {cause}",
+        )
+
+    def _flag_in_peer_ledgers(self, hashes: Iterable[str]) -> None:
+        """Mark keys as compromised in every other ledger that knows them, as far as possible."""
+        operation = self._operation
+        hear_other_ledgers(self._follow_up_context, EMERGENCY)
+        for key in hashes:
+            # A failure is tolerable, because a process that reads this target's ledger sees the flag.
+            with suppress(RotatorError, ServiceError):
+                edit_peer_ledgers(operation.context, operation.name, key, edits.OldKeyLeaked(key))
+
+    def _external_use_warnings(self, disabled: Collection[RetiringKey]) -> Iterator[str]:
+        """Yield warnings about applications outside the configuration that may use disabled keys."""
+        target, index = self._operation.target, self._operation.context.fleet.index
+        has_unread_peers = hear_other_ledgers(self._follow_up_context, EMERGENCY) is not None
+        external_fields = {
+            secret: index.unmanaged_references(key.hash).get(secret, "NAME")
+            for key in disabled
+            for secret, name in index.other_references(target, key).items()
+            if name is None
+        }
+        if external_fields:
+            yield replace_outside(external_fields)
+        elif has_unread_peers and not all(key.minted_by_us for key in disabled):
+            yield UNHEARD
+        if not index.is_complete:
+            yield _INCOMPLETE_CONFIG_WARNING
+
+
+def _single_key_demand(key: str) -> Demand:
+    """Return the request to stop serving one leaked key."""
+    return Demand(compromised=True, elsewhere=True, before=Before(served=key))
+
+
+def _keys_to_disable(ledger: Ledger, demand: Demand) -> list[RetiringKey]:
+    """Return the leaked key if the request names one, and otherwise all old keys.
+
+    Keys that were left behind are excluded, because they are still served at another path.
+    """
+    removable = [key for key in ledger.retiring if key.removal is not Removal.NEVER]
+    return [key for key in removable if not demand.elsewhere or key.hash == baseline_key(demand)]
+
+
+def _partial_outcome(outcome: Outcome, ledger: Ledger, demand: Demand) -> Outcome:
+    """Return the outcome if a new key is served, but leaked keys could not be disabled."""
+    served = ledger.served
+    assert served is not None  # the ledger records a finished rotation
+    enabled = [key.hash[:12] for key in _keys_to_disable(ledger, demand) if key.disabled_at is None]
+    arguments = f"{outcome.name} {enabled[0]}" if demand.elsewhere and enabled else outcome.name
+    warning = f"{', '.join(enabled)} still works (`rotator retire {arguments}` tries again)"
+    detail = f"{warning}: {outcome.detail}"
+    return replace(outcome, new=served.hash, version=served.secret_version, detail=detail)
+
+
+def _left_behind_outcome(outcome: Outcome, leaked: RetiringKey) -> Outcome:
+    """Return the outcome if the leaked key stays enabled because a former path still serves it."""
+    key = leaked.hash[:12]
+    detail = (
+        f"{key} still works, because {leaked.secret} has it, which is no longer configured: "
+        f"remove it there, then run `rotator retire {outcome.name} {key}`"
+    )
+    return replace(outcome, verdict=Verdict.FAILED, reason=Reason.LEFT_BEHIND, detail=detail)
+
+
+def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
+    """If a leaked key is still enabled, add to the outcome how to stop it without a replacement."""
+    if outcome.reason in _REASONS_WITHOUT_ADVICE or outcome.verdict is Verdict.ROTATED:
+        return outcome
+    cause = outcome.detail.rstrip(".")
+    if outcome.new is not None:
+        not_rotated = (other for other in outcome.elsewhere if other.new is None)
+        shared = [
+            other.old for other in not_rotated if other.old and other.reason not in SKIP_REASONS
+        ]
+        advice = stop_anyway(tuple(dict.fromkeys(shared)))
+        return replace(outcome, detail=f"{cause}. {advice}") if shared else outcome
+    keys: tuple[str, ...] = ()
+    explanation = "because it has no replacement"
+    with suppress(ServiceError):  # without hashes, the advice asks the operator for the key itself
+        snapshot = look_at(operation.context, operation.target).snapshot
+        keys = keys_not_disabled(snapshot)
+        if serves_own_replacement(snapshot):
+            explanation = "although Vault serves a replacement"
+        if not keys:
+            return outcome
+    warning = f"the leaked key was not disabled and may still work, {explanation}"
+    return replace(outcome, detail=f"{warning}: {cause}. {stop_anyway(keys)}")
+
+
+def _unread_warnings(names: tuple[str, ...]) -> Iterator[str]:
+    """Yield a warning about the targets that could not be read in time, if there are any."""
+    if names:
+        hint = "`rotator check` says who is refused now"
+        yield f"could not check {few(names)}, which may still use an old key: {hint}"

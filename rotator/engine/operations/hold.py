@@ -1,0 +1,72 @@
+"""Placing and releasing holds (`rotator hold`, `rotator release`)."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import Hold
+from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.reasons import Reason
+from rotator.core.target import Access
+from rotator.engine.observation.observe import observe
+from rotator.engine.operations.customers import apply_customer_settings
+from rotator.engine.operations.ledger_edits import edit_ledger
+from rotator.engine.operations.loop import CLAIM_POLL_SECONDS
+from rotator.engine.operations.operation import Operation
+from rotator.engine.reconcile import reconcile
+
+
+def place_hold(operation: Operation, why: str, until: datetime | None = None) -> Outcome:
+    """Stop scheduled rotations, disables and deletes, and return once no change is in progress.
+
+    Args:
+        why: the operator's reason for the hold.
+        until: when the hold expires, or None if it lasts until it is released.
+
+    Raises:
+        Refused: the target's ledger is unusable.
+        ServiceError: a request to Vault failed.
+    """
+    context, target = operation.context, operation.target
+    operation.audit("hold", why)
+    hold = Hold(Reason.HELD, why, operation.operator, context.clock.now(), until)
+    edit_ledger(context, target, edits.set_hold(hold))
+    # A process that took its claim before the hold was written may still change a key.
+    while True:
+        snapshot = observe(context, target).snapshot
+        if snapshot.claim is None or snapshot.claim_is_over():
+            return Outcome(target.name, Verdict.DONE)
+        busy = f"{snapshot.claim.holder} is still finishing a {snapshot.claim.kind}"
+        if (gave_up := operation.reason_to_give_up(CLAIM_POLL_SECONDS)) is not None:
+            detail = f"It is on hold, but {busy}: {gave_up}"
+            return Outcome(target.name, Verdict.FAILED, reason=Reason.CLAIMED, detail=detail)
+        operation.report_progress(f"waiting: {busy}")
+        operation.sleep(CLAIM_POLL_SECONDS)
+
+
+def release_hold(operation: Operation, *, apply_settings: bool = False) -> Outcome:
+    """End a hold, clear past failures, and reconcile the target once.
+
+    Args:
+        apply_settings: keep reconciling until the customer's keys match its settings. This is
+            always done for a customer that is not active.
+
+    Raises:
+        Refused: the target's ledger is unusable.
+        ServiceError: a request to Vault failed.
+    """
+    context, target = operation.context, operation.target
+    operation.audit("release")
+    edit_ledger(context, target, edits.RELEASE)
+    if apply_settings or target.access is not Access.ACTIVE:
+        return apply_customer_settings(operation)
+    reconcile(context, target)
+    return Outcome(target.name, Verdict.DONE)
+
+
+def is_backing_off(operation: Operation) -> bool:
+    """Return whether the target is waiting to retry after a failure, and is not on hold."""
+    snapshot = observe(operation.context, operation.target).snapshot
+    ledger = snapshot.stored.ledger
+    return ledger is not None and ledger.failure is not None and snapshot.hold is None

@@ -1,0 +1,76 @@
+"""Writes an operator's decisions to ledgers directly, without a plan or a claim."""
+
+from __future__ import annotations
+
+from rotator.core.ledger import edits
+from rotator.core.model.actions import Record
+from rotator.core.reasons import Reason
+from rotator.core.target import Target
+from rotator.engine.actions.attempt import Attempt, ChangeFailed
+from rotator.engine.actions.execute import carry_out
+from rotator.engine.context import Context
+from rotator.engine.observation.observe import Observation, observe
+from rotator.engine.observation.resolve_plan import settled_plan
+from rotator.errors import Refused
+
+_MAX_ATTEMPTS = 5
+
+
+def observe_with_ledger(context: Context, target: Target) -> Observation:
+    """Observe a target, and create its ledger first if it has none.
+
+    Raises:
+        Refused: the ledger is unusable, or cannot be created.
+        ServiceError: a request to Vault failed.
+    """
+    for _ in range(_MAX_ATTEMPTS):
+        observation = observe(context, target)
+        stored = observation.snapshot.stored
+        if stored.ledger is not None:
+            return observation
+        if stored.trouble is not None:
+            raise Refused("vault", f"change {target.name}", stored.trouble.because(stored.detail))
+        plan = settled_plan(context, observation)
+        if isinstance(plan.change, Record):
+            carry_out(context, observation, plan)
+    raise Refused("vault", f"change {target.name}", "its first ledger cannot be written")
+
+
+def edit_ledger(context: Context, target: Target, edit: edits.Edit) -> None:
+    """Apply an edit to a target's current ledger, and retry if another process wrote first.
+
+    An existing claim is kept: its holder reads the ledger again and continues.
+
+    Raises:
+        Refused: the ledger is unusable.
+        ChangeFailed: other processes keep changing the ledger.
+        ServiceError: a request to Vault failed.
+    """
+    for attempts_left in reversed(range(_MAX_ATTEMPTS)):
+        attempt = Attempt.of(context, observe_with_ledger(context, target), Reason.REQUESTED)
+        attempt.op = context.draw()
+        try:
+            attempt.write(edit)
+        except ChangeFailed:
+            if not attempts_left:
+                raise
+        else:
+            return
+
+
+def edit_peer_ledgers(
+    context: Context, name: str, key: str, edit: edits.OldKeyLeaked | edits.OldKeyWanted
+) -> None:
+    """Set or clear a key's `compromised` flag in the ledgers of all other targets that know the key.
+
+    Args:
+        name: the target to leave out.
+
+    Raises:
+        ChangeFailed, Refused, ServiceError: as `edit_ledger`.
+    """
+    is_leaked = isinstance(edit, edits.OldKeyLeaked)
+    for peer in context.fleet.index.peer_entries(name, [key]).get(key, ()):
+        if peer.key.compromised is not is_leaked:
+            edit_ledger(context, peer.target, edit)
+            observe_with_ledger(context, peer.target)  # refreshes this process's copy of the entry

@@ -1,0 +1,77 @@
+"""The arguments that all operations share: the target, the operator and the deadline."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from rotator.core.target import Target
+from rotator.engine.context import Context
+from rotator.engine.storage.audit import note
+
+_STOP_CHECK_SECONDS = 0.2
+
+
+@dataclass(frozen=True, slots=True)
+class Operation:
+    """One operator's request for one target. Create it with `Operation.start`.
+
+    Attributes:
+        operator: who requested the operation, as ``account@host``.
+        timeout: the seconds after which the operation gives up.
+        deadline: the monotonic time at which the timeout ends.
+        on_progress: receives a line for the operator whenever the operation has to wait.
+    """
+
+    context: Context
+    target: Target
+    operator: str
+    timeout: float
+    deadline: float
+    on_progress: Callable[[str], None]
+
+    @classmethod
+    def start(
+        cls,
+        context: Context,
+        target: Target,
+        *,
+        operator: str,
+        timeout: float,
+        on_progress: Callable[[str], None] = lambda _: None,
+    ) -> Operation:
+        """Return an operation whose timeout starts now."""
+        deadline = context.clock.monotonic() + timeout
+        return cls(context, target, operator, timeout, deadline, on_progress)
+
+    @property
+    def name(self) -> str:
+        """The target's name."""
+        return self.target.name
+
+    def audit(self, command: str, detail: str = "", key: str | None = None) -> None:
+        """Record in the audit trail who requested the operation.
+
+        Raises:
+            AuditUnavailable: the event could not be written.
+        """
+        note(self.context, command, self.name, self.operator, detail, key)
+
+    def report_progress(self, message: str) -> None:
+        """Send a line about the target to the operator."""
+        self.on_progress(f"{self.name}: {message}")
+
+    def reason_to_give_up(self, next_wait: float) -> str | None:
+        """Return why the operation must end instead of waiting for `next_wait` seconds, or None."""
+        if self.context.stopping():
+            return "asked to stop"
+        if self.context.clock.monotonic() + next_wait > self.deadline:
+            return f"not done within {self.timeout:.0f} s"
+        return None
+
+    def sleep(self, seconds: float) -> None:
+        """Sleep, but return early if the process is asked to stop."""
+        clock = self.context.clock
+        wake_at = clock.monotonic() + seconds
+        while not self.context.stopping() and (remaining := wake_at - clock.monotonic()) > 0:
+            clock.sleep(min(_STOP_CHECK_SECONDS, remaining))

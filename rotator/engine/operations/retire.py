@@ -1,0 +1,86 @@
+"""Manual disabling of old keys, without grace period or drain (`rotator retire`)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import RetiringKey
+from rotator.core.model.outcome import Outcome, Verdict
+from rotator.engine.operations.key_prefix import whole_hash
+from rotator.engine.operations.ledger_edits import edit_ledger, observe_with_ledger
+from rotator.engine.operations.loop import run_until
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.outcome import NON_RETRYABLE, failure_outcome
+from rotator.engine.reconcile import Report
+
+
+def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
+    """Disable old keys now, even if they are in use, and return once they are disabled.
+
+    Args:
+        prefix: the start of one retiring key's hash, or None for all retiring keys.
+
+    Raises:
+        Refused: the target's ledger is unusable.
+        ServiceError: a request to Vault or OpenRouter failed.
+        UnknownKey: the prefix matches no retiring key, or more than one.
+    """
+    context, target = operation.context, operation.target
+    ledger = observe_with_ledger(context, target).snapshot.ledger
+    selected = ledger.retiring
+    if prefix is not None:
+        key_hash = whole_hash(target, ledger, prefix, served=False)
+        selected = tuple(entry for entry in selected if entry.hash == key_hash)
+    keys = tuple(sorted({entry.hash for entry in selected if _check_enabled(operation, entry)}))
+    if not keys:
+        return Outcome(target.name, Verdict.UNCHANGED)
+    operation.audit("retire", " ".join(keys), keys[0] if len(keys) == 1 else None)
+    edit_ledger(context, target, edits.RetireByHand(frozenset(keys)))
+    return _wait_until_disabled(operation, keys)
+
+
+def _check_enabled(operation: Operation, entry: RetiringKey) -> bool:
+    """Return whether an old key is enabled. If it was re-enabled manually, record that first.
+
+    Raises:
+        ServiceError: a request to OpenRouter or Vault failed.
+    """
+    if entry.disabled_at is None or entry.enabled_by_hand:
+        return True
+    key = operation.context.issuer.get(entry.hash)
+    if key is None or key.disabled:
+        return False
+    edit_ledger(operation.context, operation.target, edits.enabled_by_hand(entry.hash))
+    return True
+
+
+def _wait_until_disabled(operation: Operation, keys: tuple[str, ...]) -> Outcome:
+    """Reconcile until the keys are disabled. A failed outcome names the keys that still work."""
+    remaining = keys
+
+    def check_disabled(report: Report) -> Outcome | None:
+        nonlocal remaining
+        remaining = keys  # without a ledger, no key is known to be disabled
+        if report.ledger is not None:
+            enabled = {entry.hash for entry in report.ledger.retiring if not entry.disabled_at}
+            remaining = tuple(key for key in keys if key in enabled)
+        if not remaining:
+            deleted_at = operation.context.clock.now() + operation.target.policy.quarantine
+            return Outcome(operation.name, Verdict.DONE, keys=keys, until=deleted_at)
+        return failure_outcome(operation, report) if _is_blocked(report) else None
+
+    outcome = run_until(operation, None, check_disabled)
+    if outcome.verdict is Verdict.DONE:
+        return outcome
+    short_hashes = ", ".join(key[:12] for key in remaining)
+    return replace(outcome, detail=f"{short_hashes} still works: {outcome.detail}")
+
+
+def _is_blocked(report: Report) -> bool:
+    """Return whether a failure or a finding makes further attempts useless."""
+    if report.put_off:
+        return False
+    if report.failure is not None and report.failure.reason in NON_RETRYABLE:
+        return True
+    return report.plan is not None and any(finding.attention for finding in report.plan.findings)

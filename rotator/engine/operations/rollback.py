@@ -1,0 +1,129 @@
+"""Manual rollback to an old key (`rotator rollback`)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import Failure
+from rotator.core.model.actions import Finding
+from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.model.request import Demand, Rollback
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.rollback import choose, key_refuses
+from rotator.core.reasons import Reason
+from rotator.core.rules.desired_state import is_leaked
+from rotator.engine.observation.peer_ledgers import hear_other_ledgers, look_at_others
+from rotator.engine.operations.key_prefix import whole_hash
+from rotator.engine.operations.ledger_edits import edit_ledger, edit_peer_ledgers
+from rotator.engine.operations.loop import run_until
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.outcome import (
+    NON_RETRYABLE,
+    baseline_key,
+    confirm_published,
+    failure_outcome,
+    finding_outcome,
+)
+from rotator.engine.reconcile import Report, reconcile
+from rotator.wait_budget import EMERGENCY
+
+_NON_RETRYABLE_ROLLBACK = NON_RETRYABLE | {
+    Reason.OLD_KEY_GONE,
+    Reason.OLD_KEY_REFUSED,
+    Reason.VALUE_GONE,
+    Reason.FIELD_CHANGED,
+}
+
+
+def roll_back_key(operation: Operation, prefix: str | None) -> Outcome:
+    """Publish an old key again, and return once Vault serves it.
+
+    Args:
+        prefix: the start of the key's hash, or None for the key that was served most recently.
+
+    Raises:
+        UnknownKey: the prefix matches no key, or more than one.
+    """
+    context, target = operation.context, operation.target
+    # The planner rejects a key that another target uses, so it has to know the other targets.
+    look_at_others(context, target.name)
+    hear_other_ledgers(context, EMERGENCY)
+    snapshot: Snapshot | Outcome = run_until(
+        operation, Demand(rollback=Rollback()), partial(_check_idle, operation)
+    )
+    if isinstance(snapshot, Outcome):
+        return snapshot
+    old = baseline_key(snapshot.demand)
+    key = _select_key(operation, snapshot, prefix)
+    if isinstance(key, Outcome):
+        return key
+    operation.audit("rollback", key, key)
+    if finding := key_refuses(snapshot, key):
+        return finding_outcome(operation, finding, old)
+    if prefix is not None and key in snapshot.words and is_leaked(snapshot, key):
+        # Flag the key in this ledger before the peers' flags are cleared, so that the key counts as
+        # leaked until it is served again.
+        edit_ledger(context, target, edits.OldKeyLeaked(key))
+        edit_peer_ledgers(context, target.name, key, edits.OldKeyWanted(key))
+    demand = Demand(rollback=Rollback(key, chosen=prefix is None))
+    check = partial(_check_rolled_back, operation, key, old, snapshot.ledger.failure)
+    outcome: Outcome = run_until(operation, demand, check)
+    return replace(outcome, old=old)
+
+
+def _check_idle(operation: Operation, report: Report) -> Snapshot | Outcome | None:
+    """Return the snapshot once no change is in progress, or the outcome if rollback is impossible."""
+    plan, snapshot = report.plan, report.snapshot
+    if plan is None or snapshot is None or plan.change is not None:
+        return None
+    if plan.reason is Reason.CLAIMED or plan.needs:
+        return None
+    if not plan.findings:
+        return snapshot
+    return finding_outcome(operation, plan.findings[0], baseline_key(snapshot.demand))
+
+
+def _select_key(operation: Operation, snapshot: Snapshot, prefix: str | None) -> str | Outcome:
+    """Return the hash of the key to roll back to, or the outcome if there is nothing to publish."""
+    ledger, old = snapshot.ledger, baseline_key(snapshot.demand)
+    served = ledger.served.hash if ledger.served is not None else None
+    if prefix is not None:
+        key = whole_hash(operation.target, ledger, prefix)
+        if key == served:
+            return confirm_published(operation, None, ledger, old, Verdict.UNCHANGED)
+        return key
+    if served != old:
+        # "The previous key" is no longer the key that the operator meant.
+        detail = "The served key has changed since the command began: see `rotator status`."
+        return Outcome(
+            operation.name, Verdict.ATTENTION, old, reason=Reason.VALUE_MOVED, detail=detail
+        )
+    choice = choose(snapshot)
+    return finding_outcome(operation, choice, old) if isinstance(choice, Finding) else choice.hash
+
+
+def _check_rolled_back(
+    operation: Operation, key: str, old: str | None, earlier_failure: Failure | None, report: Report
+) -> Outcome | None:
+    """Return the outcome once the key is served or cannot be, or None to keep trying.
+
+    Args:
+        earlier_failure: the failure that the ledger recorded before the rollback, which is ignored.
+    """
+    ledger, plan = report.ledger, report.plan
+    if ledger is not None and ledger.served is not None and ledger.served.hash == key:
+        if not ledger.served.compromised:
+            return confirm_published(operation, report, ledger, old, Verdict.ROLLED_BACK)
+        reconcile(operation.context, operation.target)  # replaces the key, as a daemon would
+        hint = f"`rotator status {operation.name}` says what is served now"
+        detail = f"{key[:12]} is called leaked, and does not stay: {hint}."
+        return Outcome(operation.name, Verdict.FAILED, reason=Reason.COMPROMISED, detail=detail)
+    if plan is not None and plan.change is None and plan.findings:
+        finding = plan.findings[0]
+        return None if finding.reason is Reason.CLAIMED else finding_outcome(operation, finding)
+    failure = report.failure if report.failure != earlier_failure else None
+    if failure is not None and failure.reason in _NON_RETRYABLE_ROLLBACK:
+        return failure_outcome(operation, report, old)
+    return None

@@ -1,0 +1,133 @@
+"""Manual suspension of a customer (`rotator member suspend`), which also works without Vault."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from rotator.core.keys.leak_response import BY_HAND
+from rotator.core.ledger import edits
+from rotator.core.ledger.model import Paused
+from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.reasons import Reason
+from rotator.engine.actions.attempt import ChangeFailed
+from rotator.engine.actions.deactivate import switch_off_by_name
+from rotator.engine.operations.customers import check_settings_applied
+from rotator.engine.operations.ledger_edits import edit_ledger
+from rotator.engine.operations.loop import MIN_RETRY_SECONDS, run_until
+from rotator.engine.operations.operation import Operation
+from rotator.engine.reconcile import Report
+from rotator.errors import Refused, ServiceError
+from rotator.wait_budget import EMERGENCY
+
+
+class _DisableByNameFallback:
+    """Disables a customer's keys by their names at OpenRouter, if the ledger takes too long.
+
+    Attributes:
+        has_succeeded: whether keys were found, and are disabled.
+        disabled_keys: hashes of the keys that the fallback has disabled.
+    """
+
+    def __init__(self, operation: Operation) -> None:
+        context = operation.context
+        self._operation = operation
+        self._due_at = context.clock.monotonic() + min(EMERGENCY, context.patience.left)
+        self.has_succeeded = False
+        self.disabled_keys = set[str]()
+
+    def run_if_due(self, *, immediately: bool = False) -> ServiceError | None:
+        """Disable the keys once the wait budget is spent, and return the error if that fails."""
+        context, target = self._operation.context, self._operation.target
+        if self.has_succeeded or not (immediately or context.clock.monotonic() >= self._due_at):
+            return None
+        try:
+            self.has_succeeded = switch_off_by_name(context, target, self.disabled_keys)
+        except ServiceError as error:
+            return error
+        if self.has_succeeded:
+            self._operation.report_progress("its keys are off; rotator keeps trying to record that")
+        return None
+
+
+def suspend_customer(operation: Operation, *, listed: bool = True, lock: bool = False) -> Outcome:
+    """Suspend a customer, and return once all its keys are disabled.
+
+    The suspension is written to the ledger first, so that no process issues another key, and any
+    process can finish the work. If Vault or another process delays that, the keys are found by their
+    names and disabled first.
+
+    Args:
+        listed: whether the customer is known to be on a customer list. If no list could be read,
+            only an existing key proves that the customer exists.
+        lock: keep the customer suspended until `resume_customer`, whatever its settings say.
+
+    Raises:
+        AuditUnavailable: the audit trail could not be written.
+    """
+    fallback = _DisableByNameFallback(operation)
+    suspension = Paused(Reason.SUSPENDED, operation.context.clock.now(), operation.operator, lock)
+    if not listed:
+        fallback_error = fallback.run_if_due(immediately=True)
+        if not fallback.has_succeeded:
+            detail = "found no key of this name: no list of customers could be read"
+            if fallback_error is not None:
+                detail = _keys_may_work_message(str(fallback_error))
+            return Outcome(operation.name, Verdict.FAILED, detail=detail)
+    while True:
+        try:
+            return _suspend_through_ledger(operation, suspension, fallback)
+        except (ChangeFailed, ServiceError) as error:
+            cause, is_permanent = str(error), isinstance(error, Refused)
+        if (fallback_error := fallback.run_if_due(immediately=is_permanent)) is not None:
+            cause = str(fallback_error)
+        gave_up = operation.reason_to_give_up(MIN_RETRY_SECONDS)
+        if gave_up is not None or (fallback.has_succeeded and is_permanent):
+            cause = f"{gave_up}: {cause}" if gave_up else cause
+            return _unrecorded_outcome(operation, cause, keys_disabled=fallback.has_succeeded)
+        operation.sleep(MIN_RETRY_SECONDS)
+
+
+def _suspend_through_ledger(
+    operation: Operation, suspension: Paused, fallback: _DisableByNameFallback
+) -> Outcome:
+    """Record the suspension in the ledger, and reconcile until the keys are disabled.
+
+    Raises:
+        ChangeFailed, Refused, ServiceError: as `edit_ledger`.
+    """
+    context, target = operation.context, operation.target
+
+    def check_suspended(report: Report) -> Outcome | None:
+        if (outcome := check_settings_applied(operation, report)) is None:
+            fallback.run_if_due()
+        return outcome
+
+    recorded_keys = frozenset(fallback.disabled_keys)
+    edit_ledger(context, target, edits.SetPaused(suspension, recorded_keys))
+    outcome = run_until(operation, None, check_suspended)
+    if fallback.disabled_keys != recorded_keys:
+        # Otherwise these keys would look manually disabled, and a resume would not enable them.
+        edit_ledger(context, target, edits.SetPaused(suspension, frozenset(fallback.disabled_keys)))
+    if outcome.verdict is not Verdict.FAILED:
+        return outcome
+    if fallback.has_succeeded:  # the process that causes the delay finishes the suspension
+        detail = f"its keys are off, and stay off: {outcome.detail}"
+        return replace(outcome, verdict=Verdict.ATTENTION, detail=detail)
+    return replace(outcome, detail=_keys_may_work_message(outcome.detail))
+
+
+def _unrecorded_outcome(operation: Operation, cause: str, *, keys_disabled: bool) -> Outcome:
+    """Return the outcome of a suspension that could not be written to the ledger."""
+    verdict, detail = Verdict.FAILED, _keys_may_work_message(cause)
+    if keys_disabled:
+        verdict = Verdict.ATTENTION
+        detail = (
+            f"its keys are off, but that is not recorded, so it may get a new one: {cause}. "
+            "Repeat the command once that is mended"
+        )
+    return Outcome(operation.name, verdict, reason=Reason.UNAVAILABLE, detail=detail)
+
+
+def _keys_may_work_message(cause: str) -> str:
+    """Return the warning that the keys may still be enabled, with the operator's next step."""
+    return f"its keys may still work: {cause.rstrip('.')}. {BY_HAND}"

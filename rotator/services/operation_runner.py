@@ -1,0 +1,133 @@
+"""Runs one operation on each of several targets, concurrently and over one connection."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from rotator.config import Config
+from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.reasons import Reason
+from rotator.core.target import Target
+from rotator.engine.context import Context
+from rotator.engine.operations.key_prefix import UnknownKey
+from rotator.engine.operations.operation import Operation
+from rotator.engine.storage.ledger_changes import record_ledger_changes
+from rotator.errors import AuditUnavailable, ServiceError
+from rotator.services.connection import Caller, in_threads, open_runtime, operator
+from rotator.services.errors import InvalidRequestError
+from rotator.services.selection import named_targets, not_served, refuse_unknown
+from rotator.wiring import Services
+
+
+@dataclass(frozen=True, slots=True)
+class OperationResults:
+    """The results of running an operation on some targets.
+
+    Attributes:
+        outcomes: one for each target, in the order of the request.
+        management_key_rejected: whether OpenRouter rejects the management key. Failed outcomes are
+            then a consequence of that, and need attention rather than a retry.
+    """
+
+    outcomes: tuple[Outcome, ...]
+    management_key_rejected: bool = False
+
+
+def run_operations(
+    config: Config,
+    caller: Caller,
+    command: str,
+    names: Iterable[str] | None,
+    operate: Callable[[Operation], Outcome],
+    *,
+    timeout: timedelta | None,
+    emergency: bool = False,
+    notify_daemons: bool = False,
+    prepare: Callable[[Services, Context], None] = lambda *_: None,
+    confirm: Callable[[Context, Sequence[Target]], None] = lambda *_: None,
+    on_outcome: Callable[[Outcome], None] = lambda _: None,
+) -> OperationResults:
+    """Connect, and call `operate` for each target. One target's failure does not stop the others.
+
+    Args:
+        command: the command's name, for the audit trail.
+        names: the targets' names, or None for all targets. They are read again after `prepare`.
+        timeout: how long to try each target, or None for the default.
+        emergency: as for `open_runtime`.
+        notify_daemons: set for an operation that changes only ledgers, because a daemon watches only
+            the secrets and the key listing.
+        prepare: called once after connecting, before the customers' targets are loaded.
+        confirm: called once with the targets before any is changed. It raises an error to cancel.
+        on_outcome: receives each outcome as soon as it is known, in a worker thread.
+
+    Raises:
+        ServiceError, AuditUnavailable: the connection or the audit trail could not be opened.
+        InvalidRequestError: a target does not exist, or does not have the key that was named.
+    """
+    refuse_unknown(config, names or ())
+    seconds = operation_timeout(config, timeout)
+    with open_runtime(config, command, caller, emergency=emergency) as runtime:
+        context = runtime.context()
+        runtime.audit_start(context)
+        prepare(runtime, context)
+        context, targets = runtime.with_members(context, caller.warn)
+        if names is not None:
+            targets = named_targets(config, targets, names, not_served(runtime))
+        confirm(context, targets)
+
+        def run_one(target: Target) -> Outcome:
+            operation = Operation.start(
+                context, target, operator=operator(), timeout=seconds, on_progress=caller.warn
+            )
+            try:
+                outcome = operate(operation)
+            except (ServiceError, AuditUnavailable) as error:
+                reason = Reason(error.reason)
+                outcome = Outcome(target.name, Verdict.FAILED, reason=reason, detail=str(error))
+            on_outcome(outcome)
+            return outcome
+
+        try:
+            outcomes = in_threads(config.daemon.workers, run_one, targets)
+        except UnknownKey as error:
+            raise InvalidRequestError(str(error)) from None
+        outcomes = [_add_propagation_delay(context, outcome) for outcome in outcomes]
+        warn_about_propagation(context, caller)
+        if notify_daemons:
+            _notify_daemons(context, caller, outcomes)
+        return OperationResults(tuple(outcomes), context.gate.refused() is not None)
+
+
+def operation_timeout(config: Config, requested: timedelta | None) -> float:
+    """Return an operation's timeout in seconds. The default outlasts a crashed process's claim."""
+    return (requested or 2 * config.daemon.claim_timeout).total_seconds()
+
+
+def warn_about_propagation(context: Context, caller: Caller) -> None:
+    """Warn if OpenRouter may still accept keys that this process has disabled."""
+    if seconds := context.propagation.remaining(context.clock.monotonic()):
+        caller.warn(f"a disabled key is not rejected immediately. {describe_propagation(seconds)}")
+
+
+def describe_propagation(seconds: float) -> str:
+    """Return a sentence that says for how long OpenRouter may still accept a disabled key."""
+    return f"OpenRouter may accept it for up to {math.ceil(seconds)} more seconds."
+
+
+def _add_propagation_delay(context: Context, outcome: Outcome) -> Outcome:
+    seconds = context.propagation.remaining(context.clock.monotonic(), outcome.keys)
+    return replace(outcome, propagation_seconds=math.ceil(seconds))
+
+
+def _notify_daemons(context: Context, caller: Caller, outcomes: Iterable[Outcome]) -> None:
+    """Let running daemons show the change. A failed operation may have changed the ledger too."""
+    names = [outcome.name for outcome in outcomes if outcome.verdict is not Verdict.UNCHANGED]
+    try:
+        record_ledger_changes(context, names)
+    except (ServiceError, AuditUnavailable) as error:
+        caller.warn(
+            f"the status page and the metrics may be outdated until the next resync: {error}"
+        )

@@ -1,0 +1,37 @@
+"""Release 4's `Command` class still performs every operation."""
+
+from __future__ import annotations
+
+from rotator.core.model.outcome import Verdict
+from rotator.core.model.request import Demand
+from rotator.core.reasons import Reason
+from rotator.engine.commands import Command
+from tests.unit.engine.harness import Lab
+
+
+def test_every_method_of_release_4_performs_its_operation() -> None:
+    lab = Lab()
+    lab.run()
+    first = lab.served_hash()
+    command = Command(lab.context, lab.targets[0], by="me@here", limit=600.0, tell=print)
+    assert command.name == "app"
+    assert command.adopt().verdict is Verdict.UNCHANGED
+
+    second = command.rotate(Demand(), reads_newer=False).new
+    assert second == lab.served_hash() != first
+    assert command.roll_back(prefix=None).new == lab.served_hash() == first
+    lab.excused.update((first, second))  # both are disabled without a grace period
+    assert command.retire(prefix=None).keys == (second,)
+    assert command.stop_leak(key=first).keys == (first,)
+
+    command.hold(why="audit", until=None)
+    assert command.rotate(Demand(named=False)).verdict is Verdict.HELD
+    assert not command.only_failed()
+    command.release(follow=True)
+    assert command.rotate(Demand(named=False)).verdict is Verdict.ROTATED
+
+    assert command.suspend(listed=True, lock=True).reason is Reason.SUSPENDED
+    command.let_settings_count(beside=(), resumes=True)
+    assert command.follow_settings().new == lab.served_hash()
+    command.suspend(lock=True)
+    assert command.resume(beside=()).new == lab.served_hash()
