@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import sys
-import zlib
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from datetime import datetime
 from pathlib import Path
 
 import click
@@ -14,13 +11,13 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import pass_session, services_for
+from rotator.cli.common.session import pass_session, terminal_caller
 from rotator.cli.output import counted, document, safe, say, warn
-from rotator.core.ledger.codec import Undecodable, decode_ledger
-from rotator.core.ledger.model import AuditHead
-from rotator.engine.context import ledger_versions
-from rotator.services.audit_compat import add_released_verdict
-from rotator.services.connection import in_threads
+from rotator.services.audit_verification.workflow import (
+    AuditVerificationRequest,
+    UnreadableTrailError,
+    verify_audit_trail,
+)
 
 _LARGE = 50_000_000
 """Bytes that take about a second or more."""
@@ -73,37 +70,22 @@ def verify(
       rotator audit verify audit.jsonl --head 4c5e...
       kubectl logs rotator-5d8f9c-x2x7b | rotator audit verify --recording -
     """
-    from rotator.adapters.audit.decoding import decoded_lines
-    from rotator.adapters.audit.verify import read_lines
-    from rotator.adapters.audit.verify import verify as verify_files
-
-    def lines(name: str) -> Iterable[bytes]:
-        if name == "-":
-            return decoded_lines(sys.stdin.buffer)
-        return _with_progress(name, read_lines(Path(name)))
-
     if "" in heads:  # from scripts that read it from a field that the ledgers no longer have
         warn(
             "--head is empty, so it is left out. To compare with what Vault remembers, use --ledgers."
         )
-    heads = tuple(filter(None, heads))
-    remembered = _remembered(session) if ledgers else {}
-    sources = ((name, lines(name)) for name in files)
+    request = AuditVerificationRequest(files, tuple(filter(None, heads)), is_recording=recording)
+    config = session.config() if ledgers else None
     try:
-        report = verify_files(
-            sources, expected_heads=heads, remembered=remembered, recording=recording
-        )
-    except (OSError, EOFError, zlib.error) as error:
-        reason = (error.strerror if isinstance(error, OSError) else None) or str(error)
-        where = getattr(error, "filename", None) or ", ".join(files)
-        warn(f"cannot read {where}: {reason}")
+        result = verify_audit_trail(config, request, terminal_caller(), _with_progress)
+    except UnreadableTrailError as error:
+        warn(str(error))
         return exit_codes.USAGE
+    report = result.report
     if not report.lines and not report.problems:
         warn("the input is empty, so nothing was verified")
     if as_json:
-        verdict = report.to_json()
-        add_released_verdict(verdict, report, files)
-        document(verdict)
+        document(result.to_json())
     else:
         for finding in report.findings:
             say(str(finding))
@@ -126,37 +108,3 @@ def _with_progress(name: str, lines: Iterable[bytes]) -> Iterator[bytes]:
             if read >= _LARGE:
                 bar.update(read)
                 read = 0
-
-
-def _remembered(session: Session) -> dict[str, datetime]:
-    """Return what all kept versions of the ledgers say of this machine's trail.
-
-    Each version ends with the digest of the line that was the last one when it was written.
-    """
-    from rotator.adapters.audit.writer import name_of
-
-    config = session.config()
-    if config.audit.path is None:
-        raise click.UsageError("--ledgers needs a file in `audit.path`, not standard output")
-    with services_for(config, "status") as services:
-        _, targets = services.with_members(services.context())
-
-        def heads_in(name: str) -> list[tuple[AuditHead, datetime]]:
-            found = []
-            for record in ledger_versions(services.ledgers, name):
-                assert record.document is not None
-                assert record.created_time is not None
-                with suppress(Undecodable):
-                    latest = decode_ledger(record.document).audit_heads[-1:]
-                    found += [(each, record.created_time) for each in latest]
-            return found
-
-        names = [each.name for each in targets]
-        every = [
-            each for some in in_threads(config.daemon.workers, heads_in, names) for each in some
-        ]
-    ours = name_of(config.audit.path)
-    if every and not any(head.trail == ours for head, _ in every):
-        known = ", ".join(sorted({head.trail for head, _ in every}))
-        raise click.UsageError(f"Vault remembers no line of {ours}, but of {known}")
-    return {head.digest: at for head, at in every if head.trail == ours}

@@ -6,8 +6,9 @@ import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
-from rotator.cli.common.session import pass_session, services_for
+from rotator.cli.common.session import pass_session, terminal_caller
 from rotator.cli.output import counted, say, warn
+from rotator.services.notifications import send_test_notification
 
 
 @click.group()
@@ -24,15 +25,9 @@ def test(session: Session) -> int:
     Examples:
       rotator notify test
     """
-    config = session.config()
-    if config.notify is None:
-        raise click.UsageError(f"{config.source} has no [notify]: see docs/configuration.md")
-    with services_for(config, "status") as services:
-        assert services.notifier is not None  # there is a [notify]
-        text = "This is a test. rotator sends a message here when something needs attention."
-        missed = services.notifier.send(f"rotator {config.instance}", text)
-    if missed:
-        warn(f"{missed}; the others did")
+    result = send_test_notification(session.config(), terminal_caller())
+    if result.failures:
+        warn(f"{result.failures}; the others did")
         return exit_codes.FAILURE
-    say(f"sent to {counted(len(config.notify.to), 'receiver')}")
+    say(f"sent to {counted(result.destinations, 'receiver')}")
     return exit_codes.DONE

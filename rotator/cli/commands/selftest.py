@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import uuid
-from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -14,10 +13,6 @@ import click
 from click.core import ParameterSource
 
 from rotator import __version__
-from rotator.adapters.clock import SystemClock
-from rotator.adapters.openrouter import OpenRouterSettings
-from rotator.adapters.openrouter.keys import is_hash
-from rotator.adapters.openrouter.probe import OpenRouterProbe
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.json_output import fields_of
@@ -31,14 +26,16 @@ from rotator.cli.common.standalone import (
     read_management_key,
 )
 from rotator.cli.output import counted, document, say, warn
+from rotator.config import Config
 from rotator.core.formatting import moment
 from rotator.core.selftest import Check, LeftoverKey, Options, Report, Result, Verdict
-from rotator.engine.selftest.calls import MAX_WRITES, MAX_WRITES_PER_MINUTE, Calls
-from rotator.engine.selftest.run import run_selftest
-from rotator.engine.selftest.throwaway import MAX_LIMIT, name_prefix
-from rotator.secret import Secret
-from rotator.wiring import draw
-from rotator.wiring.selftest import configured_access
+from rotator.services.selftest import (
+    SelftestAccount,
+    SelftestPreview,
+    SelftestRequest,
+    parse_key_hash,
+    run_account_selftest,
+)
 
 _MODEL = re.compile(r"[\w.~-]{1,100}/[\w.:-]{1,100}", re.ASCII)
 _ID_WIDTH = max(map(len, Check))
@@ -58,9 +55,9 @@ def _paid_model(value: str) -> str:
 
 
 def _key_hash(value: str) -> str:
-    if not is_hash(value.lower()):
+    if (key_hash := parse_key_hash(value)) is None:
         raise click.BadParameter("must be the hash of a key (64 hex digits), never the key itself")
-    return value.lower()
+    return key_hash
 
 
 @click.command()
@@ -122,20 +119,25 @@ def selftest(
       rotator selftest
       rotator selftest --yes --json > selftest.json
     """
-    options, run_id = Options(free_model, paid_model, other_workspace_key), draw()
-    settings, management_key, pace = _access(session, key_file, base_url)
-    clock, workspace_id = SystemClock(), str(workspace) if workspace else None
-    with closing(OpenRouterProbe(settings, management_key, workspace_id, clock)) as probe:
-        _announce(settings.base_url, workspace_id, run_id, options)
+    options = Options(free_model, paid_model, other_workspace_key)
+    request = SelftestRequest(str(workspace) if workspace else None, options)
+
+    def confirm(preview: SelftestPreview) -> bool:
+        _print_preview(preview, request)
         if not yes and not os.isatty(0):
             raise click.UsageError("cannot ask for confirmation without a terminal: add --yes")
-        if not agrees("Run the self-test?", yes=yes):
-            raise click.Abort
-        with Interrupt().listening() as interrupt:
-            calls = Calls(clock, interrupt, pace)
-            report = run_selftest(probe, calls, run_id, options, _Console(quiet=as_json))
+        return agrees("Run the self-test?", yes=yes)
+
+    result = run_account_selftest(
+        _choose_account(session, key_file, base_url),
+        request,
+        confirm=confirm,
+        observer=_Console(quiet=as_json),
+        catch_interrupts=Interrupt().listening,
+    )
+    report = result.report
     if as_json:
-        document(_document(report, custom_base_url=settings.base_url.rstrip("/") != USUAL_URL))
+        document(_document(report, custom_base_url=result.base_url.rstrip("/") != USUAL_URL))
     else:
         _print_summary(report)
     if report.count(Verdict.FAIL) or not report.complete:
@@ -143,32 +145,31 @@ def selftest(
     return exit_codes.ATTENTION if report.leftover_keys else exit_codes.DONE
 
 
-def _access(
+def _choose_account(
     session: Session, key_file: Path | None, base_url: str
-) -> tuple[OpenRouterSettings, Secret, int]:
-    """Return where OpenRouter is, the management key, and the writes allowed in a minute."""
+) -> Config | SelftestAccount:
+    """Return the configuration, or the account that the options and the environment name."""
     if key_file is not None or not has_configuration(session):
-        key = read_management_key(session, key_file)
-        return OpenRouterSettings(base_url=base_url), key, MAX_WRITES_PER_MINUTE
+        return SelftestAccount(base_url, read_management_key(session, key_file))
     # Ignoring the option would create keys in another place than the user has named.
     if click.get_current_context().get_parameter_source("base_url") is not ParameterSource.DEFAULT:
         raise click.UsageError(
             f"--base-url cannot be combined with the configuration {session.path}: "
             "remove the option, or add --key-file to run without the configuration"
         )
-    config = session.config()
-    return *configured_access(config), config.openrouter.writes_per_minute
+    return session.config()
 
 
-def _announce(base_url: str, workspace: str | None, run_id: str, options: Options) -> None:
+def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
+    workspace, options = request.workspace_id, request.options
     where = f"workspace {workspace}" if workspace else "the default workspace"
     warn(
-        f"the self-test will create a few keys named {name_prefix(run_id)}-* in {where} at "
-        f"{base_url}. Each has a limit of at most ${MAX_LIMIT} and expires in an hour, and some "
-        "get the same creator as one of your keys."
+        f"the self-test will create a few keys named {preview.key_name_prefix}-* in {where} at "
+        f"{preview.base_url}. Each has a limit of at most ${preview.max_key_limit} and expires in "
+        "an hour, and some get the same creator as one of your keys."
     )
     warn(
-        f"it changes and deletes only these keys, in at most {MAX_WRITES} writes, "
+        f"it changes and deletes only these keys, in at most {preview.max_writes} writes, "
         "and takes about a minute."
     )
     if options.free_model:

@@ -8,9 +8,10 @@ The `code` of a need or a change is its released name in ``--json`` output.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime
-from typing import ClassVar
+from typing import ClassVar, get_args
 
 from rotator.core.keys.model import KeyLimit, NewKey
 from rotator.core.ledger.edits import Edit, Leaked
@@ -235,6 +236,11 @@ Change = (
     | Announce
 )
 """Each says in a few words what is to do, and what was done ("" if that is not worth telling)."""
+
+
+def summarize_actions(executed: Collection[type[Change]]) -> str:
+    """Return a few words on the actions that were executed, or "" if only the ledger was changed."""
+    return ", ".join(kind.done for kind in get_args(Change) if kind.done and kind in executed)
 
 
 @dataclass(frozen=True, slots=True)

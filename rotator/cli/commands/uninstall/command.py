@@ -12,13 +12,13 @@ import click
 from rotator.adapters.vault import VaultLedgerStore
 from rotator.cli import exit_codes
 from rotator.cli.app import DEFAULT_CONFIG, Session
-from rotator.cli.commands.run import deeds
 from rotator.cli.commands.uninstall.remaining_keys import KeyPrinter, OldKey, old_keys
 from rotator.cli.common.session import agrees, pass_session, services_for
 from rotator.cli.output import counted, say, warn
 from rotator.core.formatting import few
 from rotator.core.keys.installation import DOCUMENT as INSTALLATION
 from rotator.core.ledger.model import Ledger
+from rotator.core.model.actions import summarize_actions
 from rotator.core.model.liveness import UNSEEN
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import stage_of
@@ -206,7 +206,7 @@ def _remove_old_keys(context: Context, workers: int) -> None:
     done = resync(context, (), for_each=lambda do, each: in_threads(workers, do, each))
     troubles = [] if done.failed is None else [done.failed]
     for each in done.reports:
-        if did := deeds(each):
+        if did := summarize_actions(each.changed):
             say(f"{each.target.name}: {did}")
         if each.failure or (each.plan and each.plan.reason in _WAITS):
             troubles.append(f"{each.target.name}: {why_of(each)}")

@@ -1,0 +1,82 @@
+"""Assembles the daemon, its notifications and its HTTP server, and runs them until a stop signal."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import cache, partial
+
+from rotator.config import Config
+from rotator.daemon.loop import Daemon
+from rotator.daemon.notifications import Notifications
+from rotator.daemon.supervisor import Signals, supervise
+from rotator.secret import Secret
+from rotator.services.connection import Caller, open_runtime
+from rotator.web.audit_recorder import AuditRecorder
+from rotator.web.server import serve
+from rotator.wiring import Services
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigLoader:
+    """How the daemon gets its configuration.
+
+    Attributes:
+        load_at_start: reads the configuration and sets up logging.
+        reload: reads the configuration again, without any other effect.
+        on_reload: receives a reloaded configuration that the daemon has accepted.
+    """
+
+    load_at_start: Callable[[], Config]
+    reload: Callable[[], Config]
+    on_reload: Callable[[Config], None]
+
+
+def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
+    """Run the daemon until SIGTERM or SIGINT. Must be called in the main thread.
+
+    Raises:
+        ConfigurationError, AuditUnavailable: as `open_runtime`.
+    """
+    stop = threading.Event()
+    # Catch signals before anything else, because an uncaught SIGHUP or SIGUSR1 ends the process.
+    with Signals() as signals:
+        config = loader.load_at_start()
+        for warning in config.warnings:
+            _log.warning("%s", warning)
+        with open_runtime(config, "run", replace(caller, stopping=stop.is_set)) as runtime:
+            recorder = AuditRecorder(runtime.audit, runtime.clock)
+            daemon = Daemon(
+                runtime, stop, load=loader.reload, loaded=loader.on_reload, audit=recorder
+            )
+            notifications = _start_notifications(runtime, daemon)
+            with serve(daemon.state, recorder, config.http, _allowances_token_reader(runtime)):
+                supervise(daemon, signals)
+            if notifications is not None:
+                notifications.finish()
+
+
+def _start_notifications(runtime: Services, daemon: Daemon) -> Notifications | None:
+    """Start to send notifications in the background, if any are configured."""
+    settings = runtime.config.notify
+    if runtime.notifier is None or settings is None:
+        return None
+    notifications = Notifications(
+        daemon.state, runtime.notifier, settings.every, lambda: runtime.context(asks=False)
+    )
+    notifications.start()
+    return notifications
+
+
+def _allowances_token_reader(runtime: Services) -> Callable[[], Secret] | None:
+    """Return a function that reads the token in `http.allowances`, or None if that is not set."""
+    http = runtime.config.http
+    if http is None or http.allowances is None:
+        return None
+    read = partial(runtime.references.read, http.allowances, "http.allowances")
+    # A token in Vault is cached, so that HTTP requests do not wait for Vault.
+    return read if http.allowances.vault is None else cache(read)

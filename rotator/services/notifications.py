@@ -1,0 +1,39 @@
+"""Sends a test notification to the configured destinations."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from rotator.config import Config
+from rotator.services.connection import Caller, open_runtime
+from rotator.services.errors import InvalidRequestError
+
+_TEST_MESSAGE = "This is a test. rotator sends a message here when something needs attention."
+
+
+@dataclass(frozen=True, slots=True)
+class NotificationTestResult:
+    """The result of a test that reached at least one destination.
+
+    Attributes:
+        destinations: how many destinations are configured.
+        failures: which destinations were not reached and why, or "" if all were.
+    """
+
+    destinations: int
+    failures: str
+
+
+def send_test_notification(config: Config, caller: Caller) -> NotificationTestResult:
+    """Send one notification to every destination.
+
+    Raises:
+        InvalidRequestError: notifications are not configured.
+        ServiceError: no destination was reached.
+    """
+    if config.notify is None:
+        raise InvalidRequestError(f"{config.source} has no [notify]: see docs/configuration.md")
+    with open_runtime(config, "status", caller) as runtime:
+        assert runtime.notifier is not None  # there is a [notify]
+        failures = runtime.notifier.send(f"rotator {config.instance}", _TEST_MESSAGE)
+    return NotificationTestResult(len(config.notify.to), failures)

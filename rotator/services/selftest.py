@@ -1,0 +1,104 @@
+"""Tests rotator's assumptions about OpenRouter in the operator's account, with throwaway keys."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.openrouter import OpenRouterSettings
+from rotator.adapters.openrouter.keys import is_hash
+from rotator.adapters.openrouter.probe import OpenRouterProbe
+from rotator.config import Config
+from rotator.core.selftest import Options, Report
+from rotator.engine.selftest.calls import MAX_WRITES, MAX_WRITES_PER_MINUTE, Calls
+from rotator.engine.selftest.run import Observer, run_selftest
+from rotator.engine.selftest.throwaway import MAX_LIMIT, name_prefix
+from rotator.secret import Secret
+from rotator.services.errors import CancelledError
+from rotator.services.interrupts import InterruptScope
+from rotator.wiring import draw
+from rotator.wiring.selftest import configured_access
+
+
+@dataclass(frozen=True, slots=True)
+class SelftestAccount:
+    """The OpenRouter account to test, for an operator who has no configuration."""
+
+    base_url: str
+    management_key: Secret
+
+
+@dataclass(frozen=True, slots=True)
+class SelftestRequest:
+    """What to test.
+
+    Attributes:
+        workspace_id: where to create the test keys, or None for the default workspace.
+        options: enables the optional checks.
+    """
+
+    workspace_id: str | None
+    options: Options
+
+
+@dataclass(frozen=True, slots=True)
+class SelftestPreview:
+    """What the self-test is about to do in the account, for the operator to confirm.
+
+    Attributes:
+        key_name_prefix: how the name of each test key begins.
+        max_key_limit: the highest spending limit of a test key, in US dollars.
+        max_writes: the most requests that create, change or delete a key.
+    """
+
+    base_url: str
+    key_name_prefix: str
+    max_key_limit: float
+    max_writes: int
+
+
+@dataclass(frozen=True, slots=True)
+class SelftestResult:
+    """The report of a self-test, and the address of the API that it tested."""
+
+    report: Report
+    base_url: str
+
+
+def parse_key_hash(text: str) -> str | None:
+    """Return a key's hash in lower case, or None if the text is not a hash."""
+    return text.lower() if is_hash(text.lower()) else None
+
+
+def run_account_selftest(
+    account: Config | SelftestAccount,
+    request: SelftestRequest,
+    *,
+    confirm: Callable[[SelftestPreview], bool],
+    observer: Observer,
+    catch_interrupts: InterruptScope,
+) -> SelftestResult:
+    """Run the checks once the operator has confirmed, and delete the test keys afterwards.
+
+    Raises:
+        CancelledError: the operator declined, and nothing was sent to OpenRouter.
+        ConfigurationError, ServiceError: the management key cannot be read or cannot list keys.
+    """
+    if isinstance(account, Config):
+        settings, management_key = configured_access(account)
+        writes_per_minute = account.openrouter.writes_per_minute
+    else:
+        settings, management_key = OpenRouterSettings(account.base_url), account.management_key
+        writes_per_minute = MAX_WRITES_PER_MINUTE
+    clock, run_id = SystemClock(), draw()
+    with closing(OpenRouterProbe(settings, management_key, request.workspace_id, clock)) as probe:
+        if not confirm(
+            SelftestPreview(settings.base_url, name_prefix(run_id), MAX_LIMIT, MAX_WRITES)
+        ):
+            raise CancelledError
+        with catch_interrupts() as stopping:
+            calls = Calls(clock, stopping, writes_per_minute)
+            report = run_selftest(probe, calls, run_id, request.options, observer)
+    return SelftestResult(report, settings.base_url)

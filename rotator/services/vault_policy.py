@@ -1,0 +1,152 @@
+"""Generates the least-privilege Vault policy for a configuration, without contacting Vault."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from rotator.adapters.vault import MountedPath
+from rotator.config import Config, parsers
+from rotator.errors import ConfigurationError
+from rotator.services.selection import chosen_group
+from rotator.wiring.vault_capabilities import (
+    Right,
+    needed,
+    needed_beside_others,
+    needed_to_show_spending,
+    needed_to_sign_up,
+    needed_to_uninstall,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class VaultPolicyRequest:
+    """Which policy to generate. By default, it is the one for all commands but `uninstall`.
+
+    Attributes:
+        read_only: allow only what `status`, `plan` and `spend` need.
+        mounts: KV engines whose mount path contains a slash.
+        sign_up_group: allow only what a sign-up service needs to add customers to this group.
+        uninstall: also allow what `uninstall` needs.
+    """
+
+    read_only: bool = False
+    mounts: tuple[str, ...] = ()
+    sign_up_group: str | None = None
+    uninstall: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class VaultPolicy:
+    """A policy, which can be rendered in both formats that Vault accepts.
+
+    Attributes:
+        header: comment lines that say what the policy is for.
+        rules: the required capabilities for each path.
+        optional_rules: rules that only some installations need. The HCL has them as comments.
+        optional_hint: says when to enable the optional rules.
+    """
+
+    header: tuple[str, ...]
+    rules: tuple[Right, ...]
+    optional_rules: tuple[Right, ...]
+    optional_hint: str
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the required rules in Vault's JSON format."""
+        paths = {rule.path: {"capabilities": list(rule.capabilities)} for rule in self.rules}
+        return {"path": paths}
+
+    def to_hcl_lines(self) -> Iterator[str]:
+        """Yield the policy in HCL, with a comment above each run of rules with the same purposes."""
+        for comment in self.header:
+            yield f"# {comment}"
+        purposes: tuple[str, ...] = ()
+        for rule in self.rules:
+            if rule.purposes != purposes:
+                yield f"# {', '.join(rule.purposes)}"
+            purposes = rule.purposes
+            yield _format_rule(rule)
+        if self.optional_rules:
+            yield f"# {self.optional_hint} without the #:"
+        for rule in self.optional_rules:
+            yield f"# {_format_rule(rule)}"
+
+
+def generate_vault_policy(config: Config, request: VaultPolicyRequest) -> VaultPolicy:
+    """Return the policy that allows what the request names, and nothing else.
+
+    Raises:
+        ConfigurationError: a mount is invalid or unused, or a policy cannot express a path.
+        InvalidRequestError: the group does not exist.
+    """
+    locate = _build_mount_locator(config, request.mounts)
+    if request.sign_up_group is None:
+        rules = needed(config, locate, read_only=request.read_only)
+        optional = () if request.read_only else needed_beside_others(config, locate)
+        hint = "If another configuration has the same `vault.state`, add these lines"
+    else:
+        rules = needed_to_sign_up(chosen_group(config, request.sign_up_group), locate)
+        optional = (needed_to_show_spending(config, locate),)
+        hint = "To show customers what they spent, add this line"
+    if request.uninstall:
+        rules, optional = needed_to_uninstall(config, locate), ()
+    _reject_templates((*rules, *optional))
+    return VaultPolicy(tuple(_format_header(config, request)), rules, optional, hint)
+
+
+def _build_mount_locator(config: Config, mounts: Iterable[str]) -> Callable[[str], MountedPath]:
+    """Return a function that splits a path after its mount.
+
+    A mount ends at the first slash, unless the path is in one of `mounts`.
+
+    Raises:
+        ConfigurationError: one of `mounts` is invalid, or no path of the configuration is in it.
+    """
+    try:
+        longest_first = sorted(map(parsers.mount, mounts), key=len, reverse=True)
+    except ValueError as error:
+        raise ConfigurationError((f"--mount: {error}",)) from None
+    unused = set(longest_first)
+
+    def locate(path: str) -> MountedPath:
+        matches = (mount for mount in longest_first if path.startswith(f"{mount}/"))
+        mount = next(matches, path.partition("/")[0])
+        unused.discard(mount)
+        return MountedPath(mount, path[len(mount) + 1 :])
+
+    needed(config, locate)  # locates every path, which leaves only the unused mounts in `unused`
+    if unused:
+        names = ", ".join(sorted(unused))
+        raise ConfigurationError((f"--mount: the configuration has no path in {names}",))
+    return locate
+
+
+def _reject_templates(rules: Iterable[Right]) -> None:
+    """Raise `ConfigurationError` for paths that Vault would interpret as a template."""
+    problems = tuple(
+        f"{', '.join(rule.purposes)}: {rule.path}: has {{{{ or ${{, which is a template in a "
+        "Vault policy: choose another path"
+        for rule in rules
+        if "{{" in rule.path or "${" in rule.path
+    )
+    if problems:
+        raise ConfigurationError(problems)
+
+
+def _format_header(config: Config, request: VaultPolicyRequest) -> Iterator[str]:
+    subject = "rotator needs"
+    if request.sign_up_group is not None:
+        subject = "a sign-up service needs"
+    elif request.read_only:
+        subject = "`rotator status`, `plan` and `spend` need"
+    yield f"The least that {subject} in Vault, for {config.source}."
+    if config.vault.namespace is not None:
+        yield f"Write it in the namespace {config.vault.namespace}."
+
+
+def _format_rule(rule: Right) -> str:
+    capabilities = ", ".join(f'"{capability}"' for capability in rule.capabilities)
+    path = rule.path.replace("\\", "\\\\").replace('"', '\\"')
+    return f'path "{path}" {{ capabilities = [{capabilities}] }}'
