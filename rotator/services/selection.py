@@ -10,7 +10,7 @@ from rotator.config import Config
 from rotator.core.customers.group import Group, on_one_list
 from rotator.core.customers.settings import NAMES, SETTINGS
 from rotator.core.formatting import closest
-from rotator.core.target import Target
+from rotator.core.target import Target, parse_customer_ref
 from rotator.services.errors import InvalidRequestError
 from rotator.wiring import Services
 
@@ -30,8 +30,13 @@ def refuse_unknown(config: Config, names: Iterable[str]) -> None:
 
     If a customer's group exists, only Vault can tell if the customer does.
     """
-    groups = tuple(f"{group.name}/" for group in config.groups)
-    named_targets(config, config.targets, [name for name in names if not name.startswith(groups)])
+    groups = {group.name for group in config.groups}
+    outside_groups = [
+        name
+        for name in names
+        if (customer := parse_customer_ref(name)) is None or customer.group not in groups
+    ]
+    named_targets(config, config.targets, outside_groups)
 
 
 def without_key(services: Services) -> dict[str, str]:
@@ -91,7 +96,7 @@ def named_targets(
             if not similar and known:
                 few = ", ".join(known) if len(known) <= _FEW else ""
                 hint = f"it has {few}" if few else f"`rotator status` lists all {len(known)}"
-            if config.groups and not similar and "/" not in name:
+            if config.groups and not similar and parse_customer_ref(name) is None:
                 group = config.groups[0].name
                 hint = f"a customer is called {group}/{name}; `rotator member list` lists them"
             if any(each.name == name for each in config.groups):
@@ -123,10 +128,11 @@ def chosen_list(
 
     The customers' names may say it, as in ``team/ann``.
     """
+    named_groups = {ref.group for ref in map(parse_customer_ref, customers) if ref is not None}
     said = {
         on_one_list(config.groups, group)[0].name
         for group in config.groups
-        if any(each.startswith(f"{group.name}/") for each in customers)
+        if group.name in named_groups
     }
     if name is None and len(said) == 1:
         (name,) = said

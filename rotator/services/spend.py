@@ -13,6 +13,7 @@ from rotator.core.keys.model import window_start
 from rotator.core.ledger.model import Spending
 from rotator.core.model.actions import Finding
 from rotator.core.spending.usage import OTHERS, Allowance, Amount, name_of
+from rotator.core.target import parse_customer_ref
 from rotator.engine.storage.usage_reports import read_period
 from rotator.engine.usage import spent_so_far
 from rotator.services.account_keys import list_account_keys
@@ -121,15 +122,16 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> Report
 
     def row_name(target: str) -> str:
         """Return the target's name or, when grouping by customer, that of its primary target."""
-        group, slash, customer = target.partition("/")
-        return f"{primary_groups.get(group, group)}{slash}{customer}"
+        if (customer := parse_customer_ref(target)) is None:
+            return primary_groups.get(target, target)  # An operator may name a whole group.
+        return str(replace(customer, group=primary_groups.get(customer.group, customer.group)))
 
     requested = {row_name(name) for name in request.names}
 
     def is_requested(target: str) -> bool:
         name = row_name(target)
         is_named = not requested or name in requested or _group(name) in requested
-        return is_named and (not by_customer or "/" in target)
+        return is_named and (not by_customer or parse_customer_ref(target) is not None)
 
     with open_runtime(config, "spend", caller) as runtime:
         if period is None or period == name_of("monthly", now):
@@ -212,7 +214,7 @@ def _over(services: Services, name: str, asked: Callable[[str], bool]) -> Report
 
 def _group(target: str) -> str:
     """Return the group of a target, which is the target itself if it has none."""
-    return target.partition("/")[0]
+    return customer.group if (customer := parse_customer_ref(target)) else target
 
 
 def _added_up(rows: Iterable[Row]) -> list[Row]:

@@ -22,7 +22,7 @@ from rotator.core.planner.status import TargetView, view
 from rotator.core.reasons import Reason, State
 from rotator.core.rules.guardrails import next_has
 from rotator.core.spending.credit import Credit
-from rotator.core.target import Access, Target
+from rotator.core.target import Access, Target, parse_customer_ref
 from rotator.engine.context import Context
 from rotator.engine.observation.attachments import missing_rights, with_attached
 from rotator.engine.observation.key_listing import Account, list_account
@@ -374,9 +374,10 @@ def overview(
         return replace(seen, members=named)
     if seen.account is not None:
         known = {each.name for each in config.groups}
-        known |= {each.name.partition("/")[2] for each in services.groups.targets()}
+        known |= {target.customer_id for target in services.groups.targets() if target.customer_id}
         found = with_working_key(seen.account, seen.now)
-        left = [each for each in found if "/" in each and not known & {*each.split("/")}]
+        customers = (ref for ref in map(parse_customer_ref, found) if ref is not None)
+        left = [str(ref) for ref in customers if not known & {ref.group, ref.customer_id}]
         told = f"No [[group]] of this file is for {few(sorted(left))}: {_LOST}"
         seen = replace(seen, groupless=told if left else None)
     working: frozenset[str] | None = None

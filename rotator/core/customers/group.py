@@ -17,11 +17,13 @@ from rotator.core.target import (
     NEVER,
     Access,
     AtMost,
+    CustomerRef,
     KeySettings,
     LimitReset,
     Policy,
     SecretRef,
     Target,
+    parse_customer_ref,
 )
 
 MEMBER = "{member}"
@@ -186,7 +188,7 @@ class Group:
     def target_of(self, name: str, member: Member) -> Target:
         place = SecretRef(self.secret.replace(MEMBER, name), self.field)
         policy, key = self.policy_of(member), self.key_of(member)
-        return Target(f"{self.name}/{name}", place, policy, key, member.access)
+        return Target(str(CustomerRef(self.name, name)), place, policy, key, member.access)
 
     def targets(self, roster: Roster) -> Iterator[Target]:
         """Yield a target for each member."""
@@ -201,8 +203,10 @@ def on_one_list(groups: Iterable[Group], group: Group) -> tuple[Group, ...]:
 
 def targets_beside(groups: Iterable[Group], target: str) -> tuple[str, ...]:
     """Return what the target of a customer is called in other groups that serve the key in the same field."""
-    of, _, name = target.partition("/")
-    return tuple(f"{each}/{name}" for group in groups if group.name == of for each in group.beside)
+    if (customer := parse_customer_ref(target)) is None:
+        return ()
+    siblings = (name for group in groups if group.name == customer.group for name in group.beside)
+    return tuple(str(CustomerRef(name, customer.customer_id)) for name in siblings)
 
 
 def in_one_field(groups: Iterable[Group], group: Group) -> tuple[Group, ...]:

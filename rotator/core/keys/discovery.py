@@ -13,6 +13,7 @@ from rotator.core.formatting import few
 from rotator.core.keys.installation import Installation
 from rotator.core.keys.marker import Marker, parse_marker
 from rotator.core.keys.model import IssuedKey, cause_of_death
+from rotator.core.target import parse_customer_ref
 
 _LONGEST = 63
 _MOST_TOLD = 10
@@ -94,7 +95,7 @@ def discover(
         marker = markers[place]
         if marker is not None and (installation is None or marker.installation != installation.id):
             others.append(place)
-        elif marker is not None and "/" in marker.target:
+        elif marker is not None and parse_customer_ref(marker.target) is not None:
             customers.append(place)
         else:
             ours.append(place)

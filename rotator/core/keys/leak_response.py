@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from rotator.core.formatting import few, quoted
 from rotator.core.keys.model import MANAGEMENT
 from rotator.core.keys.owner import Owner, Role
-from rotator.core.target import SecretRef
+from rotator.core.target import SecretRef, parse_customer_ref
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,7 +217,7 @@ def whose(leak: Leak) -> str:
 
 def _whose(leak: Leak) -> str:
     role, target = leak.owner.role, leak.owner.target or ""
-    who = f"{target} (a customer)" if "/" in target else target
+    who = f"{target} (a customer)" if parse_customer_ref(target) else target
     if leak.setting is not None:
         return f"It is rotator's own management key, from {leak.setting}."
     if leak.manages:

@@ -73,6 +73,6 @@ def end_that_was_promised(target: Target, key: KnownKey | None, now: datetime) -
 
 def how_to_end(target: Target, at: datetime) -> str:
     """Return what a person writes down or types so that access ends on a day."""
-    if "/" in target.name:
+    if target.is_customer:
         return f"`rotator member end {target.name}`"
     return f'`key = {{ ends = "{at:%Y-%m-%d}" }}`'

@@ -329,14 +329,15 @@ class Groups:
         Raises:
             ServiceError, AuditUnavailable: as `follow`.
         """
-        of, _, name = target.name.partition("/")
-        group = next((each for each in self._groups if each.name == of), None)
+        if (customer := target.customer) is None:
+            return target
+        group = next((each for each in self._groups if each.name == customer.group), None)
         if group is None:
             return target
         with self._lock:  # what this finds is news to `follow` all the same
             self._look(context, in_one_field(self._groups, group))
-        is_known = _place(self._members_of(of), name) is not None
-        return self._target(group, name) if is_known else target
+        is_known = _place(self._members_of(group.name), customer.customer_id) is not None
+        return self._target(group, customer.customer_id) if is_known else target
 
     def _has_room(
         self,

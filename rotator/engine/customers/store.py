@@ -26,6 +26,7 @@ from rotator.core.ledger.model import Spending
 from rotator.core.ledger.size_limits import ON_CONSUL
 from rotator.core.ledger.unknown_fields import merged
 from rotator.core.reasons import Reason
+from rotator.core.target import parse_customer_ref
 from rotator.engine.context import Context, ledger_name
 from rotator.engine.observation.observe import ledger_seen
 from rotator.engine.storage.audit import audited
@@ -397,8 +398,9 @@ def follow_now(
         return found
     spent: dict[str, Spending] = {}  # also by who came from a group beside this one
     for target, each in spent_by_now(context, group.key.workspace_id).items():
-        of, _, name = target.partition("/")
-        if of in (group.name, *group.beside):
+        customer = parse_customer_ref(target)
+        if customer is not None and customer.group in (group.name, *group.beside):
+            name = customer.customer_id
             spent[name] = each + spent[name] if name in spent else each
     for name in unsure:  # the books forget who had no key for two months; a ledger does not
         ledger = ledger_seen(context.ledgers.read(ledger_name(f"{group.name}/{name}"))).ledger

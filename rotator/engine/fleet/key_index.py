@@ -87,7 +87,8 @@ class KeyIndex:
     def unconfigured_names(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return the target names and group folders (``GROUP/``) that are not configured."""
         with self._lock:
-            known = {*self._targets, *(f"{name.partition('/')[0]}/" for name in self._targets)}
+            folders = (f"{target.group or name}/" for name, target in self._targets.items())
+            known = {*self._targets, *folders}
         return tuple(name for name in names if name not in known)
 
     # Served keys

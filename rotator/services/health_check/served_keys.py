@@ -83,7 +83,7 @@ def application_checks(
     counts += Counter({State.OVER_LIMIT: len(seen.at_limit)})
     working -= len(seen.at_limit)
     for group in seen.groups:
-        if not any(row.target.name.startswith(f"{group.name}/") for row in seen.rows):
+        if not any(row.target.group == group.name for row in seen.rows):
             working += group.counts[Access.ACTIVE] - len(group.without_key) - group.coming[0]
             counts += Counter({State(each): group.counts[each] for each in _OFF})
     declared = "".join(f"; {count} {_DECLARED[state]}" for state, count in counts.items())
@@ -132,7 +132,7 @@ def _limit_warnings(rows: Iterable[Row]) -> Iterator[Result]:
     for row in rows:
         name = row.target.name
         for finding in row.seen.findings:
-            is_reached = finding.state is State.OVER_LIMIT and "/" not in name
+            is_reached = finding.state is State.OVER_LIMIT and not row.target.is_customer
             if is_reached or finding.reason is Reason.BYOK_OVER_LIMIT:
                 detail = f"{name}: {finding.reason.meaning}"
                 yield Result(_NAME, True, detail, finding.detail, warning=True)
@@ -204,7 +204,6 @@ def _named(
     uses = {each.target.name: use_of(each) for each in look_at(context, on)} if on else {}
     for row in rows:
         name, use = row.target.name, uses.get(row.target.name)
-        group, _, member = name.partition("/")
         declared = _declared_state(row)
         is_off = declared in (State.SUSPENDED, State.ENDED)
         access = Access(str(declared)) if is_off else row.target.access
@@ -212,7 +211,7 @@ def _named(
             detail = f"{name} is {access}, so all its keys are off"
             resume = f"`rotator member resume {name}` enables them"
             hint = f"`rotator history {name}` says who did that, and {resume}"
-            if not member:
+            if not row.target.is_customer:
                 hint = (
                     "write a later day into `ends` of its `key`, or none, and it gets a key again"
                 )
@@ -227,7 +226,7 @@ def _named(
             hint = "raise its `limit` in the configuration"
             if row.target.key.limit is None:
                 hint = "raise the key's limit at OpenRouter, or set `limit` in the configuration"
-            if group in may_get_raise:
+            if row.target.group in may_get_raise:
                 hint = f"`rotator member set {name} --limit USD --until DAY` lets it spend more"
             yield Result(_NAME, True, detail, hint, warning=True)
         elif use is not None:
