@@ -48,7 +48,7 @@ GROUPS = {
         ),
         "run": ("run", "Run the daemon, or one pass with --once."),
         "notify": ("notify", "Test the messages to people."),
-        "uninstall": ("uninstall.command", "Remove rotator, but no key that is in use."),
+        "uninstall": ("uninstall", "Remove rotator, but no key that is in use."),
     },
     "Look (changes nothing)": {
         "status": ("status", "Show each target: its key, the next rotation, problems."),
@@ -120,6 +120,12 @@ class Session:
         from rotator.adapters.logs import configure_logging
 
         configure_logging(self.log_level or logs or config.log.level, config.log.format)
+
+    def set_up_standalone_logs(self) -> None:
+        """Configure logging for a command that runs without a configuration."""
+        from rotator.adapters.logs import configure_logging
+
+        configure_logging(self.log_level or "critical", "auto")
 
 
 def as_usual(args: Sequence[str]) -> list[str]:

@@ -109,7 +109,11 @@ def operation_timeout(config: Config, requested: timedelta | None) -> float:
 def warn_about_propagation(context: Context, caller: Caller) -> None:
     """Warn if OpenRouter may still accept keys that this process has disabled."""
     if seconds := context.propagation.remaining(context.clock.monotonic()):
-        caller.warn(f"a disabled key is not rejected immediately. {describe_propagation(seconds)}")
+        caller.warn(format_propagation_warning(seconds))
+
+
+def format_propagation_warning(seconds: float) -> str:
+    return f"a disabled key is not rejected immediately. {describe_propagation(seconds)}"
 
 
 def describe_propagation(seconds: float) -> str:

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
-from datetime import datetime, timedelta
+import os
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import click
 
-from rotator.adapters.clock import SystemClock
-from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.options import csv_option, duration, json_option
-from rotator.cli.common.runner import warn_of_propagation
-from rotator.cli.common.session import ask, pass_session, services_for
+from rotator.cli.common.session import agrees, pass_session, terminal_caller
 from rotator.cli.common.standalone import (
     base_url_option,
+    explained,
     has_configuration,
     key_file_option,
-    only_openrouter,
+    read_standalone_access,
 )
 from rotator.cli.output import (
     counted,
@@ -34,52 +31,12 @@ from rotator.cli.output import (
 )
 from rotator.core.formatting import in_past, limited, moment, money, span
 from rotator.core.keys.model import IssuedKey
-from rotator.core.keys.owner import Owner, Owners, Role
-from rotator.engine.actions.direct import set_key_disabled
-from rotator.engine.observation.key_owners import find_owners
-from rotator.errors import ServiceError
-from rotator.ports import KeyIssuer
-from rotator.services.account_keys import list_account_keys
-from rotator.services.connection import operator
-from rotator.wiring import Services
+from rotator.core.keys.owner import Owner, Role
+from rotator.services.keys import KeyListEntry, KeyStateRequest, change_key_state, list_keys
+from rotator.services.operation_runner import format_propagation_warning
 
 _IDLE = timedelta(days=90)
 _MOST = 40
-
-
-@dataclass(frozen=True, slots=True)
-class Row:
-    """One key of the account.
-
-    Attributes:
-        key: what OpenRouter says of it.
-        workspace: the name of its workspace.
-        owner: whose key it is, or None if there is no configuration to tell.
-        now: when it was listed.
-    """
-
-    key: IssuedKey
-    workspace: str
-    owner: Owner | None
-    now: datetime
-
-    @property
-    def state(self) -> str:
-        """Return ``disabled``, ``expired`` or ``works``."""
-        expired = self.key.expires_at is not None and self.key.expires_at <= self.now
-        return "disabled" if self.key.disabled else "expired" if expired else "works"
-
-    @property
-    def can_spend(self) -> float | None:
-        """Return what it could still spend until its limit starts afresh; None means no limit."""
-        if self.state != "works":
-            return 0.0
-        return None if self.key.limit is None else max(0.0, self.key.limit_remaining or 0.0)
-
-    def is_idle(self, idle: timedelta) -> bool:
-        """Tell whether it is known that nobody used it for so long."""
-        last = self.key.last_used_at or self.key.created_at
-        return last is not None and self.now - last >= idle and not self.key.credits.monthly
 
 
 @click.group(invoke_without_command=True)
@@ -127,13 +84,14 @@ def keys(
     if as_csv and as_json:
         raise click.UsageError("use --csv or --json, not both")
     if key_file is None and has_configuration(session):
-        found = _with_configuration(session)
+        entries = list_keys(session.config(forgiving=True), terminal_caller())
     else:
-        with only_openrouter(session, base_url, key_file) as issuer:
-            found = _listed(issuer, None)
+        access = read_standalone_access(session, base_url, key_file)
+        with explained():
+            entries = list_keys(access, terminal_caller())
     shown = [
         row
-        for row in found
+        for row in entries
         if (idle is None or row.is_idle(idle))
         and (not unlimited or (row.state == "works" and row.key.limit is None))
     ]
@@ -143,37 +101,10 @@ def keys(
         csv_rows(_COLUMNS, ([*_document(row).values()] for row in shown))
     else:
         _print(shown, everything=everything)
-        _summary(found, idle or _IDLE)
+        _summary(entries, idle or _IDLE)
 
 
-def _with_configuration(session: Session) -> list[Row]:
-    config = session.config(forgiving=True)
-    with services_for(config, "keys") as services:
-        try:
-            owners = find_owners(*services.with_members(services.context()))
-        except ServiceError as error:
-            warn(f"cannot tell whose keys they are: {error}")
-            return _listed(services.issuer, None)
-        if owners.unread:
-            names = ", ".join(owners.unread[:3])
-            why = f"`rotator status {owners.unread[0]}` says why"
-            warn(
-                f"{counted(len(owners.unread), 'target')} could not be read, such as {names}: {why}"
-            )
-        return _listed(services.issuer, owners)
-
-
-def _listed(issuer: KeyIssuer, owners: Owners | None) -> list[Row]:
-    """List the keys of every workspace; those that spent most this month come first."""
-    now = SystemClock().now()
-    found = [
-        Row(key, workspace, owners.of(key) if owners is not None else None, now)
-        for key, workspace in list_account_keys(issuer, warn)
-    ]
-    return sorted(found, key=lambda row: (-(row.key.credits.monthly or 0), row.key.name))
-
-
-def _print(rows: list[Row], *, everything: bool) -> None:
+def _print(rows: list[KeyListEntry], *, everything: bool) -> None:
     shown = rows if everything or not is_terminal() else rows[:_MOST]
     several = len({row.workspace for row in rows}) > 1
     owned = any(row.owner is not None for row in rows)
@@ -182,11 +113,11 @@ def _print(rows: list[Row], *, everything: bool) -> None:
     lines = []
     for row in shown:
         key = row.key
-        left = "no limit" if row.can_spend is None else money(row.can_spend)
+        left = "no limit" if row.remaining_budget is None else money(row.remaining_budget)
         line = [
             short(key.hash),
             key.name,
-            in_past(key.last_used_at, row.now) if key.last_used_at is not None else "never",
+            in_past(key.last_used_at, row.listed_at) if key.last_used_at is not None else "never",
             money(key.credits.monthly),
             "none" if key.limit is None else limited(key.limit, key.limit_reset),
             left if row.state == "works" else row.state,
@@ -210,15 +141,15 @@ def _whose(owner: Owner | None) -> str:
     return owner.target + notes.get(owner.role, "")
 
 
-def _summary(rows: list[Row], idle: timedelta) -> None:
+def _summary(rows: list[KeyListEntry], idle: timedelta) -> None:
     """Say in three sentences what the account has, what it spends, and what nobody uses."""
     working = [row for row in rows if row.state == "works"]
     spaces = len({row.workspace for row in rows})
     where = f" in {spaces} workspaces" if spaces > 1 else ""
     say(f"The account has {counted(len(rows), 'key')}{where}; {len(working)} can be used.")
     spent = sum(row.key.credits.monthly or 0.0 for row in rows)
-    left = sum(row.can_spend or 0.0 for row in working)
-    unlimited = sum(row.can_spend is None for row in working)
+    left = sum(row.remaining_budget or 0.0 for row in working)
+    unlimited = sum(row.remaining_budget is None for row in working)
     endless = (
         f"; {unlimited} more {'has' if unlimited == 1 else 'have'} no limit" if unlimited else ""
     )
@@ -238,7 +169,7 @@ _COLUMNS = (
 )  # fmt: skip
 
 
-def _document(row: Row) -> dict[str, Any]:
+def _document(row: KeyListEntry) -> dict[str, Any]:
     """Return what ``--json`` has.
 
     Fields of keys:
@@ -253,7 +184,7 @@ def _document(row: Row) -> dict[str, Any]:
         key.hash, key.name, row.workspace, row.state,
         moment(key.created_at), moment(key.last_used_at), moment(key.expires_at),
         key.credits.daily, key.credits.weekly, key.credits.monthly, key.byok.monthly,
-        key.limit, key.limit_reset, row.can_spend,
+        key.limit, key.limit_reset, row.remaining_budget,
         owner.target if owner is not None else None,
         str(owner.role) if owner is not None else None,
     )  # fmt: skip
@@ -275,7 +206,7 @@ def disable(session: Session, *, key: str, yes: bool) -> None:
       rotator keys disable 3f9a21c07b44
       rotator keys disable 3f9a21c07b44 --yes
     """
-    _switch(session, key, off=True, yes=yes)
+    _change_state(session, KeyStateRequest(key, disabled=True), yes=yes)
 
 
 @keys.command(short_help="Switch a disabled key on again.")
@@ -288,57 +219,27 @@ def enable(session: Session, *, key: str) -> None:
     Examples:
       rotator keys enable 3f9a21c07b44
     """
-    _switch(session, key, off=False)
+    _change_state(session, KeyStateRequest(key, disabled=False))
 
 
-def _switch(session: Session, prefix: str, *, off: bool, yes: bool = False) -> None:
-    word = "disable" if off else "enable"
-    config = session.config()
-    with services_for(config, f"keys {word}") as services:
-        row = _chosen(_listed(services.issuer, None), prefix)
-        name = f"{short(row.key.hash)} ({row.key.name})"
-        if row.key.disabled is off:
-            say(f"{name} is already {word}d")
-            return
-        if off:
-            used = in_past(row.key.last_used_at, row.now) if row.key.last_used_at else "never"
-            ask(f"Last use of {name}: {used}. Disable it?", yes=yes)
-        _refuse_if_known(services, row.key, off=off)
-        context = services.context()
-        services.audit_start(context)
-        set_key_disabled(context, row.key, disabled=off, by=operator())
-    back = f" (`rotator keys enable {short(row.key.hash)}` enables it again)" if off else ""
-    say(f"{name} is {word}d{back}")
-    warn_of_propagation(context)
+def _change_state(session: Session, request: KeyStateRequest, *, yes: bool = False) -> None:
+    def confirm(entry: KeyListEntry) -> bool:
+        key = entry.key
+        last_use = in_past(key.last_used_at, entry.listed_at) if key.last_used_at else "never"
+        # A script has no terminal, and needs no --yes: `keys enable` undoes the change.
+        question = f"Last use of {_format_key(key)}: {last_use}. Disable it?"
+        return not os.isatty(0) or agrees(question, yes=yes)
+
+    result = change_key_state(session.config(), request, terminal_caller(), confirm)
+    name, state = _format_key(result.key), "disabled" if request.disabled else "enabled"
+    if not result.changed:
+        say(f"{name} is already {state}")
+        return
+    undo = f" (`rotator keys enable {short(result.key.hash)}` enables it again)"
+    say(f"{name} is {state}{undo if request.disabled else ''}")
+    if result.propagation_seconds:
+        warn(format_propagation_warning(result.propagation_seconds))
 
 
-def _chosen(rows: Iterable[Row], prefix: str) -> Row:
-    found = [row for row in rows if row.key.hash.startswith(prefix.lower())]
-    if len(found) == 1:
-        return found[0]
-    told = "no key of the account has" if not found else f"{len(found)} keys have"
-    raise click.UsageError(f"{told} a hash that begins with {prefix!r}; see `rotator keys --all`")
-
-
-def _refuse_if_known(services: Services, key: IssuedKey, *, off: bool) -> None:
-    """End the command if a target serves the key or remembers it, or if that is not known."""
-    owners = find_owners(*services.with_members(services.context()))
-    owner, name = owners.of(key), short(key.hash)
-    told = ""
-    if owner.role is Role.SERVED:
-        how = f"`rotator rotate {owner.target}` replaces it. To stop the target: docs/runbook.md#a-key-has-leaked"
-        how = how if off else f"`rotator status {owner.target}` says why it is off"
-        told = f"{owner.target} serves it: {how}"
-    elif owner.role is Role.OLD:
-        how = f"retire {owner.target} {name}" if off else f"rollback {owner.target} {name}"
-        told = f"it is an old key of {owner.target}: use `rotator {how}`"
-    elif owner.role is Role.OF_ANOTHER:
-        told = (
-            f"another installation of rotator made it, for {owner.target}: use that one, or "
-            "OpenRouter's console if it is gone"
-        )
-    elif owners.unread:
-        told = f"{', '.join(owners.unread[:3])} could not be read, and may use it"
-    if told:
-        warn(f"{name} is left as it is: {told}")
-        click.get_current_context().exit(exit_codes.FAILURE)
+def _format_key(key: IssuedKey) -> str:
+    return f"{short(key.hash)} ({key.name})"

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
 import click
 
-from rotator.adapters.logs import configure_logging
-from rotator.adapters.openrouter import OpenRouterIssuer
 from rotator.cli import exit_codes
 from rotator.cli.app import DEFAULT_CONFIG, Session, tell
 from rotator.cli.output import warn
@@ -20,7 +18,7 @@ from rotator.config.parsers import safe_url
 from rotator.core.keys.model import MANAGEMENT
 from rotator.errors import Refused, ServiceError, Unauthorised
 from rotator.secret import Secret
-from rotator.wiring.standalone import issuer_with
+from rotator.services.standalone import StandaloneAccess
 
 VARIABLE = "OPENROUTER_MANAGEMENT_KEY"
 USUAL_URL = "https://openrouter.ai/api/v1"
@@ -61,18 +59,15 @@ def read_management_key(session: Session, key_file: Path | None) -> Secret:
     if key_file is None and VARIABLE not in os.environ:
         told = f"set {VARIABLE}, or name a file with --key-file"
         raise click.UsageError(f"there is no management key: {told}")
-    configure_logging(session.log_level or "critical", "auto")
+    session.set_up_standalone_logs()
     return References(os.environ).read(key_source(key_file), "the management key")
 
 
-@contextmanager
-def only_openrouter(
+def read_standalone_access(
     session: Session, base_url: str, key_file: Path | None
-) -> Iterator[OpenRouterIssuer]:
-    """Open OpenRouter with nothing but a management key, and end the command if that fails."""
-    key = read_management_key(session, key_file)
-    with closing(issuer_with(key, base_url)) as issuer, explained():
-        yield issuer
+) -> StandaloneAccess:
+    """Return what a service needs to reach OpenRouter without a configuration."""
+    return StandaloneAccess(base_url, read_management_key(session, key_file), key_source(key_file))
 
 
 @contextmanager

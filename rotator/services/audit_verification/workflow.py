@@ -12,8 +12,8 @@ from typing import Any
 from rotator.adapters.audit.decoding import decoded_lines
 from rotator.adapters.audit.verify import Report, read_lines, verify
 from rotator.config import Config
-from rotator.services.audit_verification.ledger_heads import read_ledger_heads
 from rotator.services.audit_compat import add_released_verdict
+from rotator.services.audit_verification.ledger_heads import read_ledger_heads
 from rotator.services.connection import Caller
 
 

@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.cli.commands.leaked.propagation import MAX_WAIT
 from rotator.core.keys.model import ASSUMED_PROPAGATION
+from rotator.services.leak_response.propagation import MAX_WAIT_SECONDS
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.test_members import GROUP, patch
 
@@ -59,12 +59,12 @@ def test_leaked_stops_all_keys_and_then_waits_once(stand, leaked, given):
 
 
 def test_leaked_reports_a_propagation_that_is_too_long_to_wait_for(stand, leaked):
-    stand.sandbox.account.propagation_seconds = 2 * MAX_WAIT
+    stand.sandbox.account.propagation_seconds = 2 * MAX_WAIT_SECONDS
     key = stand.served()
     result = leaked([stand.value()], "--json")
     report = json.loads(result.stdout)
     assert (result.exit_code, report["verdict"], report["refused"]) == (3, "propagating", False)
-    assert report["propagation_seconds"] > MAX_WAIT
+    assert report["propagation_seconds"] > MAX_WAIT_SECONDS
     assert stand.times.shift < timedelta(seconds=10)
     assert stand.issued()[key]["disabled"]
     assert stand.sandbox.account.works(key)

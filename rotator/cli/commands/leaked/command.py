@@ -2,64 +2,46 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import nullcontext
 from pathlib import Path
 
 import click
 
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
-from rotator.cli.commands.leaked.candidates import (
-    MaskedKey,
-    find_candidates,
-)
+from rotator.cli.commands.leaked.console import LeakConsole
 from rotator.cli.commands.leaked.input_reader import discard_late_input, read_input
-from rotator.cli.commands.leaked.lookup import Reach
-from rotator.cli.commands.leaked.propagation import await_propagation
 from rotator.cli.commands.leaked.report import (
-    KeyResult,
-    KeyVerdict,
-    Result,
-    Unresolved,
+    choose_exit_code,
     json_document,
     print_after_wait,
-    print_ending,
     print_summary,
 )
-from rotator.cli.commands.leaked.workflow import LeakWorkflow
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import (
-    Interrupt,
-    pass_session,
-    say_where,
-    services_for,
-    terminal_caller,
-)
+from rotator.cli.common.session import Interrupt, pass_session, say_where, terminal_caller
 from rotator.cli.common.standalone import (
     base_url_option,
+    explained,
     has_configuration,
     key_file_option,
-    key_source,
-    only_openrouter,
+    read_standalone_access,
 )
-from rotator.cli.output import document, leave_standard_output, safe, say, short, warn
-from rotator.config import Config, References, SecretSource
-from rotator.core.keys.leak_response import (
-    UNHEARD,
-    Leak,
-    whose,
+from rotator.cli.output import document, leave_standard_output, warn
+from rotator.config import Config
+from rotator.core.keys.leak_response import UNHEARD
+from rotator.errors import ConfigurationError
+from rotator.services.leak_response.candidates import MaskedKey, find_candidates
+from rotator.services.leak_response.interaction import LeakCallbacks
+from rotator.services.leak_response.results import (
+    KeyResult,
+    KeyVerdict,
+    LeakReport,
+    UnresolvedCandidate,
 )
-from rotator.core.keys.model import IssuedKey
-from rotator.errors import ConfigurationError, ServiceError
-from rotator.services.connection import context_in_emergency
-from rotator.wiring.standalone import bare_context
+from rotator.services.leak_response.workflow import respond_to_leak
+from rotator.services.standalone import StandaloneAccess
 
 _LATE_INPUT = "more text arrived after the paste had ended, and was not searched for keys: save the text, and run `rotator leaked < FILE`"
-
-_ANSWERS = {"y": True, "yes": True, "n": False, "no": False}
 
 
 @click.command(context_settings={"allow_extra_args": True})
@@ -114,143 +96,62 @@ def leaked(
             "do not type the key as an argument: other users of this machine can see it, and your shell "
             "remembers it. Run `rotator leaked`, and paste the key when asked. For a file, run `rotator leaked < FILE`"
         )
-    candidates, trail = find_candidates(read_input()), None
-    if key_file is None and has_configuration(session):
-        try:
-            config = session.config(forgiving=True)
-        except ConfigurationError as error:
-            hint = "`rotator leaked --key-file FILE` needs no configuration, only a management key"
-            raise ConfigurationError((*error.problems, hint)) from None
-        opened, trail = _with_configuration(config), config.audit.path
-    else:
-        opened = _without_configuration(session, base_url, key_file)
-    single = len(candidates.reported) == 1
-    alone = single and not candidates.incidental
-    headings = not alone or isinstance(candidates.reported[0], MaskedKey)
-    console = _Console(yes, include_hashes, quiet=as_json, headings=headings)
-    results: list[Result] = []
-    with opened as reach:
-        for result in LeakWorkflow(reach, candidates, console, trail).results():
-            if alone and isinstance(result, Unresolved):
-                if result.verdict is KeyVerdict.UNIDENTIFIED:
-                    raise click.UsageError(result.detail)
-                warn(f"nothing was changed: {result.detail}")
-                return result.code
-            console.conclude(result, results[-1] if results else None)
-            results.append(result)
-        waited = await_propagation(reach, results, console)
-    for before, after in zip(results, waited, strict=True):
-        if (
-            before.verdict is KeyVerdict.PROPAGATING
-            and isinstance(after, KeyResult)
-            and not as_json
-        ):
-            print_after_wait(after)
-    results = waited
-    if as_json:
-        document(json_document(results, single=single))
-    elif len(results) > 1:
-        print_summary(results)
-    if any(isinstance(result, KeyResult) and result.leak.unheard for result in results):
-        warn(UNHEARD)
-    codes = [result.code for result in results]
+    candidates = find_candidates(read_input())
+    access = _load_access(session, key_file, base_url)
+    single_key = len(candidates.reported) == 1
+    only_candidate = single_key and not candidates.incidental
+    console = LeakConsole(
+        yes=yes,
+        include_hashes=include_hashes,
+        as_json=as_json,
+        headings=not only_candidate or isinstance(candidates.reported[0], MaskedKey),
+        only_candidate=only_candidate,
+    )
+    interrupt = Interrupt()
+    callbacks = LeakCallbacks(
+        on_connected=say_where,
+        on_identified=console.print_owner,
+        on_result=console.print_result,
+        defer_interrupts=interrupt.listening,
+    )
+    with nullcontext() if isinstance(access, Config) else explained():
+        report = respond_to_leak(
+            access, candidates, terminal_caller(interrupt), console.confirm, callbacks
+        )
+    if only_candidate and isinstance(result := report.results[0], UnresolvedCandidate):
+        if result.verdict is KeyVerdict.UNIDENTIFIED:
+            raise click.UsageError(result.detail)
+        return choose_exit_code(result)
+    _print_report(report, as_json=as_json, single_key=single_key)
+    codes = [*map(choose_exit_code, report.results)]
     if discard_late_input() or console.missed_input:
         warn(_LATE_INPUT)
         codes.append(exit_codes.ATTENTION)
     return exit_codes.worst(*codes)
 
 
-@dataclass(slots=True)
-class _Console:
-    """The questions and messages of the command. Without a terminal, every answer is no."""
-
-    yes: bool
-    include_hashes: bool
-    quiet: bool
-    headings: bool
-    missed_input: bool = False
-
-    def introduce(self, shown: str, key: IssuedKey, leak: Leak) -> None:
-        if self.quiet and not os.isatty(0):
-            return
-        write = warn if self.quiet else say  # with --json, a question still needs its subject
-        if self.headings:
-            names = (shown, short(key.hash), key.name or "without a name")
-            write(f"Key {', '.join(dict.fromkeys(names))}:")
-        write(whose(leak))
-
-    def confirm(self, question: str) -> bool:
-        return self._ask(question, yes=self.yes)
-
-    def confirm_hash(self) -> bool:
-        question = "The input has only the hash of this key. Has the key leaked too?"
-        return self._ask(question, yes=self.include_hashes)
-
-    def _ask(self, question: str, *, yes: bool) -> bool:
-        self.missed_input |= discard_late_input()  # the rest of a slow paste is no answer
-        if yes or not os.isatty(0):
-            return yes
-        asked = f"{question} [y/N]"
-        return bool(click.prompt(asked, "n", show_default=False, err=True, value_proc=self._answer))
-
-    def _answer(self, text: str) -> bool:
-        """Parse an answer. Any longer text is probably the rest of a paste, and may contain a key."""
-        self.missed_input |= len(text.strip()) > len("maybe")
-        if (answer := _ANSWERS.get(text.strip().lower())) is None:
-            raise click.UsageError("answer y or n")
-        return answer
-
-    def confirm_by_name(self, target: str) -> bool:
-        if not os.isatty(0):
-            return False
-        asked = f"To delete it here all the same, type the name of that target ({safe(target)})"
-        return bool(click.prompt(asked, "", show_default=False, err=True) == target)
-
-    def progress(self, message: str) -> None:
-        warn(message)
-
-    def conclude(self, result: Result, previous: Result | None) -> None:
-        if isinstance(result, KeyResult):
-            if not self.quiet:
-                print_ending(result.leak, result.ending)
-        elif result.verdict is KeyVerdict.UNIDENTIFIED:
-            warn(f"{result.shown}: {result.detail}")
-        elif result.verdict is KeyVerdict.NOT_CHECKED and not (
-            isinstance(previous, Unresolved) and previous.detail == result.detail
-        ):
-            warn(f"{result.shown} was not checked: {result.detail}")
-
-
-@contextmanager
-def _with_configuration(config: Config) -> Iterator[Reach]:
-    """Find out whether Vault answers. A leaked key does not wait for it."""
-    interrupt = Interrupt()
-    with services_for(config, "leaked", interrupt, emergency=True) as services:
-        own = _own_key(services.references, config.openrouter.management_key)
-        context, answers = context_in_emergency(services, terminal_caller())
-        services.audit_start(context)
-        context, targets = services.with_members(context, warn) if answers else (context, ())
-        unread = () if answers else tuple(each.name for each in config.targets)
-        say_where(config)  # what is wrong with Vault or the trail comes first
-        yield Reach(context, own, interrupt, config.instance, targets, unread)
-
-
-@contextmanager
-def _without_configuration(
-    session: Session, base_url: str, key_file: Path | None
-) -> Iterator[Reach]:
-    with only_openrouter(session, base_url, key_file) as issuer:
-        leave_standard_output(True)
-        yield Reach(
-            bare_context(issuer),
-            _own_key(References(os.environ), key_source(key_file)),
-            Interrupt(),
-        )
-
-
-def _own_key(references: References, source: SecretSource) -> tuple[str, str]:
-    """Return the hash of the management key, "" if it cannot be read now, and where it is."""
+def _load_access(
+    session: Session, key_file: Path | None, base_url: str
+) -> Config | StandaloneAccess:
+    """Return the configuration, or only a management key if there is no configuration to use."""
+    if key_file is not None or not has_configuration(session):
+        access = read_standalone_access(session, base_url, key_file)
+        leave_standard_output(True)  # without a configuration, audit events go there
+        return access
     try:
-        return references.read(source, "the management key").sha256(), str(source)
-    except (ConfigurationError, ServiceError):
-        return "", str(source)
+        return session.config(forgiving=True)
+    except ConfigurationError as error:
+        hint = "`rotator leaked --key-file FILE` needs no configuration, only a management key"
+        raise ConfigurationError((*error.problems, hint)) from None
+
+
+def _print_report(report: LeakReport, *, as_json: bool, single_key: bool) -> None:
+    if as_json:
+        document(json_document(report.results, single=single_key))
+    else:
+        for result in report.rechecked:
+            print_after_wait(result)
+        if len(report.results) > 1:
+            print_summary(report.results)
+    if any(isinstance(result, KeyResult) and result.leak.unheard for result in report.results):
+        warn(UNHEARD)

@@ -1,101 +1,73 @@
-"""The verdict on each candidate of ``leaked``, and its output for people and for scripts."""
+"""The output of ``leaked`` for operators and for scripts, and its exit codes."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
-from enum import StrEnum
 from typing import Any
 
-from rotator.cli.commands.leaked.candidates import FoundKey
-from rotator.cli.commands.leaked.stop import Ending
-from rotator.cli.common.runner import may_be_accepted, replaced, say_what_follows
+from rotator.cli import exit_codes
+from rotator.cli.common.runner import replaced, say_what_follows
 from rotator.cli.output import is_terminal, say, warn
-from rotator.core.keys.leak_response import (
-    Leak,
-    replace_later,
-)
+from rotator.core.keys.leak_response import Leak, replace_later
 from rotator.core.keys.owner import Role
+from rotator.services.leak_response.results import (
+    CandidateResult,
+    KeyResult,
+    KeyVerdict,
+    StopResult,
+)
+from rotator.services.operation_runner import describe_propagation
 
-_UNMATCHED_ON_A_TERMINAL = 10
-
-
-class KeyVerdict(StrEnum):
-    """What became of one candidate."""
-
-    REJECTED = "rejected"
-    PROPAGATING = "propagating"
-    NOT_STOPPED = "not_stopped"
-    UNIDENTIFIED = "unidentified"
-    NOT_CHECKED = "not_checked"
-    NO_MATCH = "no_match"
+_MAX_UNMATCHED_ON_TERMINAL = 10
 
 
-@dataclass(frozen=True, slots=True)
-class KeyResult:
-    """A candidate that was identified as a key."""
-
-    shown: str
-    key: FoundKey
-    leak: Leak
-    ending: Ending
-    incidental: bool = False
-
-    @property
-    def verdict(self) -> KeyVerdict:
-        if self.ending.propagation_seconds:
-            return KeyVerdict.PROPAGATING
-        return KeyVerdict.REJECTED if self.ending.stopped else KeyVerdict.NOT_STOPPED
-
-    @property
-    def code(self) -> int:
-        return self.ending.code
+def choose_exit_code(result: CandidateResult) -> int:
+    if isinstance(result, KeyResult):
+        stop = result.stop
+        causes_outage = stop.stopped and stop.targets_without_key
+        if stop.needs_attention or stop.propagation_seconds or causes_outage:
+            return exit_codes.ATTENTION
+        return exit_codes.DONE if stop.stopped else exit_codes.FAILURE
+    if result.verdict is KeyVerdict.NO_MATCH:
+        return exit_codes.DONE
+    if result.verdict is KeyVerdict.UNIDENTIFIED:
+        return exit_codes.USAGE
+    return exit_codes.ATTENTION if result.unauthorized else exit_codes.FAILURE
 
 
-@dataclass(frozen=True, slots=True)
-class Unresolved:
-    """A candidate about which rotator can claim nothing."""
-
-    shown: str
-    verdict: KeyVerdict
-    detail: str
-    code: int
-
-
-Result = KeyResult | Unresolved
-
-
-def print_ending(leak: Leak, ending: Ending) -> None:
-    for outcome in ending.replaced:
+def print_stop_result(leak: Leak, stop: StopResult) -> None:
+    for outcome in stop.replaced:
         say(f"{outcome.name}: {replaced(outcome)}")
-    say_what_follows(ending.replaced)
-    if ending.propagation_seconds:
-        say(f"The key is stopped. {may_be_accepted(ending.propagation_seconds)}")
-    elif ending.stopped:
+    say_what_follows(stop.replaced)
+    if stop.propagation_seconds:
+        say(f"The key is stopped. {describe_propagation(stop.propagation_seconds)}")
+    elif stop.stopped:
         say("OpenRouter refuses the key now." if leak.works else "There is nothing left to stop.")
-    if ending.detail:
-        warn(ending.detail)
-    if ending.without:
+    if stop.detail:
+        warn(stop.detail)
+    if stop.targets_without_key:
         elsewhere = leak.outside is not None or leak.owner.role is Role.OF_ANOTHER
-        warn(replace_later(ending.without, elsewhere=elsewhere))
+        warn(replace_later(stop.targets_without_key, elsewhere=elsewhere))
 
 
 def print_after_wait(result: KeyResult) -> None:
     """Say how a key is after the wait for its propagation."""
-    ending = result.ending
-    if ending.rejected:
-        say(f"OpenRouter rejects {result.shown} now.")
-    elif ending.propagation_seconds:
-        warn(f"{result.shown} is not rejected yet. {may_be_accepted(ending.propagation_seconds)}")
+    stop = result.stop
+    if stop.is_rejected:
+        say(f"OpenRouter rejects {result.label} now.")
+    elif stop.propagation_seconds:
+        warn(
+            f"{result.label} is not rejected yet. {describe_propagation(stop.propagation_seconds)}"
+        )
     else:
-        warn(f"{result.shown}: {ending.detail}")
+        warn(f"{result.label}: {stop.detail}")
 
 
-def print_summary(results: Sequence[Result]) -> None:
+def print_summary(results: Sequence[CandidateResult]) -> None:
     """List every candidate with its verdict. On a terminal, many unrelated checksums are only counted."""
     unmatched = [result for result in results if result.verdict is KeyVerdict.NO_MATCH]
-    collapse = is_terminal() and len(unmatched) > _UNMATCHED_ON_A_TERMINAL
+    collapse = is_terminal() and len(unmatched) > _MAX_UNMATCHED_ON_TERMINAL
     say(f"{len(results)} candidates:")
     for result in results:
         if isinstance(result, KeyResult):
@@ -106,12 +78,12 @@ def print_summary(results: Sequence[Result]) -> None:
             continue
         else:
             note = result.detail
-        say(f"  {result.shown:<19}  {result.verdict.replace('_', ' '):<12}  {note}".rstrip())
+        say(f"  {result.label:<19}  {result.verdict.replace('_', ' '):<12}  {note}".rstrip())
     if collapse:
         say(f"  {len(unmatched)} other strings of 64 hex digits match no key; --json lists them")
 
 
-def json_document(results: Sequence[Result], *, single: bool) -> dict[str, Any]:
+def json_document(results: Sequence[CandidateResult], *, single: bool) -> dict[str, Any]:
     """Return the document for ``--json``. If the input reports a `single` key, it is that key's.
 
     Fields of leaked:
@@ -131,26 +103,26 @@ def json_document(results: Sequence[Result], *, single: bool) -> dict[str, Any]:
         if isinstance(result, KeyResult) and not result.incidental:
             keys.append(_key_fields(result))
         elif isinstance(result, KeyResult):
-            others.append({"candidate": result.shown, **_key_fields(result)})
+            others.append({"candidate": result.label, **_key_fields(result)})
         else:
             fields = {"key": None, "detail": result.detail, "verdict": str(result.verdict)}
-            others.append({"candidate": result.shown, **fields})
+            others.append({"candidate": result.label, **fields})
     head = keys[0] if single and len(keys) == 1 else {"keys": keys}
     return {**head, "other_candidates": others}
 
 
 def _key_fields(result: KeyResult) -> dict[str, Any]:
-    leak, ending = result.leak, result.ending
+    leak, stop = result.leak, result.stop
     whose_key = "management" if leak.manages else str(leak.owner.role)
     return {
         "key": result.key.hash,
         "role": "other_account" if leak.is_of_another_account else whose_key,
         "target": leak.owner.target,
         "worked": leak.works,
-        "refused": ending.rejected,
-        "propagation_seconds": math.ceil(ending.propagation_seconds),
-        "replaced": [each.name for each in ending.replaced],
-        "without_key": list(ending.without),
-        "detail": ending.detail or None,
+        "refused": stop.is_rejected,
+        "propagation_seconds": math.ceil(stop.propagation_seconds),
+        "replaced": [outcome.name for outcome in stop.replaced],
+        "without_key": list(stop.targets_without_key),
+        "detail": stop.detail or None,
         "verdict": str(result.verdict),
     }

@@ -9,12 +9,17 @@ import json
 import textwrap
 from collections.abc import Callable
 
-import click
 import pytest
 
-from rotator.cli.commands.leaked import candidates
-from rotator.cli.commands.leaked.candidates import FoundKey, HexDigits, MaskedKey, find_candidates
 from rotator.cli.commands.leaked.input_reader import edit_lines
+from rotator.services.errors import InvalidRequestError
+from rotator.services.leak_response import candidates
+from rotator.services.leak_response.candidates import (
+    FoundKey,
+    HexDigits,
+    MaskedKey,
+    find_candidates,
+)
 
 
 def sha256(text: str) -> str:
@@ -35,7 +40,7 @@ def wrapped(text: str, width: int, separator: str) -> str:
 def reported(data: str | bytes) -> list[str]:
     candidates = find_candidates(data.encode() if isinstance(data, str) else data)
     assert candidates.incidental == ()
-    return [key.hash if isinstance(key, FoundKey) else key.shown for key in candidates.reported]
+    return [key.hash if isinstance(key, FoundKey) else key.label for key in candidates.reported]
 
 
 ENCODINGS: dict[str, Callable[[str], str | bytes]] = {
@@ -120,7 +125,7 @@ def test_hashes_are_incidental_only_beside_a_key() -> None:
 
 
 def test_compressed_input_is_refused() -> None:
-    with pytest.raises(click.UsageError, match="compressed file of type gzip"):
+    with pytest.raises(InvalidRequestError, match="compressed file of type gzip"):
         find_candidates(gzip.compress(KEY.encode()))
 
 
@@ -128,7 +133,7 @@ def test_compressed_input_is_refused() -> None:
 def test_too_many_keys_are_refused(monkeypatch: pytest.MonkeyPatch, prefix: str) -> None:
     monkeypatch.setattr(candidates, "MAX_KEYS", 2)
     text = "\n".join(prefix + sha256(seed) for seed in "abc")
-    with pytest.raises(click.UsageError, match="names 3 keys, and the limit is 2"):
+    with pytest.raises(InvalidRequestError, match="names 3 keys, and the limit is 2"):
         find_candidates(text.encode())
 
 

@@ -6,10 +6,9 @@ import re
 from bisect import bisect_left
 from dataclasses import dataclass
 
-import click
-
-from rotator.cli.commands.leaked.decoding import base64_layers, compression_of, plain_text
 from rotator.secret import BEARER_TOKEN, WHOLE_KEY, Secret
+from rotator.services.errors import InvalidRequestError
+from rotator.services.leak_response.decoding import base64_layers, compression_of, plain_text
 
 MAX_KEYS = 20_000
 """Each key costs several requests to OpenRouter."""
@@ -55,7 +54,7 @@ class FoundKey:
     if_unknown: str = ""
 
     @property
-    def shown(self) -> str:
+    def label(self) -> str:
         """The key masked as OpenRouter and scanners show it, or else the start of its hash."""
         if self.secret is None:
             return self.hash[:12]
@@ -71,7 +70,7 @@ class MaskedKey:
     end: str
 
     @property
-    def shown(self) -> str:
+    def label(self) -> str:
         return f"{self.begin[:12]}...{self.end[-4:]}"
 
     def matches(self, text: str) -> bool:
@@ -89,7 +88,7 @@ class HexDigits:
     digits: Secret
 
     @property
-    def shown(self) -> str:
+    def label(self) -> str:
         return self.digits.reveal()[:12]
 
     def as_hash(self) -> FoundKey:
@@ -123,13 +122,13 @@ def find_candidates(data: bytes) -> Candidates:
     """Return each candidate in the input once, whatever surrounds or encodes it.
 
     Raises:
-        click.UsageError: the input is compressed, or has no candidate, or too many.
+        InvalidRequestError: the input is compressed, or has no candidate, or too many.
     """
     if not data.strip():
-        raise click.UsageError("there is no key: paste it when asked, or use `< FILE`")
+        raise InvalidRequestError("there is no key: paste it when asked, or use `< FILE`")
     if name := compression_of(data):
         cause = f"cannot search the input, because it is a compressed file of type {name}"
-        raise click.UsageError(f"{cause}: extract it or export it as text, and pass that")
+        raise InvalidRequestError(f"{cause}: extract it or export it as text, and pass that")
     text = plain_text(data)
     layers = (text, *base64_layers(text))
     keys, masked = _keys_in(layers)
@@ -146,7 +145,7 @@ def find_candidates(data: bytes) -> Candidates:
     if not hashes:
         cause = "the text has no OpenRouter key; they begin with sk-or-"
         next_step = "If a scanner redacted its report, scan again without redaction"
-        raise click.UsageError(f"{cause}. A key's SHA-256 is accepted too. {next_step}")
+        raise InvalidRequestError(f"{cause}. A key's SHA-256 is accepted too. {next_step}")
     _refuse_too_many(len(hashes))
     return Candidates(hashes)
 
@@ -189,4 +188,4 @@ def _found(key: str, if_unknown: str) -> FoundKey:
 def _refuse_too_many(count: int) -> None:
     if count > MAX_KEYS:
         cause = f"the input names {count:,} keys, and the limit is {MAX_KEYS:,}"
-        raise click.UsageError(f"nothing was changed: {cause}. Split the input between lines")
+        raise InvalidRequestError(f"nothing was changed: {cause}. Split the input between lines")

@@ -1,0 +1,112 @@
+"""The prompts and progress messages of ``leaked``."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+
+import click
+
+from rotator.cli.commands.leaked.input_reader import discard_late_input
+from rotator.cli.commands.leaked.report import print_stop_result
+from rotator.cli.output import safe, say, short, warn
+from rotator.core.keys.leak_response import Leak, whose
+from rotator.services.errors import CancelledError
+from rotator.services.leak_response.interaction import (
+    ConfirmForcedStop,
+    ConfirmHashLeaked,
+    ConfirmOtherInstallation,
+    ConfirmStop,
+    LeakConfirmation,
+)
+from rotator.services.leak_response.results import (
+    CandidateResult,
+    KeyResult,
+    KeyVerdict,
+    UnresolvedCandidate,
+)
+
+_ANSWERS = {"y": True, "yes": True, "n": False, "no": False}
+
+
+@dataclass(slots=True)
+class LeakConsole:
+    """Words the service's confirmations and results. Without a terminal, every answer is no.
+
+    Attributes:
+        headings: whether to name each key before its messages.
+        only_candidate: whether the input has exactly one candidate.
+        missed_input: set if text arrived that was probably the rest of a slow paste.
+    """
+
+    yes: bool
+    include_hashes: bool
+    as_json: bool
+    headings: bool
+    only_candidate: bool
+    missed_input: bool = False
+    _previous_result: CandidateResult | None = None
+
+    def confirm(self, confirmation: LeakConfirmation) -> bool:
+        try:
+            match confirmation:
+                case ConfirmStop(strategy):
+                    return self._ask(f"{strategy.sentence} Go on?", yes=self.yes)
+                case ConfirmForcedStop(cause, deletes):
+                    verb = "Delete" if deletes else "Disable"
+                    return self._ask(f"{cause} {verb} the key all the same?", yes=self.yes)
+                case ConfirmHashLeaked():
+                    question = "The input has only the hash of this key. Has the key leaked too?"
+                    return self._ask(question, yes=self.include_hashes)
+                case ConfirmOtherInstallation(target):
+                    return _ask_for_target_name(target)
+        except click.Abort:
+            raise CancelledError from None
+
+    def _ask(self, question: str, *, yes: bool) -> bool:
+        self.missed_input |= discard_late_input()  # the rest of a slow paste is no answer
+        if yes or not os.isatty(0):
+            return yes
+        prompt = f"{question} [y/N]"
+        return bool(
+            click.prompt(prompt, "n", show_default=False, err=True, value_proc=self._parse_answer)
+        )
+
+    def _parse_answer(self, text: str) -> bool:
+        """Parse yes or no. Any longer text is probably the rest of a paste, and may contain a key."""
+        self.missed_input |= len(text.strip()) > len("maybe")
+        if (answer := _ANSWERS.get(text.strip().lower())) is None:
+            raise click.UsageError("answer y or n")
+        return answer
+
+    def print_owner(self, label: str, key_hash: str, leak: Leak) -> None:
+        if self.as_json and not os.isatty(0):
+            return
+        write = warn if self.as_json else say  # with --json, a question still needs its subject
+        if self.headings:
+            names = (label, short(key_hash), leak.name or "without a name")
+            write(f"Key {', '.join(dict.fromkeys(names))}:")
+        write(whose(leak))
+
+    def print_result(self, result: CandidateResult) -> None:
+        previous, self._previous_result = self._previous_result, result
+        if isinstance(result, KeyResult):
+            if not self.as_json:
+                print_stop_result(result.leak, result.stop)
+        elif self.only_candidate:
+            if result.verdict is not KeyVerdict.UNIDENTIFIED:  # that one becomes a usage error
+                warn(f"nothing was changed: {result.detail}")
+        elif result.verdict is KeyVerdict.UNIDENTIFIED:
+            warn(f"{result.label}: {result.detail}")
+        elif result.verdict is KeyVerdict.NOT_CHECKED and not (
+            isinstance(previous, UnresolvedCandidate) and previous.detail == result.detail
+        ):
+            warn(f"{result.label} was not checked: {result.detail}")
+
+
+def _ask_for_target_name(target: str) -> bool:
+    """Have the operator type the target's name. ``--yes`` does not answer this prompt."""
+    if not os.isatty(0):
+        return False
+    prompt = f"To delete it here all the same, type the name of that target ({safe(target)})"
+    return bool(click.prompt(prompt, "", show_default=False, err=True) == target)

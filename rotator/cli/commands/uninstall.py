@@ -1,0 +1,156 @@
+"""``uninstall``: removes what rotator keeps for itself, and nothing that an application needs."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Sequence
+from functools import partial
+from pathlib import Path
+
+import click
+
+from rotator.cli import exit_codes
+from rotator.cli.app import DEFAULT_CONFIG, Session
+from rotator.cli.common.session import agrees, pass_session, terminal_caller
+from rotator.cli.output import counted, say, warn
+from rotator.config import Config
+from rotator.core.formatting import few
+from rotator.core.model.liveness import UNSEEN
+from rotator.services.errors import CancelledError
+from rotator.services.uninstall.old_keys import OldKeyEntry
+from rotator.services.uninstall.vault import VaultLeftovers
+from rotator.services.uninstall.workflow import (
+    UninstallCallbacks,
+    UninstallPlan,
+    preview_uninstall,
+    remove_installation,
+)
+
+_MAX_SERVED_TARGETS_LISTED = 20
+_SYSTEMD_UNIT = Path("/etc/systemd/system/rotator.service")
+_UNINSTALL_COMMANDS = {
+    "uv": "uv tool uninstall openrouter-rotator",
+    "pipx": "pipx uninstall openrouter-rotator",
+}
+
+
+@click.command()
+@click.option("--dry-run", is_flag=True, help="Only list what would be removed, and what stays.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@pass_session
+def uninstall(session: Session, *, dry_run: bool, yes: bool) -> int:
+    """List what is removed and what stays, ask, and remove it. Stop the daemon first.
+
+    It removes rotator's own data in Vault, and old keys that no application uses. Served keys, the
+    secrets that hold them, lists of customers and the audit trail stay. It lists every old key that
+    remains at OpenRouter, so save its output. For the rest, it prints commands. If it is
+    interrupted, run it again.
+
+    \b
+    Examples:
+      rotator uninstall --dry-run
+      rotator uninstall
+    """
+    config, caller = session.config(), terminal_caller()
+    if dry_run:
+        _print_plan(config, preview_uninstall(config, caller))
+        return exit_codes.DONE
+    callbacks = UninstallCallbacks(
+        on_plan=partial(_print_plan, config),
+        on_old_keys_changed=lambda target, actions: say(f"{target}: {actions}"),
+        on_old_keys_remaining=partial(_print_remaining_keys, config),
+        on_documents_removed=lambda count: say(f"removed {counted(count, 'document')} from Vault"),
+    )
+    try:
+        leftovers = remove_installation(
+            config, caller, lambda _: agrees("Remove it?", yes=yes), callbacks
+        )
+    except CancelledError:
+        warn("nothing was removed (without a terminal, add --yes)")
+        return exit_codes.FAILURE
+    if commands := [*_vault_cleanup_commands(leftovers), *_host_cleanup_commands(config)]:
+        say("To remove the rest, type this:")
+    for command in commands:
+        say(f"  {command}", fold=False)
+    return exit_codes.DONE
+
+
+def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
+    if plan is None:
+        say(f"Vault has nothing of rotator at {config.vault.state}")
+        return
+    say("This is removed for good:")
+    documents = counted(plan.document_count, "document")
+    say(f"- rotator's own data: {documents} in Vault at {config.vault.state}")
+    _print_item(
+        f"also of targets that {config.source} does not name. Has another file them?",
+        plan.unconfigured_targets,
+    )
+    _print_old_keys("- old keys, unless an application still uses them", plan.due_keys)
+    say("This stays:")
+    _print_old_keys("- old keys", plan.kept_keys)
+    if plan.served_targets:
+        # This is the only list that is shortened: it needs no action, and the secrets remain.
+        targets = few(plan.served_targets, _MAX_SERVED_TARGETS_LISTED)
+        say(f"- served keys, and the secrets in Vault that hold them: {targets}", indent=4)
+    _print_item(
+        "served keys that end. rotator will not replace them",
+        [f"{target} on {expiry:%Y-%m-%d}" for target, expiry in plan.expirations.items()],
+    )
+    _print_item(
+        "served keys that are off. rotator will not enable them again", plan.deactivated_targets
+    )
+    _print_item(
+        "lists of customers. Changes, end dates and temporary limits have no effect any more",
+        [path for group in config.groups for path in group.members],
+    )
+    _print_item("the audit trail", [str(config.audit.path or "standard output")])
+    if not plan.has_liveness_record:
+        warn(UNSEEN)
+
+
+def _print_item(text: str, names: Sequence[str]) -> None:
+    if names:
+        say(f"- {text}: {', '.join(names)}", indent=4)
+
+
+def _print_old_keys(heading: str, entries: Sequence[OldKeyEntry]) -> None:
+    """Print each key with its hash, which the API takes, and its name, which the console shows."""
+    if entries:
+        say(f"{heading} (target, hash, state, name):")
+    for entry in entries:
+        state = "disabled" if entry.is_disabled else "enabled"
+        cells = [entry.target, entry.key.hash, state, "-" if entry.name is None else entry.name]
+        if secrets := entry.possibly_served_in:
+            cells.append(f"(may still be served in {', '.join(map(str, secrets))})")
+        say("    " + "  ".join(cells), fold=False)
+
+
+def _print_remaining_keys(config: Config, entries: Sequence[OldKeyEntry]) -> None:
+    _print_old_keys("These old keys remain at OpenRouter", entries)
+    url = f"{config.openrouter.base_url}/keys/HASH"
+    say(
+        "Save this list. When no application uses a key any more, delete it by name in "
+        f"OpenRouter's console, or with the management key: `DELETE {url}`"
+    )
+
+
+def _vault_cleanup_commands(leftovers: VaultLeftovers) -> Iterator[str]:
+    if leftovers.empty_mount is not None:
+        yield f"vault secrets disable {leftovers.empty_mount}"
+    if leftovers.role_path is not None:
+        yield f"vault delete {leftovers.role_path}"
+    for policy in leftovers.policies:
+        yield f"vault policy delete {policy}"
+
+
+def _host_cleanup_commands(config: Config) -> Iterator[str]:
+    """Yield the commands that remove the program and its files, which it cannot do while it runs."""
+    if config.source == Path(DEFAULT_CONFIG) and _SYSTEMD_UNIT.exists():
+        yield "rm -rf /etc/systemd/system/rotator* /etc/logrotate.d/rotator /usr/local/sbin/rotator"
+        yield "rm -rf /opt/rotator /etc/rotator /var/lib/rotator /var/lib/private/rotator"
+        yield "rm -f /etc/credstore.encrypted/rotator.*"
+        yield "systemctl daemon-reload"
+    for installer, command in _UNINSTALL_COMMANDS.items():
+        if f"/{installer}/" in sys.prefix:
+            yield command

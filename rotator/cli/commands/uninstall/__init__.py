@@ -1,1 +1,0 @@
-"""``rotator uninstall``: remove the state that rotator keeps for itself."""

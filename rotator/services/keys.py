@@ -1,0 +1,198 @@
+"""Lists the keys of an account, and disables or enables a key that no target knows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from rotator.config import Config
+from rotator.core.formatting import pluralize
+from rotator.core.keys.model import IssuedKey
+from rotator.core.keys.owner import Owner, Owners, Role
+from rotator.engine.actions.direct import set_key_disabled
+from rotator.engine.observation.key_owners import find_owners
+from rotator.errors import RotatorError, ServiceError
+from rotator.ports import KeyIssuer
+from rotator.services.account_keys import list_account_keys
+from rotator.services.clock import current_time
+from rotator.services.connection import Caller, open_runtime, operator
+from rotator.services.errors import CancelledError, InvalidRequestError
+from rotator.services.standalone import StandaloneAccess
+from rotator.wiring import Services
+
+_MAX_TARGETS_IN_MESSAGE = 3
+
+
+class KeyInUseError(RotatorError):
+    """A target knows the key, or may know it, so the key must be changed through that target."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyListEntry:
+    """One key of the account.
+
+    Attributes:
+        workspace: the name of the key's workspace.
+        owner: the key's owner, or None if owners could not be determined.
+    """
+
+    key: IssuedKey
+    workspace: str
+    owner: Owner | None
+    listed_at: datetime
+
+    @property
+    def state(self) -> str:
+        """``disabled``, ``expired`` or ``works``."""
+        expired = self.key.expires_at is not None and self.key.expires_at <= self.listed_at
+        return "disabled" if self.key.disabled else "expired" if expired else "works"
+
+    @property
+    def remaining_budget(self) -> float | None:
+        """What the key could still spend until its limit resets, or None if it has no limit."""
+        if self.state != "works":
+            return 0.0
+        return None if self.key.limit is None else max(0.0, self.key.limit_remaining or 0.0)
+
+    def is_idle(self, duration: timedelta) -> bool:
+        """Return whether the key is known to have been unused for at least `duration`."""
+        last_activity = self.key.last_used_at or self.key.created_at
+        if last_activity is None or self.key.credits.monthly:
+            return False
+        return self.listed_at - last_activity >= duration
+
+
+@dataclass(frozen=True, slots=True)
+class KeyStateRequest:
+    """A request to disable or enable the one key whose hash begins with `hash_prefix`."""
+
+    hash_prefix: str
+    disabled: bool
+
+
+@dataclass(frozen=True, slots=True)
+class KeyStateResult:
+    """The result of `change_key_state`.
+
+    Attributes:
+        key: the key before the change.
+        changed: False if the key already was in the requested state.
+        propagation_seconds: for how long OpenRouter may still accept the disabled key.
+    """
+
+    key: IssuedKey
+    changed: bool
+    propagation_seconds: float = 0.0
+
+
+def list_keys(access: Config | StandaloneAccess, caller: Caller) -> list[KeyListEntry]:
+    """Return the keys of all workspaces, ordered by this month's spending, highest first.
+
+    With a configuration, each entry also has the key's owner.
+
+    Raises:
+        ServiceError: the keys could not be listed.
+    """
+    if isinstance(access, StandaloneAccess):
+        with access.open_issuer() as issuer:
+            return _list_entries(issuer, None, caller)
+    with open_runtime(access, "keys", caller) as runtime:
+        return _list_entries(runtime.issuer, _try_find_owners(runtime, caller), caller)
+
+
+def change_key_state(
+    config: Config,
+    request: KeyStateRequest,
+    caller: Caller,
+    confirm: Callable[[KeyListEntry], bool],
+) -> KeyStateResult:
+    """Disable or enable a key that no target serves or remembers.
+
+    Args:
+        confirm: called before a key is disabled. Enabling a key needs no confirmation.
+
+    Raises:
+        InvalidRequestError: the prefix matches no key, or several.
+        CancelledError: `confirm` returned False.
+        KeyInUseError: a target knows the key, or could not be read.
+        ServiceError, AuditUnavailable: a request failed, or the change could not be audited.
+    """
+    mode = "keys disable" if request.disabled else "keys enable"
+    with open_runtime(config, mode, caller) as runtime:
+        entry = _select_entry(_list_entries(runtime.issuer, None, caller), request.hash_prefix)
+        if entry.key.disabled is request.disabled:
+            return KeyStateResult(entry.key, changed=False)
+        if request.disabled and not confirm(entry):
+            raise CancelledError
+        # This check follows the prompt, because a target may get the key while the prompt waits.
+        _ensure_unused(_find_all_owners(runtime), entry.key, disabling=request.disabled)
+        context = runtime.context()
+        runtime.audit_start(context)
+        set_key_disabled(context, entry.key, disabled=request.disabled, by=operator())
+    seconds = context.propagation.remaining(context.clock.monotonic())
+    return KeyStateResult(entry.key, changed=True, propagation_seconds=seconds)
+
+
+def _find_all_owners(runtime: Services) -> Owners:
+    return find_owners(*runtime.with_members(runtime.context()))
+
+
+def _try_find_owners(runtime: Services, caller: Caller) -> Owners | None:
+    """Return the owners, or None with a warning: the listing is useful without them."""
+    try:
+        owners = _find_all_owners(runtime)
+    except ServiceError as error:
+        caller.warn(f"cannot tell whose keys they are: {error}")
+        return None
+    if owners.unread:
+        count = pluralize(len(owners.unread), "target")
+        names = ", ".join(owners.unread[:_MAX_TARGETS_IN_MESSAGE])
+        next_step = f"`rotator status {owners.unread[0]}` says why"
+        caller.warn(f"{count} could not be read, such as {names}: {next_step}")
+    return owners
+
+
+def _list_entries(issuer: KeyIssuer, owners: Owners | None, caller: Caller) -> list[KeyListEntry]:
+    now = current_time()
+    entries = [
+        KeyListEntry(key, workspace, owners.of(key) if owners is not None else None, now)
+        for key, workspace in list_account_keys(issuer, caller.warn)
+    ]
+    return sorted(entries, key=lambda entry: (-(entry.key.credits.monthly or 0), entry.key.name))
+
+
+def _select_entry(entries: Iterable[KeyListEntry], prefix: str) -> KeyListEntry:
+    matches = [entry for entry in entries if entry.key.hash.startswith(prefix.lower())]
+    if len(matches) == 1:
+        return matches[0]
+    subject = f"{len(matches)} keys have" if matches else "no key of the account has"
+    raise InvalidRequestError(
+        f"{subject} a hash that begins with {prefix!r}; see `rotator keys --all`"
+    )
+
+
+def _ensure_unused(owners: Owners, key: IssuedKey, *, disabling: bool) -> None:
+    """Raise `KeyInUseError` if a target serves or remembers the key, or if that is unknown."""
+    owner, short_hash = owners.of(key), key.hash[:12]
+    if owner.role is Role.SERVED:
+        next_step = (
+            f"`rotator rotate {owner.target}` replaces it. To stop the target: docs/runbook.md#a-key-has-leaked"
+            if disabling
+            else f"`rotator status {owner.target}` says why it is off"
+        )
+        cause = f"{owner.target} serves it: {next_step}"
+    elif owner.role is Role.OLD:
+        command = f"{'retire' if disabling else 'rollback'} {owner.target} {short_hash}"
+        cause = f"it is an old key of {owner.target}: use `rotator {command}`"
+    elif owner.role is Role.OF_ANOTHER:
+        cause = (
+            f"another installation of rotator made it, for {owner.target}: use that one, or "
+            "OpenRouter's console if it is gone"
+        )
+    elif owners.unread:
+        names = ", ".join(owners.unread[:_MAX_TARGETS_IN_MESSAGE])
+        cause = f"{names} could not be read, and may use it"
+    else:
+        return
+    raise KeyInUseError(f"{short_hash} is left as it is: {cause}")

@@ -1,0 +1,99 @@
+"""The result of a leak response for each candidate in the input."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from rotator.core.keys.leak_response import Leak
+from rotator.core.model.outcome import Outcome
+from rotator.services.leak_response.candidates import FoundKey
+
+
+class KeyVerdict(StrEnum):
+    """The final state of one candidate: the ``verdict`` of ``leaked --json``."""
+
+    REJECTED = "rejected"
+    PROPAGATING = "propagating"
+    NOT_STOPPED = "not_stopped"
+    UNIDENTIFIED = "unidentified"
+    NOT_CHECKED = "not_checked"
+    NO_MATCH = "no_match"
+
+
+@dataclass(frozen=True, slots=True)
+class StopResult:
+    """The result of the attempt to stop one key.
+
+    Attributes:
+        stopped: whether the key is disabled or deleted, or is rejected anyway.
+        detail: what the operator should know or do.
+        needs_attention: whether the operator has to act.
+        replaced: the outcomes of the targets that got a new key.
+        targets_without_key: the targets whose applications may have no working key now.
+        propagation_seconds: for how long OpenRouter may still accept the stopped key.
+    """
+
+    stopped: bool
+    detail: str = ""
+    needs_attention: bool = False
+    replaced: tuple[Outcome, ...] = ()
+    targets_without_key: tuple[str, ...] = ()
+    propagation_seconds: float = 0.0
+
+    @property
+    def is_rejected(self) -> bool:
+        """Whether OpenRouter rejects the key now."""
+        return self.stopped and not self.propagation_seconds
+
+
+@dataclass(frozen=True, slots=True)
+class KeyResult:
+    """A candidate that was identified as a key.
+
+    Attributes:
+        label: the masked key or the start of its hash, which is safe to print.
+        incidental: whether the input has only the key's hash, beside other keys.
+    """
+
+    label: str
+    key: FoundKey
+    leak: Leak
+    stop: StopResult
+    incidental: bool = False
+
+    @property
+    def verdict(self) -> KeyVerdict:
+        if self.stop.propagation_seconds:
+            return KeyVerdict.PROPAGATING
+        return KeyVerdict.REJECTED if self.stop.stopped else KeyVerdict.NOT_STOPPED
+
+
+@dataclass(frozen=True, slots=True)
+class UnresolvedCandidate:
+    """A candidate that was not identified as a key, so nothing was changed for it.
+
+    Attributes:
+        unauthorized: whether the lookup failed because rotator's own credential was rejected.
+    """
+
+    label: str
+    verdict: KeyVerdict
+    detail: str
+    unauthorized: bool = False
+
+
+CandidateResult = KeyResult | UnresolvedCandidate
+
+
+@dataclass(frozen=True, slots=True)
+class LeakReport:
+    """The result of a leak response.
+
+    Attributes:
+        results: the final result for each key and each other candidate.
+        rechecked: those of `results` that were still propagating when they were first reported.
+    """
+
+    results: tuple[CandidateResult, ...]
+    rechecked: tuple[KeyResult, ...]

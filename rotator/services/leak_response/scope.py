@@ -1,0 +1,77 @@
+"""Opens what a leak response can reach: OpenRouter always, Vault and the targets if possible."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from rotator.config import Config, SecretSource
+from rotator.core.target import Target
+from rotator.engine.context import Context
+from rotator.errors import ConfigurationError, ServiceError
+from rotator.services.connection import Caller, context_in_emergency, open_runtime
+from rotator.services.standalone import StandaloneAccess
+from rotator.wiring import Services
+from rotator.wiring.standalone import bare_context
+
+
+@dataclass(frozen=True, slots=True)
+class LeakScope:
+    """Everything that one leak response can read and change.
+
+    Attributes:
+        management_key_hash: the hash of rotator's own management key, or "" if it is unreadable.
+        management_key_source: where that key is configured.
+        instance: the configured instance name, or None without a configuration.
+        targets: all targets, or none if Vault is unavailable.
+        unreadable_targets: the names of the configured targets if Vault is unavailable.
+        audit_path: the audit file, which records the former owners of deleted keys, or None.
+    """
+
+    context: Context
+    caller: Caller
+    management_key_hash: str
+    management_key_source: SecretSource
+    instance: str | None = None
+    targets: tuple[Target, ...] = ()
+    unreadable_targets: tuple[str, ...] = ()
+    audit_path: Path | None = None
+
+
+@contextmanager
+def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]:
+    """Connect in emergency mode, and continue without Vault if it does not respond quickly."""
+    with open_runtime(config, "leaked", caller, emergency=True) as runtime:
+        management_key_hash = _hash_management_key(runtime)
+        context, has_vault = context_in_emergency(runtime, caller)
+        runtime.audit_start(context)
+        context, targets = (
+            runtime.with_members(context, caller.warn) if has_vault else (context, ())
+        )
+        yield LeakScope(
+            context,
+            caller,
+            management_key_hash,
+            config.openrouter.management_key,
+            instance=config.instance,
+            targets=targets,
+            unreadable_targets=() if has_vault else tuple(target.name for target in config.targets),
+            audit_path=config.audit.path,
+        )
+
+
+@contextmanager
+def open_standalone_scope(access: StandaloneAccess, caller: Caller) -> Iterator[LeakScope]:
+    """Connect to OpenRouter only. Audit events go to standard output."""
+    with access.open_issuer() as issuer:
+        yield LeakScope(bare_context(issuer), caller, access.management_key.sha256(), access.source)
+
+
+def _hash_management_key(runtime: Services) -> str:
+    source = runtime.config.openrouter.management_key
+    try:
+        return runtime.references.read(source, "the management key").sha256()
+    except (ConfigurationError, ServiceError):
+        return ""

@@ -1,0 +1,181 @@
+"""The leak response for a whole input. A failure for one candidate does not hide the others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from itertools import compress
+
+from rotator.config import Config
+from rotator.core.keys.leak_response import BY_HAND, CONSOLE
+from rotator.errors import ServiceError, Unauthorised
+from rotator.services.connection import Caller
+from rotator.services.errors import CancelledError
+from rotator.services.leak_response.candidates import Candidate, Candidates, HexDigits
+from rotator.services.leak_response.identify import KeyIdentifier, UnidentifiedKeyError
+from rotator.services.leak_response.interaction import (
+    ConfirmHashLeaked,
+    LeakCallbacks,
+    LeakConfirmation,
+)
+from rotator.services.leak_response.propagation import await_propagation
+from rotator.services.leak_response.results import (
+    CandidateResult,
+    KeyResult,
+    KeyVerdict,
+    LeakReport,
+    StopResult,
+    UnresolvedCandidate,
+)
+from rotator.services.leak_response.scope import (
+    LeakScope,
+    open_configured_scope,
+    open_standalone_scope,
+)
+from rotator.services.leak_response.stop import KeyStopper
+from rotator.services.standalone import StandaloneAccess
+
+_MAX_CONSECUTIVE_FAILURES = 3
+"""After this many failed lookups, the other candidates do not each wait for a timeout."""
+
+_NO_MATCH = "64 hex digits that match no key that your management key sees"
+
+_HASH_ONLY = (
+    "Nothing was changed, because the input has only this key's hash, as logs do for healthy keys. "
+    "If the key has leaked too, run the command again with --include-hashes."
+)
+
+
+def respond_to_leak(
+    access: Config | StandaloneAccess,
+    candidates: Candidates,
+    caller: Caller,
+    confirm: Callable[[LeakConfirmation], bool],
+    callbacks: LeakCallbacks | None = None,
+) -> LeakReport:
+    """Identify and stop each leaked key, then wait until OpenRouter rejects all of them.
+
+    Args:
+        candidates: the request, as `find_candidates` returns it.
+        confirm: returns False to leave the current key unchanged. If it raises `CancelledError`,
+            the current candidate and all later ones are reported as not checked.
+
+    Raises:
+        ConfigurationError, ServiceError, Undecided: the connection could not be set up.
+        AuditUnavailable: an event could be written neither to the audit trail nor to its fallback.
+    """
+    callbacks = callbacks or LeakCallbacks()
+    with (
+        open_configured_scope(access, caller)
+        if isinstance(access, Config)
+        else open_standalone_scope(access, caller)
+    ) as scope:
+        if isinstance(access, Config):
+            callbacks.on_connected(access)
+        results = []
+        for result in _LeakWorkflow(scope, candidates, confirm, callbacks).run():
+            callbacks.on_result(result)
+            results.append(result)
+        return await_propagation(scope, results, callbacks)
+
+
+class _LeakWorkflow:
+    """Takes the candidates of one input to a result, one after another."""
+
+    def __init__(
+        self,
+        scope: LeakScope,
+        candidates: Candidates,
+        confirm: Callable[[LeakConfirmation], bool],
+        callbacks: LeakCallbacks,
+    ) -> None:
+        self._scope = scope
+        self._candidates = candidates
+        self._confirm = confirm
+        self._callbacks = callbacks
+        self._identifier = KeyIdentifier(scope, candidates)
+        self._handled_hashes: set[str] = set()
+        self._consecutive_failures = 0
+        self._abort_cause: UnresolvedCandidate | None = None
+
+    def run(self) -> Iterator[CandidateResult]:
+        """Yield one result for each key or other candidate. Reported keys are urgent, and go first."""
+        candidates = self._promote_prefixless_keys()
+        for group, incidental in ((candidates.reported, False), (candidates.incidental, True)):
+            for candidate in group:
+                if (result := self._try_handle(candidate, incidental=incidental)) is not None:
+                    yield result
+
+    def _promote_prefixless_keys(self) -> Candidates:
+        """If an input of only hex strings has a key without its prefix, make the others incidental."""
+        reported = self._candidates.reported
+        digits = [candidate for candidate in reported if isinstance(candidate, HexDigits)]
+        is_key = [False] * len(digits)
+        if len(digits) > 1:
+            with suppress(ServiceError):  # the lookup of each candidate reports the failure
+                matches = [self._identifier.match_digits(text) for text in digits]
+                is_key = [match is not None and match.secret is not None for match in matches]
+        if not any(is_key):
+            return self._candidates
+        others = (text for text, key in zip(digits, is_key, strict=True) if not key)
+        return Candidates(tuple(compress(digits, is_key)), tuple(others))
+
+    def _try_handle(self, candidate: Candidate, *, incidental: bool) -> CandidateResult | None:
+        """Call `_handle`, and turn its errors into results."""
+        label = candidate.label
+        interrupted = UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, "interrupted")
+        if self._abort_cause is not None or self._scope.caller.stopping():
+            return replace(self._abort_cause or interrupted, label=label)
+        try:
+            result = self._handle(candidate, incidental=incidental)
+        except UnidentifiedKeyError as error:
+            return UnresolvedCandidate(label, KeyVerdict.UNIDENTIFIED, str(error))
+        except CancelledError:
+            self._abort_cause = interrupted
+            return interrupted
+        except ServiceError as error:
+            failure = _describe_failed_lookup(label, error)
+            self._consecutive_failures += 1
+            if self._consecutive_failures >= _MAX_CONSECUTIVE_FAILURES or failure.unauthorized:
+                self._abort_cause = failure
+            return failure
+        self._consecutive_failures = 0
+        return result
+
+    def _handle(self, candidate: Candidate, *, incidental: bool) -> CandidateResult | None:
+        """Identify and stop one candidate. Return None if an earlier candidate named the same key."""
+        label = candidate.label
+        if incidental and isinstance(candidate, HexDigits):
+            match = self._identifier.match_digits(candidate)
+            if match is None:
+                return UnresolvedCandidate(label, KeyVerdict.NO_MATCH, _NO_MATCH)
+            if match.hash in self._handled_hashes:
+                return None  # no lookup, because the key may have been deleted by now
+            # Digits that are a key without its prefix have leaked like any whole key.
+            candidate, incidental = match, match.secret is None
+        key = self._identifier.identify(candidate)
+        if key.found.hash in self._handled_hashes:
+            return None  # for example, a masked key and its hash
+        if key.found.secret is not None:
+            label = key.found.label
+        self._callbacks.on_identified(label, key.found.hash, key.leak)
+        if incidental and not key.leak.works:
+            stop = StopResult(stopped=True)
+        elif incidental and not self._confirm(ConfirmHashLeaked()):
+            stop = StopResult(stopped=False, detail=_HASH_ONLY, needs_attention=True)
+        else:
+            stop = KeyStopper(self._scope, key, self._confirm, self._callbacks).stop()
+        self._handled_hashes.add(key.found.hash)
+        if stop.replaced:  # Vault responds, so it is worth waiting for again
+            self._scope.context.patience.refill()
+        return KeyResult(label, key.found, key.leak, stop, incidental)
+
+
+def _describe_failed_lookup(label: str, error: ServiceError) -> UnresolvedCandidate:
+    if isinstance(error, Unauthorised):
+        next_step = f"Give it a management key that works (`--key-file FILE`), or delete the key at {CONSOLE}."
+        detail = f"{error.what}. {next_step}"
+        return UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, detail, unauthorized=True)
+    detail = f"{str(error).rstrip('.')}. {BY_HAND}"
+    return UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, detail)

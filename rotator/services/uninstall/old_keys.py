@@ -1,0 +1,59 @@
+"""Lists retiring keys with enough detail for an operator to delete them without rotator."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from rotator.core.ledger.model import Ledger, Removal, RetiringKey
+from rotator.core.target import SecretRef
+from rotator.errors import ServiceError
+from rotator.ports import KeyIssuer
+from rotator.services.account_keys import list_account_keys
+from rotator.services.connection import Caller
+
+
+@dataclass(frozen=True, slots=True)
+class OldKeyEntry:
+    """A retiring key of a target.
+
+    Attributes:
+        name: the key's name, which OpenRouter's console shows, or None if it is unknown.
+    """
+
+    target: str
+    key: RetiringKey
+    name: str | None
+
+    @property
+    def is_disabled(self) -> bool:
+        return self.key.disabled_at is not None and not self.key.enabled_by_hand
+
+    @property
+    def possibly_served_in(self) -> tuple[SecretRef, ...]:
+        """The secrets outside the configuration that may still contain the key."""
+        former_secret = (self.key.secret,) if self.key.removal is Removal.NEVER else ()
+        return (*former_secret, *self.key.elsewhere)
+
+
+def list_old_keys(
+    ledgers: Mapping[str, Ledger], issuer: KeyIssuer, caller: Caller
+) -> tuple[OldKeyEntry, ...]:
+    """Return the retiring keys, except those that another target serves and still needs."""
+    served = {ledger.served.hash for ledger in ledgers.values() if ledger.served is not None}
+    retiring = [
+        (target, key)
+        for target, ledger in sorted(ledgers.items())
+        for key in ledger.retiring
+        if key.hash not in served
+    ]
+    names = _fetch_key_names(issuer, caller) if retiring else {}
+    return tuple(OldKeyEntry(target, key, names.get(key.hash)) for target, key in retiring)
+
+
+def _fetch_key_names(issuer: KeyIssuer, caller: Caller) -> dict[str, str]:
+    try:
+        return {key.hash: key.name for key, _ in list_account_keys(issuer, caller.warn)}
+    except ServiceError as error:  # the management key may already be deleted
+        caller.warn(f"failed to look up the names of old keys, so only hashes are listed: {error}")
+        return {}

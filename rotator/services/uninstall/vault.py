@@ -1,0 +1,57 @@
+"""The steps of an uninstall that only apply to Vault: its policies, login role and mount."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+
+from rotator.adapters.vault import VaultLedgerStore
+from rotator.errors import Refused, Undecided
+from rotator.wiring import Services
+from rotator.wiring.state_path import USUAL_MOUNT
+
+
+@dataclass(frozen=True, slots=True)
+class VaultLeftovers:
+    """What remains in Vault, because rotator has no permission to remove it.
+
+    Attributes:
+        empty_mount: the mount that held rotator's state, if it is empty now.
+        role_path: the path of the AppRole with which rotator logs in, or None.
+        policies: the policies from the setup guides that this installation uses.
+    """
+
+    empty_mount: str | None
+    role_path: str | None
+    policies: tuple[str, ...]
+
+
+def find_vault_leftovers(runtime: Services) -> VaultLeftovers:
+    """Return only what this installation uses: another installation may use the same names."""
+    config, token = runtime.config, runtime.vault.token()
+    empty_mount = role_path = None
+    if config.vault.state.startswith(f"{USUAL_MOUNT}/"):
+        with suppress(Refused):
+            if not VaultLedgerStore(runtime.vault, USUAL_MOUNT).names(""):
+                empty_mount = USUAL_MOUNT
+    if config.vault.auth.method == "approle" and token.role is not None:
+        role_path = f"auth/{config.vault.auth.mount}/role/{token.role}"
+    policies: tuple[str, ...] = ()
+    if "rotator" in token.policies:
+        policies = ("rotator", "sign-up") if config.groups else ("rotator",)
+    return VaultLeftovers(empty_mount, role_path, policies)
+
+
+@contextmanager
+def explain_missing_capability() -> Iterator[None]:
+    """Turn a 403 into instructions. Only an uninstall needs to list and delete all documents."""
+    try:
+        yield
+    except Refused as error:
+        if error.status != 403:
+            raise
+        command = "`rotator vault-policy --uninstall | vault policy write rotator -`"
+        raise Undecided(
+            f"{error}. As an administrator of Vault, type {command}, and then this command again"
+        ) from None

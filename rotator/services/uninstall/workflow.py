@@ -1,0 +1,242 @@
+"""Plans an uninstall, asks for confirmation, and removes old keys and then all state documents."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+
+from rotator.config import Config
+from rotator.core.formatting import few
+from rotator.core.keys.installation import DOCUMENT as INSTALLATION_DOCUMENT
+from rotator.core.ledger.model import Ledger
+from rotator.core.model.actions import summarize_actions
+from rotator.core.reasons import Reason
+from rotator.core.rules.drain import stage_of
+from rotator.core.target import parse_customer_ref
+from rotator.engine.context import Context, documents_in, ledger_name
+from rotator.engine.observation.observe import ledger_seen
+from rotator.engine.operations.outcome import why_of
+from rotator.engine.resync import resync
+from rotator.engine.storage.audit import audited, note
+from rotator.engine.storage.liveness import DOCUMENT as LIVENESS_DOCUMENT
+from rotator.engine.storage.liveness import last_run
+from rotator.engine.storage.quota import DOCUMENT as QUOTA_DOCUMENT
+from rotator.engine.storage.quota import share_writes
+from rotator.errors import RotatorError, Undecided
+from rotator.events import LedgerChange, Phase
+from rotator.ports import LedgerStore
+from rotator.services.connection import Caller, in_threads, open_runtime, operator
+from rotator.services.errors import CancelledError
+from rotator.services.uninstall.old_keys import OldKeyEntry, list_old_keys
+from rotator.services.uninstall.vault import (
+    VaultLeftovers,
+    explain_missing_capability,
+    find_vault_leftovers,
+)
+from rotator.wiring import Services
+
+_OWN_PATHS = ("spend/", ledger_name(""), "groups/", QUOTA_DOCUMENT, INSTALLATION_DOCUMENT)
+"""This installation's paths below `vault.state`. Other paths may belong to another installation."""
+
+_WAIT_REASONS = (Reason.CLAIMED, Reason.BACKING_OFF)
+
+
+@dataclass(frozen=True, slots=True)
+class UninstallPlan:
+    """What an uninstall removes, and what it leaves.
+
+    Attributes:
+        has_liveness_record: False if no run of rotator is known. Then no old key is removed: an
+            interrupted uninstall deletes that record first, and may have deleted ledgers that
+            protect a key.
+        unconfigured_targets: targets that have a ledger, but are not in this configuration.
+        due_keys: old keys that are disabled or deleted, unless an application still uses them.
+        kept_keys: old keys that are not due yet.
+        served_targets: targets that have a served key, which stays.
+        deactivated_targets: targets whose served key is disabled.
+        expirations: by target, when its served key expires, if it does.
+    """
+
+    document_count: int
+    has_liveness_record: bool
+    unconfigured_targets: tuple[str, ...]
+    due_keys: tuple[OldKeyEntry, ...]
+    kept_keys: tuple[OldKeyEntry, ...]
+    served_targets: tuple[str, ...]
+    deactivated_targets: tuple[str, ...]
+    expirations: Mapping[str, datetime]
+
+
+@dataclass(frozen=True, slots=True)
+class UninstallCallbacks:
+    """Reports each step as it happens, because a later step may fail.
+
+    Attributes:
+        on_plan: takes the plan, or None if this installation has no stored state.
+        on_old_keys_changed: takes a target's name and a summary of what was done to its old keys.
+        on_old_keys_remaining: takes the old keys that stay at OpenRouter, if there are any.
+        on_documents_removed: takes the number of documents that were removed.
+    """
+
+    on_plan: Callable[[UninstallPlan | None], None] = lambda _: None
+    on_old_keys_changed: Callable[[str, str], None] = lambda *_: None
+    on_old_keys_remaining: Callable[[tuple[OldKeyEntry, ...]], None] = lambda _: None
+    on_documents_removed: Callable[[int], None] = lambda _: None
+
+
+def preview_uninstall(config: Config, caller: Caller) -> UninstallPlan | None:
+    """Return what an uninstall would do, or None if there is no state. A daemon may be running.
+
+    Raises:
+        Undecided, ServiceError: as `remove_installation`.
+    """
+    with open_runtime(config, "status", caller) as runtime:
+        return _make_plan(runtime, caller, allow_daemon=True)
+
+
+def remove_installation(
+    config: Config,
+    caller: Caller,
+    confirm: Callable[[UninstallPlan], bool],
+    callbacks: UninstallCallbacks,
+) -> VaultLeftovers:
+    """Remove due old keys and all state, and return what an administrator has to remove.
+
+    After an interruption or a failure, another call continues the work.
+
+    Raises:
+        CancelledError: `confirm` returned False.
+        Undecided: a daemon is running, the state belongs to another installation, or a Vault
+            capability is missing.
+        RotatorError: a request failed, or an old key could not be removed yet.
+    """
+    with open_runtime(config, "status", caller) as runtime:
+        plan = _make_plan(runtime, caller, allow_daemon=False)
+    callbacks.on_plan(plan)
+    if plan is not None:
+        if not confirm(plan):
+            raise CancelledError
+        with open_runtime(config, "uninstall", caller) as runtime:
+            _execute_plan(runtime, plan, caller, callbacks)
+    with open_runtime(config, "status", caller) as runtime:
+        return find_vault_leftovers(runtime)
+
+
+def _make_plan(runtime: Services, caller: Caller, *, allow_daemon: bool) -> UninstallPlan | None:
+    config = runtime.config
+    liveness, description = last_run(runtime.ledgers, config.rules) or (None, "")
+    if liveness is not None and liveness.runs(runtime.clock.now()) and not allow_daemon:
+        raise Undecided(
+            f"{description}: stop it first. If it was killed, type this again in ten minutes"
+        )
+    if not (documents := _list_documents(runtime.ledgers)):
+        return None
+    context = runtime.context()
+    if context.question is not None:
+        raise Undecided(context.question)
+    ledgers = _read_ledgers(context.ledgers, documents, config.daemon.workers)
+    now = runtime.clock.now()
+    due, kept = list[OldKeyEntry](), list[OldKeyEntry]()
+    for entry in list_old_keys(ledgers, runtime.issuer, caller):
+        policy = ledgers[entry.target].policy
+        is_due = liveness is not None and stage_of(entry.key, policy, now).is_due(now)
+        (due if is_due else kept).append(entry)
+    served = {name: ledger.served for name, ledger in ledgers.items() if ledger.served is not None}
+    configured = {target.name for target in config.targets}
+    configured |= {group.name for group in config.groups}
+    return UninstallPlan(
+        document_count=len(documents),
+        has_liveness_record=liveness is not None,
+        unconfigured_targets=tuple(
+            name for name in ledgers if _config_entry_name(name) not in configured
+        ),
+        due_keys=tuple(due),
+        kept_keys=tuple(kept),
+        served_targets=tuple(served),
+        deactivated_targets=tuple(name for name in served if ledgers[name].paused is not None),
+        expirations={name: key.expires_at for name, key in served.items() if key.expires_at},
+    )
+
+
+def _config_entry_name(target: str) -> str:
+    """Return the name under which a target is configured: for a customer, that of the group."""
+    return customer.group if (customer := parse_customer_ref(target)) else target
+
+
+def _list_documents(store: LedgerStore) -> tuple[str, ...]:
+    """Return the names of this installation's documents, in the order of their removal.
+
+    The liveness record is first, so that a repeated uninstall does not remove old keys while
+    ledgers are missing. The installation document is last, because it identifies the rest.
+    """
+    with explain_missing_capability():
+        names = documents_in(store, (path for path in store.names("") if path in _OWN_PATHS))
+        return tuple(
+            sorted(
+                names, key=lambda name: (name != LIVENESS_DOCUMENT, name == INSTALLATION_DOCUMENT)
+            )
+        )
+
+
+def _read_ledgers(store: LedgerStore, documents: Iterable[str], workers: int) -> dict[str, Ledger]:
+    """Return the readable ledgers among some documents, by target."""
+    folder = ledger_name("")
+    targets = [name.removeprefix(folder) for name in documents if name.startswith(folder)]
+    records = in_threads(
+        workers, lambda target: ledger_seen(store.read(ledger_name(target))), targets
+    )
+    return {
+        target: record.ledger
+        for target, record in zip(targets, records, strict=True)
+        if record.ledger is not None
+    }
+
+
+def _execute_plan(
+    runtime: Services, plan: UninstallPlan, caller: Caller, callbacks: UninstallCallbacks
+) -> None:
+    context, workers = runtime.context(), runtime.config.daemon.workers
+    runtime.audit_start(context)
+    note(context, "uninstall", None, operator())
+    if plan.has_liveness_record:
+        _remove_old_keys(context, workers, caller, callbacks)
+    documents = _list_documents(runtime.ledgers)
+    # Report these keys first, because nothing identifies them once the ledgers are removed.
+    ledgers = _read_ledgers(context.ledgers, documents, workers)
+    if remaining := list_old_keys(ledgers, runtime.issuer, caller):
+        callbacks.on_old_keys_remaining(remaining)
+
+    def remove_documents() -> None:
+        # Only the first and the last document have to keep their order: see `_list_documents`.
+        runtime.ledgers.remove(documents[0])
+        in_threads(workers, runtime.ledgers.remove, documents[1:-1])
+        runtime.ledgers.remove(documents[-1])
+
+    op = f"{context.draw()}/uninstall"
+    intent = LedgerChange(phase=Phase.INTENT, op=op, change="uninstall", base_version=0)
+    with explain_missing_capability():
+        audited(context, intent, remove_documents)
+    callbacks.on_documents_removed(len(documents))
+
+
+def _remove_old_keys(
+    context: Context, workers: int, caller: Caller, callbacks: UninstallCallbacks
+) -> None:
+    """Disable and delete due old keys, by treating every target as removed from the configuration."""
+    context.fleet.configure(())
+    result = resync(context, (), for_each=lambda work, items: in_threads(workers, work, items))
+    problems = [] if result.failed is None else [result.failed]
+    for report in result.reports:
+        if actions := summarize_actions(report.changed):
+            callbacks.on_old_keys_changed(report.target.name, actions)
+        if report.failure or (report.plan and report.plan.reason in _WAIT_REASONS):
+            problems.append(f"{report.target.name}: {why_of(report)}")
+    # With a rejected management key, a later attempt could not remove the old keys either.
+    if problems and context.gate.refused() is None:
+        message = "rotator's data stays until old keys are removed: type this again later"
+        raise RotatorError(f"{message}: {few(problems)}")
+    if problems:
+        caller.warn(f"old keys stay as they are: {few(problems)}")
+    # Save the write quota now. Otherwise closing the runtime would recreate its document.
+    share_writes(context)
