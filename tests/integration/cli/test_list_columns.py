@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.cli.commands.member.csv_reader import Layout, read_customers
+from rotator.services.csv_import.reader import Layout, read_customers
 from tests.integration.cli.test_customer_list import mistakes
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.cli.commands.member.csv_ids import resolve_ids
-from rotator.cli.commands.member.csv_reader import Layout, read_customers
+from rotator.services.csv_import.ids import resolve_ids
+from rotator.services.csv_import.reader import Layout, read_customers
 
 
 def resolve(rows, existing=(), *, match_ids=False, new=(), ignored=()):

@@ -6,8 +6,8 @@ from io import BytesIO
 
 import pytest
 
-from rotator.cli.commands.member import csv_input
-from rotator.cli.commands.member.csv_input import MAX_LINES, WrongList, read_limited, read_records
+from rotator.services.csv_import import records
+from rotator.services.csv_import.records import MAX_LINES, WrongList, read_limited, read_records
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_a_file_without_line_breaks_is_not_read_to_its_end():
 
 
 def test_the_byte_limit_holds_for_a_pipe_and_needs_no_read_for_a_file(monkeypatch):
-    monkeypatch.setattr(csv_input, "MAX_BYTES", 2**20)
+    monkeypatch.setattr(records, "MAX_BYTES", 2**20)
     data = (b"a" * 1023 + b"\n") * 4096
     for size, most_read in ((0, 2 * 2**20), (len(data), 0)):
         stream = BytesIO(data)
@@ -53,7 +53,7 @@ def test_a_large_workbook_is_named_as_such():
 
 
 def test_parsing_stops_at_the_cell_limit(monkeypatch):
-    monkeypatch.setattr(csv_input, "MAX_CELLS", 6)
+    monkeypatch.setattr(records, "MAX_CELLS", 6)
     assert len(list(read_records(b"a,b\n" * 3, ()))) == 3
     with pytest.raises(WrongList, match="more than 6 cells"):
         list(read_records(b"a,b\n" * 4, ()))

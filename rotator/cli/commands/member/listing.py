@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from dataclasses import replace
-from datetime import datetime
+from collections.abc import Iterator
 from math import inf
 from typing import Any
 
@@ -12,21 +10,19 @@ import click
 
 from rotator.cli.app import Session
 from rotator.cli.common.options import csv_option, group_option, json_option, over_option
-from rotator.cli.common.session import pass_session, services_for
+from rotator.cli.common.session import pass_session, terminal_caller
 from rotator.cli.output import counted, csv_rows, document, say, table, warn
 from rotator.core.customers.group import Group
 from rotator.core.customers.scheduled_settings import to_come, what_comes
 from rotator.core.customers.settings import AS_GROUP, DEFAULT, OWN, SETTINGS, Member, written
 from rotator.core.formatting import few, in_past, limit_of, moment, money, until
-from rotator.core.model.snapshot import Snapshot
-from rotator.core.spending.limits import plan_limits
-from rotator.core.spending.thresholds import Use, use_of
-from rotator.core.target import Access, Target
-from rotator.engine.context import Context
-from rotator.engine.observation.key_watch import look_at
-from rotator.errors import ServiceError
-from rotator.services.group_summary import FEW_CUSTOMERS
-from rotator.services.selection import chosen_group
+from rotator.core.target import Access
+from rotator.services.customer_listing import (
+    CustomerListing,
+    CustomerListingRequest,
+    ListedCustomer,
+    list_customers,
+)
 
 
 @click.command("list", short_help="List customers, and what they can still spend.")
@@ -49,136 +45,111 @@ def list_(
     """
     if as_csv and as_json:
         raise click.UsageError("use --csv or --json, not both")
-    config = session.config()
-    chosen = chosen_group(config, group)
-    with services_for(config, "status") as services:
-        context = services.context()
-        services.groups.follow(context)
-        roster = services.groups.roster(chosen)
-        targets = tuple(chosen.targets(roster))
-        elsewhere = services.groups.elsewhere()
-        served = [each for each in targets if each.name not in elsewhere]
-        if over is not None and len(served) > FEW_CUSTOMERS:
-            told = f"`rotator spend {chosen.name} --over {over}` shows them"
-            raise click.UsageError(f"too many customers to ask what each has spent: {told}")
-        lists = [each.followed for each in services.groups.members() if each.group == chosen]
-        waiting = {name for each in lists for name in each.waiting}
-        wrong = {name for each in lists for name in each.mistakes}
-        now = context.clock.now()
-        seen = _looked_at(context, served)
-    spending = {name: use_of(each) for name, each in seen.items()}
-    behind = sorted(name for name, each in seen.items() if plan_limits(each) is not None)
-    # They are suspended, though the list may not say so.
-    by_hand = {name for name, each in seen.items() if each.ledger.paused and each.ledger.paused.by}
-    rows = {
-        name: (replace(each, access=Access.SUSPENDED) if name in by_hand else each, target)
-        for (name, each), target in zip(roster.members.items(), targets, strict=True)
-        if over is None or 100 * _share(spending.get(name)) >= over
-    }
-    if wrong:
-        warn(f"settings with a mistake do not count: {few(sorted(wrong))}. See `rotator status`")
+    request = CustomerListingRequest(group_name=group, min_spent_percent=over)
+    listing = list_customers(session.config(), request, terminal_caller())
+    if listing.invalid_ids:
+        invalid = few(listing.invalid_ids)
+        warn(f"settings with a mistake do not count: {invalid}. See `rotator status`")
     if as_csv:
-        odd = {name for name, (each, _) in rows.items() if not _fits_a_row(chosen, each)}
-        odd = rows.keys() & {*odd, *by_hand, *waiting, *wrong}
-        cells = {name: _cells(chosen, each) for name, (each, _) in rows.items() if name not in odd}
-        csv_rows(("member", "state", *SETTINGS), ([n, *cells.get(n, ())] for n in sorted(rows)))
-        if odd:
-            warn(f"without settings, because an import would change them: {few(sorted(odd))}")
-        return
-    if as_json:
-        document(
-            {
-                "members": [
-                    _document(chosen, name, *row, spending.get(name), now)
-                    for name, row in sorted(rows.items())
-                ]
-            }
-        )
-        return
-    lines, has_plans = [], any(each.plan for each, _ in rows.values())
-    has_days = any(to_come(each.dated, now) for each, _ in rows.values())
-    for name, (each, target) in sorted(rows.items()):
-        use = spending.get(name)
-        since, left = in_past(each.since, now), _left(use, each.access)
-        if target.name in elsewhere:
-            left = f"see {elsewhere[target.name]}"
-        limit, policy = limit_of(target.key), each.policy or "-"
-        if (given := chosen.raise_of(each)) is not None:
-            limit += f" until {given.until:%Y-%m-%d}"
-        own = [each.plan or "-"] if has_plans else []
-        later = [what_comes(each.dated, now)] if has_days else []
-        share = f"{use.share:.0%}" if use is not None and use.limit else "-"
-        lines.append([name, str(each.access), since, *own, limit, share, left, policy, *later])
-    plan = ["PLAN"] if has_plans else []
-    later = ["NEXT"] if has_days else []
-    head = (
-        "CUSTOMER",
-        "STATE",
-        "SINCE",
-        *plan,
-        "LIMIT",
-        "SPENT",
-        "CAN STILL SPEND",
-        "POLICY",
-        *later,
-    )
-    table(head, lines, flexible=0)
+        _print_csv(listing)
+    elif as_json:
+        document({"members": [_customer_json(listing, customer) for customer in listing.customers]})
+    else:
+        _print_table(listing)
+
+
+def _print_table(listing: CustomerListing) -> None:
+    customers = listing.customers
+    columns = ["CUSTOMER", "STATE", "SINCE", "PLAN", "LIMIT", "SPENT", "CAN STILL SPEND", "POLICY"]
+    if not any(customer.settings.plan for customer in customers):
+        columns.remove("PLAN")
+    if any(to_come(customer.settings.dated, listing.now) for customer in customers):
+        columns.append("NEXT")
+    rows = (_table_cells(listing, customer) for customer in customers)
+    table(columns, [[row[column] for column in columns] for row in rows], flexible=0)
     say()
-    say(counted(len(rows), "customer"))
-    if behind:
+    say(counted(len(customers), "customer"))
+    if listing.outdated_limit_ids:
         say(
-            f"Not this limit yet: {few(behind)}. `rotator run` sets it within a minute; if you changed "
-            "the configuration, reload it first (SIGHUP)"
+            f"Not this limit yet: {few(listing.outdated_limit_ids)}. `rotator run` sets it within a "
+            "minute; if you changed the configuration, reload it first (SIGHUP)"
         )
-    if len(rows) > FEW_CUSTOMERS:
-        say(f"Too many to ask what each can still spend: see `rotator spend {chosen.name}`")
+    if listing.is_too_large_for_usage:
+        say(f"Too many to ask what each can still spend: see `rotator spend {listing.group.name}`")
 
 
-def _looked_at(context: Context, customers: Collection[Target]) -> dict[str, Snapshot]:
-    """Return by customer how it is. Of many it is not asked for: that takes thousands of calls."""
-    if len(customers) > FEW_CUSTOMERS:
-        return {}
-    try:
-        return {each.target.name.partition("/")[2]: each for each in look_at(context, customers)}
-    except ServiceError as error:
-        warn(f"cannot tell what customers can still spend: {error}")
-        return {}
+def _table_cells(listing: CustomerListing, customer: ListedCustomer) -> dict[str, str]:
+    """Return a customer's row of the table, by column title."""
+    settings, usage = customer.settings, customer.usage
+    limit = limit_of(customer.target.key)
+    if (increase := listing.group.raise_of(settings)) is not None:
+        limit += f" until {increase.until:%Y-%m-%d}"
+    return {
+        "CUSTOMER": customer.id,
+        "STATE": str(settings.access),
+        "SINCE": in_past(settings.since, listing.now),
+        "PLAN": settings.plan or "-",
+        "LIMIT": limit,
+        "SPENT": f"{usage.share:.0%}" if usage is not None and usage.limit else "-",
+        "CAN STILL SPEND": _format_remaining(customer),
+        "POLICY": settings.policy or "-",
+        "NEXT": what_comes(settings.dated, listing.now),
+    }
 
 
-def _fits_a_row(group: Group, each: Member) -> bool:
-    """Tell whether an import takes what was accepted. Credit for a later plan is only in the list."""
-    return not (group.buys(each.dated.get("plan")) or group.is_cut(each) or group.exceeds(each))
+def _format_remaining(customer: ListedCustomer) -> str:
+    usage = customer.usage
+    if customer.served_by is not None:
+        return f"see {customer.served_by}"
+    if usage is None:
+        return "?"
+    if usage.left:
+        return "no limit" if usage.left == inf else money(usage.left)
+    is_exhausted = customer.settings.access is Access.ACTIVE and usage.share >= 1
+    return f"nothing {until(usage.until)}" if is_exhausted else "nothing"
 
 
-def _cells(group: Group, each: Member) -> Iterator[object]:
-    """Yield a customer's state and settings with their days. What a plan decides stays empty."""
-    plan = group.plans.get(each.plan or "")
-    own = ("plan", "limit") if plan and plan.prepaid else ("plan",) if group.plans else OWN
-    yield each.dated.get("state", str(each.access))
+def _print_csv(listing: CustomerListing) -> None:
+    """Print a file that changes nothing when `member import` reads it."""
+    rows: list[list[object]] = []
+    without_settings = []
+    for customer in listing.customers:
+        if _survives_import(listing.group, customer):
+            rows.append([customer.id, *_csv_cells(listing.group, customer.settings)])
+        else:
+            rows.append([customer.id])
+            without_settings.append(customer.id)
+    csv_rows(("member", "state", *SETTINGS), rows)
+    if without_settings:
+        warn(f"without settings, because an import would change them: {few(without_settings)}")
+
+
+def _survives_import(group: Group, customer: ListedCustomer) -> bool:
+    """Return whether importing a customer's exported settings would leave the customer unchanged."""
+    settings = customer.settings
+    return not (
+        customer.may_differ_from_list
+        # Credit for a scheduled prepaid plan is only in the customer list, not in the roster.
+        or group.buys(settings.dated.get("plan"))
+        or group.is_cut(settings)
+        or group.exceeds(settings)
+    )
+
+
+def _csv_cells(group: Group, settings: Member) -> Iterator[object]:
+    """Yield a customer's state and settings, with their schedules. What a plan decides stays empty."""
+    plan = group.plans.get(settings.plan or "")
+    exported = ("plan", "limit") if plan and plan.prepaid else ("plan",) if group.plans else OWN
+    yield settings.dated.get("state", str(settings.access))
     for name in SETTINGS:
-        value = written(each.limit) if name == "limit" else getattr(each, name)
+        value = written(settings.limit) if name == "limit" else getattr(settings, name)
         if value is None or value == AS_GROUP:
             value = "" if group.plans else DEFAULT
-        yield each.dated.get(name, value) if name in own else ""
+        yield settings.dated.get(name, value) if name in exported else ""
 
 
-def _share(use: Use | None) -> float:
-    return use.share if use is not None else 0.0
-
-
-def _left(use: Use | None, access: Access) -> str:
-    if use is None:
-        return "?"
-    if use.left:
-        return "no limit" if use.left == inf else money(use.left)
-    is_spent = access is Access.ACTIVE and use.share >= 1
-    return f"nothing {until(use.until)}" if is_spent else "nothing"
-
-
-def _document(
-    group: Group, name: str, each: Member, target: Target, use: Use | None, now: datetime
-) -> dict[str, Any]:
-    """Return what ``--json`` has.
+def _customer_json(listing: CustomerListing, customer: ListedCustomer) -> dict[str, Any]:
+    """Return a customer's entry in the ``--json`` output.
 
     Fields of member list:
         limit, raised_until: what counts now, a number or `"unlimited"`, and until when, if somebody
@@ -187,20 +158,21 @@ def _document(
         can_spend: what the served key can still spend until its limit resets: 0 if it is off, null
             if there are more than 200 customers
     """
-    given = group.raise_of(each)
+    settings, target = customer.settings, customer.target
+    increase = listing.group.raise_of(settings)
     return {
-        "name": name,
-        "state": str(each.access),
-        "since": each.since.isoformat(),
+        "name": customer.id,
+        "state": str(settings.access),
+        "since": settings.since.isoformat(),
         "limit": written(target.key.limit),
         "limit_reset": target.key.reset(None),
-        "policy": each.policy,
-        "plan": each.plan,
-        "raised_until": moment(given.until) if given is not None else None,
+        "policy": settings.policy,
+        "plan": settings.plan,
+        "raised_until": moment(increase.until) if increase is not None else None,
         "next": [
-            {"setting": what, "value": to, "from": moment(begins)}
-            for begins, what, to in to_come(each.dated, now)
+            {"setting": name, "value": value, "from": moment(starts)}
+            for starts, name, value in to_come(settings.dated, listing.now)
         ],
         "secret": str(target.secret),
-        "can_spend": None if use is None else written(use.left),
+        "can_spend": None if customer.usage is None else written(customer.usage.left),
     }

@@ -11,8 +11,8 @@ import shlex
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from rotator.cli.commands.member.csv_cells import BOOLEAN_COLUMNS, has_valid_cell
-from rotator.cli.commands.member.csv_input import Mistake, Record, column_name
+from rotator.services.csv_import.cells import BOOLEAN_COLUMNS, has_valid_cell
+from rotator.services.csv_import.records import Mistake, Record, column_name
 from rotator.core.customers.settings import NAMES, alike
 from rotator.core.customers.vocabulary import (
     ALLOWED,

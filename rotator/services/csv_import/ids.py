@@ -6,8 +6,8 @@ import re
 from collections.abc import Collection
 from dataclasses import replace
 
-from rotator.cli.commands.member.csv_input import Mistake
-from rotator.cli.commands.member.csv_reader import CustomerList, Row
+from rotator.services.csv_import.records import Mistake
+from rotator.services.csv_import.reader import CustomerList, Row
 from rotator.core.formatting import few
 
 

@@ -7,9 +7,9 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import isclose
 
-from rotator.cli.commands.member.csv_cells import parse_cell
-from rotator.cli.commands.member.csv_columns import COLUMNS, flag, read_header, setting_of
-from rotator.cli.commands.member.csv_input import (
+from rotator.services.csv_import.cells import parse_cell
+from rotator.services.csv_import.columns import COLUMNS, flag, read_header, setting_of
+from rotator.services.csv_import.records import (
     Mistake,
     Record,
     WrongList,

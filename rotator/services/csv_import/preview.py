@@ -1,0 +1,192 @@
+"""Computes what a CSV import would change, so that the operator sees it before anything is written."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from itertools import islice
+from math import inf
+
+from rotator.core.customers.group import Group
+from rotator.core.customers.roster import Followed, Roster
+from rotator.core.customers.scheduled_settings import what_comes
+from rotator.core.customers.settings import SETTINGS, Member
+from rotator.core.formatting import limit_of, similar
+from rotator.core.spending.thresholds import refusal
+from rotator.core.target import Access, Target
+from rotator.engine.context import Context
+from rotator.engine.customers.store import who_waits
+from rotator.engine.observation.key_watch import look_at
+from rotator.errors import ServiceError
+from rotator.services.connection import Caller
+from rotator.services.csv_import.reader import CustomerList
+from rotator.services.group_summary import FEW_CUSTOMERS
+
+_MAX_TYPO_CHECKS = 20
+"""New ids that are compared with the existing ids. Each comparison scans the whole roster."""
+
+
+@dataclass(frozen=True, slots=True)
+class RowChange:
+    """What one row of the file changes.
+
+    Attributes:
+        before: the customer's effective settings as text, by name; None for a new customer.
+        after: the same after the import.
+        limit_reached: a message if the customer has already spent the new, lower limit.
+    """
+
+    customer: str
+    before: Mapping[str, str] | None
+    after: Mapping[str, str]
+    limit_reached: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class ImportPreview:
+    """What an import would change.
+
+    Attributes:
+        changes: in the order of the file.
+        unchanged_count: rows that change nothing.
+        possible_typos: for a new customer who is added as suspended or ended, the similar id of an
+            existing customer who is not in the file.
+        cut_off: active customers whose requests would be rejected after the import.
+        deferred_stops_warning: a message if stops would be deferred because of ``max_ended``.
+        unchecked_limit_count: customers who get a lower limit, if they are too many to look up
+            their spending; otherwise 0.
+        absent: customers who have not ended, and are not in the file.
+        ignored_columns: titles of the columns that are not read.
+        ignored_lines: line numbers of the rows that the operator excluded.
+    """
+
+    changes: tuple[RowChange, ...]
+    unchanged_count: int
+    possible_typos: Mapping[str, str]
+    cut_off: tuple[str, ...]
+    deferred_stops_warning: str | None
+    unchecked_limit_count: int
+    absent: tuple[str, ...]
+    ignored_columns: tuple[str, ...]
+    ignored_lines: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class _CustomerState:
+    """A customer's settings and the resulting target, either before or after the import."""
+
+    settings: Member
+    target: Target
+
+    @property
+    def is_active(self) -> bool:
+        return self.settings.access is Access.ACTIVE
+
+    def format_settings(self, now: datetime) -> dict[str, str]:
+        others = (name for name in SETTINGS if name not in ("limit", "limit_reset"))
+        return {
+            "state": str(self.settings.access),
+            "limit": limit_of(self.target.key),
+            **{name: str(getattr(self.settings, name) or "default") for name in others},
+            "later": what_comes(self.settings.dated, now) or "nothing",
+        }
+
+    def may_have_lower_limit(self, before: _CustomerState) -> bool:
+        """Return whether the amount is lower, or the period differs so that more spending may count."""
+        old, new = before.target.key, self.target.key
+        is_lower = new.limit is not None and new.limit < (inf if old.limit is None else old.limit)
+        return is_lower or new.limit_reset != old.limit_reset
+
+
+def preview_import(
+    context: Context,
+    group: Group,
+    customer_list: CustomerList,
+    roster: Roster,
+    predicted: Followed,
+    confirmed_new_ids: Collection[str],
+    caller: Caller,
+) -> ImportPreview:
+    """Compare the current roster with the predicted one, and look up who has spent a lower limit."""
+    rows, now = customer_list.rows, context.clock.now()
+    old, new = _customer_states(group, roster), _customer_states(group, predicted.roster)
+    active = [customer for customer in rows if customer in old and old[customer].is_active]
+    lowered = [
+        new[customer].target
+        for customer in active
+        if new[customer].is_active and new[customer].may_have_lower_limit(old[customer])
+    ]
+    are_too_many = len(lowered) > FEW_CUSTOMERS
+    reached = {} if are_too_many else _find_reached_limits(context, group, lowered, caller)
+    changes = []
+    for customer in rows:
+        before = old[customer].format_settings(now) if customer in old else None
+        after = new[customer].format_settings(now)
+        if before != after:
+            changes.append(RowChange(customer, before, after, reached.get(customer)))
+    deferred = predicted.waiting
+    return ImportPreview(
+        changes=tuple(changes),
+        unchanged_count=len(rows) - len(changes),
+        possible_typos=_find_possible_typos(rows, roster, predicted.roster, confirmed_new_ids),
+        cut_off=tuple(
+            customer
+            for customer in active
+            if (customer in reached or not new[customer].is_active) and customer not in deferred
+        ),
+        deferred_stops_warning=str(who_waits(group, deferred)) if deferred else None,
+        unchecked_limit_count=len(lowered) if are_too_many else 0,
+        absent=tuple(
+            customer
+            for customer, settings in roster.members.items()
+            if customer not in rows and settings.access is not Access.ENDED
+        ),
+        ignored_columns=customer_list.ignored,
+        ignored_lines=customer_list.ignored_lines,
+    )
+
+
+def _customer_states(group: Group, roster: Roster) -> dict[str, _CustomerState]:
+    return {
+        customer: _CustomerState(settings, group.target_of(customer, settings))
+        for customer, settings in roster.members.items()
+    }
+
+
+def _find_possible_typos(
+    ids: Collection[str], before: Roster, after: Roster, confirmed_new_ids: Collection[str]
+) -> dict[str, str]:
+    """Return, for each id that is added only to be stopped, the existing id that it may stand for.
+
+    If such an id is a typo, the customer who was meant keeps a working key.
+    """
+    absent = before.members.keys() - ids
+    added_as_stopped = (
+        customer
+        for customer in ids
+        if customer not in before.members
+        and customer not in confirmed_new_ids
+        and after.members[customer].access is not Access.ACTIVE
+    )
+    return {
+        customer: existing
+        for customer in islice(added_as_stopped, _MAX_TYPO_CHECKS)
+        if (existing := similar(customer, absent, 0.8))
+    }
+
+
+def _find_reached_limits(
+    context: Context, group: Group, targets: Collection[Target], caller: Caller
+) -> dict[str, str]:
+    """Return, by customer, a message that says until when the new limit rejects requests."""
+    try:
+        snapshots = look_at(context, targets) if targets else []
+    except ServiceError as error:
+        caller.warn(f"cannot tell who has spent a lower limit already: {error}")
+        return {}
+    return {
+        snapshot.target.name.removeprefix(f"{group.name}/"): message
+        for snapshot in snapshots
+        if (message := refusal(snapshot))
+    }

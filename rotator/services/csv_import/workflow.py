@@ -1,0 +1,165 @@
+"""Imports a parsed CSV file: validates all rows, previews the changes, and writes the customer list.
+
+An import changes no key. The daemon creates and updates the keys afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+
+from rotator.config import Config
+from rotator.core.customers.group import Group
+from rotator.core.customers.roster import Followed, Roster
+from rotator.core.customers.scheduled_settings import is_dated, steps
+from rotator.engine.context import Context
+from rotator.engine.customers.registry import WrongSettings
+from rotator.engine.customers.store import who_waits
+from rotator.services.connection import Caller, open_runtime
+from rotator.services.csv_import.ids import resolve_ids
+from rotator.services.csv_import.preview import ImportPreview, preview_import
+from rotator.services.csv_import.reader import CustomerList
+from rotator.services.csv_import.records import Mistake, WrongList
+from rotator.services.customer_changes import SettingsByCustomer, save_settings
+from rotator.services.errors import CancelledError
+from rotator.wiring import Services
+
+
+@dataclass(frozen=True, slots=True)
+class ImportRequest:
+    """A request to add and change the customers in a file.
+
+    Attributes:
+        groups: those that share the customer list in Vault, the primary group first.
+        customer_list: the parsed file.
+        dry_run: whether to stop after the preview.
+        match_ids: whether an id matches an existing customer regardless of case and leading zeros.
+        confirmed_new_ids: ids to add even if they look like a sum row or an existing customer.
+    """
+
+    groups: tuple[Group, ...]
+    customer_list: CustomerList
+    dry_run: bool = False
+    match_ids: bool = False
+    confirmed_new_ids: Collection[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ImportResult:
+    """What an import wrote. After a dry run, every field has its default.
+
+    Attributes:
+        added_count: new customers.
+        written_count: customers, new or not, whose entry in the customer list was written.
+        deferred_stops_warning: a message if stops are deferred because of ``max_ended``.
+    """
+
+    added_count: int = 0
+    written_count: int = 0
+    deferred_stops_warning: str | None = None
+
+
+def import_customers(
+    config: Config,
+    request: ImportRequest,
+    caller: Caller,
+    *,
+    on_preview: Callable[[ImportPreview], None],
+    confirm_typos: Callable[[Mapping[str, str]], bool],
+) -> ImportResult:
+    """Add and change the customers in a file. If any row is invalid, change none of them.
+
+    Args:
+        on_preview: receives the changes before they are written.
+        confirm_typos: receives `ImportPreview.possible_typos` if there are any, and returns whether
+            to add these customers anyway.
+
+    Raises:
+        WrongList: the file has validation errors.
+        CancelledError: the operator declined.
+        ServiceError, AuditUnavailable: the customer list could not be read or written.
+    """
+    group = request.groups[0]
+    with open_runtime(config, "status" if request.dry_run else "member", caller) as runtime:
+        context = runtime.context()
+        runtime.groups.follow(context)
+        roster = runtime.groups.roster(group)
+        new_ids = request.confirmed_new_ids
+        customer_list = resolve_ids(
+            request.customer_list, roster.members, match_ids=request.match_ids, new=new_ids
+        )
+        predicted = _validate_rows(runtime, context, group, roster, customer_list)
+        preview = preview_import(context, group, customer_list, roster, predicted, new_ids, caller)
+        on_preview(preview)
+        if request.dry_run:
+            return ImportResult()
+        if preview.possible_typos and not confirm_typos(preview.possible_typos):
+            raise CancelledError
+
+        runtime.audit_start(context)
+        changed = runtime.groups.news(context, group, _settings_by_customer(customer_list))
+        if changed and (errors := save_settings(runtime, context, request.groups, changed, caller)):
+            raise next(iter(errors.values()))
+        # Sync again, to update the roster and to learn which stops `max_ended` has deferred.
+        runtime.groups.follow(context)
+        deferred = tuple(
+            customer
+            for source in runtime.groups.members()
+            if source.group == group
+            for customer in source.followed.waiting
+        )
+    return ImportResult(
+        added_count=len(customer_list.rows.keys() - roster.members.keys()),
+        written_count=len(changed),
+        deferred_stops_warning=str(who_waits(group, deferred)) if deferred else None,
+    )
+
+
+def _settings_by_customer(customer_list: CustomerList) -> SettingsByCustomer:
+    return {customer: row.settings for customer, row in customer_list.rows.items()}
+
+
+def _validate_rows(
+    runtime: Services, context: Context, group: Group, roster: Roster, customer_list: CustomerList
+) -> Followed:
+    """Check the rows against the group's rules, and return the roster that they would produce.
+
+    Raises:
+        WrongList: with the parser's errors too, so that the operator can fix all errors in one pass.
+    """
+    errors = [*customer_list.mistakes, *_find_past_dates(customer_list, roster, context.clock.now())]
+    try:
+        predicted = runtime.groups.foresee(context, group, _settings_by_customer(customer_list))
+    except WrongSettings as error:
+        raise WrongList([*errors, *_locate_errors(customer_list, error.mistakes)]) from None
+    if errors:
+        raise WrongList(errors)
+    return predicted
+
+
+def _find_past_dates(
+    customer_list: CustomerList, roster: Roster, now: datetime
+) -> Iterator[Mistake]:
+    """Yield an error for each new schedule whose first date has passed.
+
+    For example, a trial whose end date has last year's number would end immediately.
+    """
+    for customer, row in customer_list.rows.items():
+        schedules = roster.members[customer].dated if customer in roster.members else {}
+        for name, value in row.settings.items():
+            if is_dated(name, value) and value != schedules.get(name):
+                _, (first_date, _), *_ = steps(name, str(value))
+                if first_date <= now:
+                    message = f"{first_date:%Y-%m-%d} has passed: write what counts now"
+                    yield Mistake(row.line, message)
+
+
+def _locate_errors(customer_list: CustomerList, errors: Mapping[str, str]) -> Iterator[Mistake]:
+    """Yield each customer's validation error with its line number and the cells that it concerns."""
+    for customer, message in errors.items():
+        row = customer_list.rows.get(customer)
+        line, settings = (row.line, row.settings) if row is not None else (0, {})
+        concerned = {name: value for name, value in settings.items() if name in message} or settings
+        cells = ", ".join(f"{name} {value}" for name, value in concerned.items())
+        yield Mistake(line, f"{cells or customer}: {message}")

@@ -1,0 +1,302 @@
+"""Steps that are shared by the workflows that change customers: update, suspension and CSV import."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, TypeVar
+
+from rotator.config import Config
+from rotator.core.customers.group import MEMBER, Group
+from rotator.core.customers.roster import Roster
+from rotator.core.customers.settings import Raise
+from rotator.core.formatting import few, moment, similar
+from rotator.core.target import Access, SecretRef
+from rotator.engine.context import Context
+from rotator.engine.customers.registry import WrongSettings
+from rotator.engine.customers.store import follow_now
+from rotator.engine.storage.audit import note
+from rotator.errors import AuditUnavailable, ServiceError
+from rotator.services.connection import Caller, operator
+from rotator.services.errors import CancelledError, InvalidRequestError
+from rotator.services.selection import chosen_list, without_key
+from rotator.wiring import Services
+
+T = TypeVar("T")
+
+SettingsByCustomer = Mapping[str, Mapping[str, Any]]
+"""The settings to change, by customer id. A setting that is left out keeps its value."""
+
+_MAX_IDS_IN_MESSAGE = 5
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerSelection:
+    """The customers that a request names.
+
+    Attributes:
+        groups: the groups that share the customers' list, the primary group first. A customer has
+            one target in each of these groups.
+        ids: without a group prefix and without duplicates.
+    """
+
+    groups: tuple[Group, ...]
+    ids: tuple[str, ...]
+
+    @property
+    def primary_group(self) -> Group:
+        """The group whose plans and limits the list sets. Other groups use only the state."""
+        return self.groups[0]
+
+    def key_locations(self) -> dict[str, SecretRef]:
+        """Return, by target name, the Vault field that serves each key of these customers."""
+        return {
+            f"{group.name}/{customer}": SecretRef(
+                group.secret.replace(MEMBER, customer), group.field
+            )
+            for customer in self.ids
+            for group in self.groups
+        }
+
+
+def select_customers(
+    config: Config, names: Collection[str], group_name: str | None = None
+) -> CustomerSelection:
+    """Resolve customer ids, or target names such as ``team/ann``, without contacting Vault.
+
+    Raises:
+        InvalidRequestError: the group is unknown or ambiguous, or is not a primary group.
+    """
+    groups = chosen_list(config, group_name, names)
+    return CustomerSelection(groups, tuple(dict.fromkeys(_strip_group(groups, n) for n in names)))
+
+
+def _strip_group(groups: Collection[Group], name: str) -> str:
+    prefix, _, customer = name.partition("/")
+    return customer if prefix in {group.name for group in groups} else name
+
+
+def validate_customer_ids(
+    runtime: Services, customers: CustomerSelection, caller: Caller, *, must_be_new: bool
+) -> None:
+    """Check that all customers exist or, with `must_be_new`, that none does.
+
+    Also warn about a new id that differs from an existing id only in case or leading zeros.
+
+    Raises:
+        InvalidRequestError: lists every id that fails the check.
+    """
+    group, ids = customers.primary_group, customers.ids
+    roster = runtime.groups.roster(group)
+    if must_be_new:
+        errors = _describe_existing(group, roster, ids)
+    else:
+        errors = _describe_missing(group, roster, ids, without_key(runtime))
+    if errors:
+        heading = ["nothing was changed:"] if len(ids) > 1 else []
+        raise InvalidRequestError("\n".join([*heading, *errors]))
+    for new_id, existing_id in roster.alike(ids).items():
+        caller.warn(f"{group.name}/{existing_id} is another customer than {group.name}/{new_id}")
+
+
+def _describe_existing(group: Group, roster: Roster, ids: Collection[str]) -> list[str]:
+    """Return error messages for the ids that cannot be added, because the roster has them."""
+    existing = [customer for customer in ids if customer in roster.members]
+    ended = [customer for customer in existing if roster.members[customer].access is Access.ENDED]
+    current = [customer for customer in existing if customer not in ended]
+    errors = []
+    if ended:
+        errors.append(
+            f"{_format_targets(group, ended)} {'has' if len(ended) == 1 else 'have'} left: "
+            f"`rotator member resume {shlex.join(ended)}` brings them back; "
+            "what they spent still counts"
+        )
+    if current:
+        targets = shlex.join(f"{group.name}/{customer}" for customer in current)
+        errors.append(
+            f"{_format_targets(group, current)} {'exists' if len(current) == 1 else 'exist'} "
+            f"already: `rotator status {targets}` says more, "
+            f"`rotator member set {shlex.join(current)}` changes settings"
+        )
+    return errors
+
+
+def _describe_missing(
+    group: Group, roster: Roster, ids: Collection[str], invalid_targets: Mapping[str, str]
+) -> list[str]:
+    """Return error messages for the ids that cannot be changed, because the roster lacks them.
+
+    Args:
+        invalid_targets: by target name, the error of a customer whose settings were never valid.
+    """
+    errors, unknown = [], []
+    for customer in ids:
+        if (error := invalid_targets.get(f"{group.name}/{customer}")) is not None:
+            errors.append(error)
+        elif customer not in roster.members:
+            unknown.append(customer)
+    if unknown:
+        suggestions = ", ".join(_suggest_ids(unknown[:_MAX_IDS_IN_MESSAGE], roster))
+        hint = f"did you mean {suggestions}? " if suggestions else ""
+        errors.append(
+            f"there is no {_format_targets(group, unknown)}: {hint}"
+            f"`rotator member add {shlex.join(unknown)}` adds {'it' if len(unknown) == 1 else 'them'}"
+        )
+    return errors
+
+
+def _suggest_ids(unknown_ids: Collection[str], roster: Roster) -> tuple[str, ...]:
+    """Return existing ids that resemble the unknown ids, ignoring case."""
+    by_lowercase = {customer.lower(): customer for customer in roster.members}
+    matches = (similar(customer.lower(), by_lowercase, 0.8) for customer in unknown_ids)
+    return tuple(dict.fromkeys(by_lowercase[match] for match in matches if match is not None))
+
+
+def _format_targets(group: Group, ids: Collection[str]) -> str:
+    return few([f"{group.name}/{customer}" for customer in ids], _MAX_IDS_IN_MESSAGE)
+
+
+@dataclass(frozen=True, slots=True)
+class MassStop:
+    """A change that stops more customers than the group's ``max_ended``, and needs a confirmation.
+
+    Attributes:
+        stopped: ids of the customers who could no longer spend anything.
+        total: the number of customers in the group.
+    """
+
+    stopped: tuple[str, ...]
+    total: int
+
+
+ConfirmMassStop = Callable[[MassStop], bool]
+
+
+class _UnconfirmedMassStopError(Exception):
+    """Ends a workflow's first attempt, so that `run_with_confirmation` can ask the operator."""
+
+    def __init__(self, mass_stop: MassStop) -> None:
+        super().__init__(mass_stop)
+        self.mass_stop = mass_stop
+
+
+def check_mass_stop(
+    context: Context,
+    group: Group,
+    roster: Roster,
+    settings: SettingsByCustomer,
+    limit_increases: Mapping[str, Raise | None],
+) -> None:
+    """Interrupt an attempt of `run_with_confirmation` if it would stop more than ``max_ended``.
+
+    Only this request counts: customers who were stopped earlier today do not.
+    """
+    baseline = Roster(
+        {customer: replace(state, stopped_at=None) for customer, state in roster.members.items()}
+    )
+    after = follow_now(
+        context, group, baseline, settings, context.clock.now(), release=True, raises=limit_increases
+    ).roster.members
+    stopped = tuple(customer for customer in settings if after[customer].stopped_at is not None)
+    if len(stopped) > group.max_ended.of(len(roster.members)):
+        raise _UnconfirmedMassStopError(MassStop(stopped, len(roster.members)))
+
+
+def run_with_confirmation(
+    attempt: Callable[..., T], confirm: ConfirmMassStop, *, confirmed: bool
+) -> T:
+    """Run a workflow. If `check_mass_stop` interrupts it, ask for confirmation and run it again.
+
+    The operator may take minutes to respond. So no connection stays open during the prompt, and the
+    second attempt reads the customers again.
+
+    Args:
+        attempt: the workflow. Takes the keyword argument `confirmed`.
+        confirmed: whether the operator confirmed in advance.
+
+    Raises:
+        CancelledError: the operator declined.
+    """
+    try:
+        return attempt(confirmed=confirmed)
+    except _UnconfirmedMassStopError as error:
+        mass_stop = error.mass_stop
+    if not confirm(mass_stop):
+        raise CancelledError
+    return attempt(confirmed=True)
+
+
+def save_settings(
+    runtime: Services,
+    context: Context,
+    groups: Sequence[Group],
+    settings: SettingsByCustomer,
+    caller: Caller,
+    *,
+    limit_increases: Mapping[str, Raise | None] | None = None,
+    reason: str | None = None,
+    bypass_stop_limit: bool = False,
+) -> Mapping[str, ServiceError]:
+    """Write settings to the customer list, and audit who changed them.
+
+    Args:
+        groups: those that share the list, the primary group first.
+        limit_increases: by customer, a temporary limit increase, or None to end the current one.
+        reason: the operator's, for the audit trail.
+        bypass_stop_limit: whether stops take effect even if they exceed ``max_ended``.
+
+    Returns:
+        By customer, the error that kept the settings from being saved.
+
+    Raises:
+        InvalidRequestError: a setting is invalid, and nothing was written.
+    """
+    try:
+        errors = runtime.groups.change(
+            context, groups[0], settings, limit_increases, named=bypass_stop_limit
+        )
+    except WrongSettings as error:
+        raise invalid_settings_error(error.mistakes) from None
+    for customer, changed in settings.items():
+        if customer in errors:
+            continue
+        audited = dict(changed)
+        if (increase := (limit_increases or {}).get(customer)) is not None:
+            audited |= {"limit": increase.limit, "until": moment(increase.until)}
+        audit_customer_change(context, groups, customer, audited, reason, caller)
+    return errors
+
+
+def audit_customer_change(
+    context: Context,
+    groups: Iterable[Group],
+    customer: str,
+    settings: Mapping[str, Any],
+    reason: str | None,
+    caller: Caller,
+) -> None:
+    """Audit who changed a customer, once for each of the customer's targets.
+
+    The change is already made and audited as a write, so a failure here is only a warning.
+    """
+    detail = " ".join(f"{name}={value}" for name, value in settings.items())
+    if reason is not None:
+        detail = f"{detail} ({reason})"
+    try:
+        for group in groups:
+            note(context, "member", f"{group.name}/{customer}", operator(), detail)
+    except AuditUnavailable as error:
+        caller.warn(f"it is done, but the audit trail does not say who did it: {error}")
+
+
+def invalid_settings_error(errors: Mapping[str, str]) -> InvalidRequestError:
+    """Combine validation errors, given by customer, into one error that has each message once."""
+    customers_by_message: dict[str, list[str]] = {}
+    for customer, message in errors.items():
+        customers_by_message.setdefault(message, []).append(customer)
+    details = "; ".join(
+        f"{few(customers, _MAX_IDS_IN_MESSAGE)}: {message}"
+        for message, customers in customers_by_message.items()
+    )
+    return InvalidRequestError(f"nothing was changed: {details}")

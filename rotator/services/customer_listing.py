@@ -1,0 +1,148 @@
+"""Lists the customers of a group with their settings and spending (``member list``). Read-only."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from rotator.config import Config
+from rotator.core.customers.group import Group
+from rotator.core.customers.settings import Member
+from rotator.core.model.snapshot import Snapshot
+from rotator.core.spending.limits import plan_limits
+from rotator.core.spending.thresholds import Use, use_of
+from rotator.core.target import Access, Target
+from rotator.engine.context import Context
+from rotator.engine.observation.key_watch import look_at
+from rotator.errors import ServiceError
+from rotator.services.connection import Caller, open_runtime
+from rotator.services.errors import InvalidRequestError
+from rotator.services.selection import chosen_group
+from rotator.services.group_summary import FEW_CUSTOMERS
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerListingRequest:
+    """Which customers to list.
+
+    Attributes:
+        group_name: None if the configuration has only one primary group.
+        min_spent_percent: list only customers who have spent at least this share of their limit.
+    """
+
+    group_name: str | None = None
+    min_spent_percent: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ListedCustomer:
+    """One customer of a listing.
+
+    Attributes:
+        settings: from the roster, but suspended if the ledger records an operator's suspension.
+        usage: spending against the limit, or None if it was not looked up.
+        served_by: the target of another group, if that group serves the customer's key.
+        may_differ_from_list: whether the customer list in Vault may have other settings, because of
+            a validation error, a deferred stop, or a suspension that is recorded in the ledger.
+    """
+
+    id: str
+    settings: Member
+    target: Target
+    usage: Use | None
+    served_by: str | None
+    may_differ_from_list: bool
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerListing:
+    """The customers of a group.
+
+    Attributes:
+        customers: those that match the request, sorted by id.
+        invalid_ids: customers whose settings in the customer list have a validation error.
+        outdated_limit_ids: customers whose key does not have the configured limit yet.
+    """
+
+    group: Group
+    customers: tuple[ListedCustomer, ...]
+    invalid_ids: tuple[str, ...]
+    outdated_limit_ids: tuple[str, ...]
+    now: datetime
+
+    @property
+    def is_too_large_for_usage(self) -> bool:
+        return len(self.customers) > FEW_CUSTOMERS
+
+
+def list_customers(
+    config: Config, request: CustomerListingRequest, caller: Caller
+) -> CustomerListing:
+    """Read a group's customers and, unless they are too many, the spending of each.
+
+    Raises:
+        InvalidRequestError: the group is unknown, or has too many customers to filter by spending.
+        ServiceError: the customer list could not be read.
+    """
+    group, min_percent = chosen_group(config, request.group_name), request.min_spent_percent
+    with open_runtime(config, "status", caller) as runtime:
+        context = runtime.context()
+        runtime.groups.follow(context)
+        roster = runtime.groups.roster(group)
+        targets = dict(zip(roster.members, group.targets(roster), strict=True))
+        served_by = runtime.groups.elsewhere()
+        served_here = [target for target in targets.values() if target.name not in served_by]
+        if min_percent is not None and len(served_here) > FEW_CUSTOMERS:
+            raise InvalidRequestError(
+                "too many customers to ask what each has spent: "
+                f"`rotator spend {group.name} --over {min_percent}` shows them"
+            )
+        syncs = [source.followed for source in runtime.groups.members() if source.group == group]
+        now = context.clock.now()
+        snapshots = _observe_customers(context, served_here, caller)
+
+    deferred = {customer for sync in syncs for customer in sync.waiting}
+    invalid = {customer for sync in syncs for customer in sync.mistakes}
+    customers = []
+    for customer in sorted(roster.members):
+        settings, snapshot = roster.members[customer], snapshots.get(customer)
+        usage = use_of(snapshot) if snapshot is not None else None
+        if min_percent is not None and 100 * (usage.share if usage else 0.0) < min_percent:
+            continue
+        is_suspended = snapshot is not None and _is_suspended_by_operator(snapshot)
+        customers.append(
+            ListedCustomer(
+                id=customer,
+                settings=replace(settings, access=Access.SUSPENDED) if is_suspended else settings,
+                target=targets[customer],
+                usage=usage,
+                served_by=served_by.get(targets[customer].name),
+                may_differ_from_list=is_suspended or customer in deferred or customer in invalid,
+            )
+        )
+    outdated = (
+        customer for customer, snapshot in snapshots.items() if plan_limits(snapshot) is not None
+    )
+    return CustomerListing(
+        group, tuple(customers), tuple(sorted(invalid)), tuple(sorted(outdated)), now
+    )
+
+
+def _observe_customers(
+    context: Context, targets: Collection[Target], caller: Caller
+) -> dict[str, Snapshot]:
+    """Return a snapshot by customer id. Return none for a large group: it takes thousands of calls."""
+    if len(targets) > FEW_CUSTOMERS:
+        return {}
+    try:
+        snapshots = look_at(context, targets)
+    except ServiceError as error:
+        caller.warn(f"cannot tell what customers can still spend: {error}")
+        return {}
+    return {snapshot.target.name.partition("/")[2]: snapshot for snapshot in snapshots}
+
+
+def _is_suspended_by_operator(snapshot: Snapshot) -> bool:
+    deactivation = snapshot.ledger.paused
+    return deactivation is not None and bool(deactivation.by)
