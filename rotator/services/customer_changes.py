@@ -196,7 +196,13 @@ def check_mass_stop(
         {customer: replace(state, stopped_at=None) for customer, state in roster.members.items()}
     )
     after = follow_now(
-        context, group, baseline, settings, context.clock.now(), release=True, raises=limit_increases
+        context,
+        group,
+        baseline,
+        settings,
+        context.clock.now(),
+        release=True,
+        raises=limit_increases,
     ).roster.members
     stopped = tuple(customer for customer in settings if after[customer].stopped_at is not None)
     if len(stopped) > group.max_ended.of(len(roster.members)):

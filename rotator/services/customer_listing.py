@@ -18,8 +18,8 @@ from rotator.engine.observation.key_watch import look_at
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.errors import InvalidRequestError
-from rotator.services.selection import chosen_group
 from rotator.services.group_summary import FEW_CUSTOMERS
+from rotator.services.selection import chosen_group
 
 
 @dataclass(frozen=True, slots=True)

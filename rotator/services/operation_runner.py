@@ -68,7 +68,6 @@ def run_operations(
         InvalidRequestError: a target does not exist, or does not have the key that was named.
     """
     refuse_unknown(config, names or ())
-    seconds = operation_timeout(config, timeout)
     with open_runtime(config, command, caller, emergency=emergency) as runtime:
         context = runtime.context()
         runtime.audit_start(context)
@@ -77,28 +76,46 @@ def run_operations(
         if names is not None:
             targets = named_targets(config, targets, names, not_served(runtime))
         confirm(context, targets)
-
-        def run_one(target: Target) -> Outcome:
-            operation = Operation.start(
-                context, target, operator=operator(), timeout=seconds, on_progress=caller.warn
-            )
-            try:
-                outcome = operate(operation)
-            except (ServiceError, AuditUnavailable) as error:
-                reason = Reason(error.reason)
-                outcome = Outcome(target.name, Verdict.FAILED, reason=reason, detail=str(error))
-            on_outcome(outcome)
-            return outcome
-
-        try:
-            outcomes = in_threads(config.daemon.workers, run_one, targets)
-        except UnknownKey as error:
-            raise InvalidRequestError(str(error)) from None
-        outcomes = [_add_propagation_delay(context, outcome) for outcome in outcomes]
-        warn_about_propagation(context, caller)
+        results = operate_on_targets(
+            config, context, caller, targets, operate, timeout=timeout, on_outcome=on_outcome
+        )
         if notify_daemons:
-            _notify_daemons(context, caller, outcomes)
-        return OperationResults(tuple(outcomes), context.gate.refused() is not None)
+            _notify_daemons(context, caller, results.outcomes)
+        return results
+
+
+def operate_on_targets(
+    config: Config,
+    context: Context,
+    caller: Caller,
+    targets: Iterable[Target],
+    operate: Callable[[Operation], Outcome],
+    *,
+    timeout: timedelta | None,
+    on_outcome: Callable[[Outcome], None],
+) -> OperationResults:
+    """Like `run_operations`, for a service that has already connected and resolved its targets."""
+    seconds = operation_timeout(config, timeout)
+
+    def run_one(target: Target) -> Outcome:
+        operation = Operation.start(
+            context, target, operator=operator(), timeout=seconds, on_progress=caller.warn
+        )
+        try:
+            outcome = operate(operation)
+        except (ServiceError, AuditUnavailable) as error:
+            reason = Reason(error.reason)
+            outcome = Outcome(target.name, Verdict.FAILED, reason=reason, detail=str(error))
+        on_outcome(outcome)
+        return outcome
+
+    try:
+        outcomes = in_threads(config.daemon.workers, run_one, targets)
+    except UnknownKey as error:
+        raise InvalidRequestError(str(error)) from None
+    outcomes = [_add_propagation_delay(context, outcome) for outcome in outcomes]
+    warn_about_propagation(context, caller)
+    return OperationResults(tuple(outcomes), context.gate.refused() is not None)
 
 
 def operation_timeout(config: Config, requested: timedelta | None) -> float:

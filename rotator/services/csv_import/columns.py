@@ -11,8 +11,6 @@ import shlex
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from rotator.services.csv_import.cells import BOOLEAN_COLUMNS, has_valid_cell
-from rotator.services.csv_import.records import Mistake, Record, column_name
 from rotator.core.customers.settings import NAMES, alike
 from rotator.core.customers.vocabulary import (
     ALLOWED,
@@ -24,6 +22,8 @@ from rotator.core.customers.vocabulary import (
 )
 from rotator.core.formatting import quoted
 from rotator.redaction import printable
+from rotator.services.csv_import.cells import BOOLEAN_COLUMNS, has_valid_cell
+from rotator.services.csv_import.records import Mistake, Record, column_name
 
 COLUMNS = ("member", *NAMES)
 MAPPABLE = (*COLUMNS, *BOOLEAN_COLUMNS)

@@ -6,9 +6,9 @@ import re
 from collections.abc import Collection
 from dataclasses import replace
 
-from rotator.services.csv_import.records import Mistake
-from rotator.services.csv_import.reader import CustomerList, Row
 from rotator.core.formatting import few
+from rotator.services.csv_import.reader import CustomerList, Row
+from rotator.services.csv_import.records import Mistake
 
 
 def resolve_ids(

@@ -102,14 +102,14 @@ class _CustomerState:
 def preview_import(
     context: Context,
     group: Group,
-    customer_list: CustomerList,
+    customer_file: CustomerList,
     roster: Roster,
     predicted: Followed,
     confirmed_new_ids: Collection[str],
     caller: Caller,
 ) -> ImportPreview:
     """Compare the current roster with the predicted one, and look up who has spent a lower limit."""
-    rows, now = customer_list.rows, context.clock.now()
+    rows, now = customer_file.rows, context.clock.now()
     old, new = _customer_states(group, roster), _customer_states(group, predicted.roster)
     active = [customer for customer in rows if customer in old and old[customer].is_active]
     lowered = [
@@ -142,8 +142,8 @@ def preview_import(
             for customer, settings in roster.members.items()
             if customer not in rows and settings.access is not Access.ENDED
         ),
-        ignored_columns=customer_list.ignored,
-        ignored_lines=customer_list.ignored_lines,
+        ignored_columns=customer_file.ignored,
+        ignored_lines=customer_file.ignored_lines,
     )
 
 

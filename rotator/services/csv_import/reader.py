@@ -7,6 +7,9 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import isclose
 
+from rotator.core.customers.settings import is_id
+from rotator.core.customers.vocabulary import normalize
+from rotator.core.formatting import quoted
 from rotator.services.csv_import.cells import parse_cell
 from rotator.services.csv_import.columns import COLUMNS, flag, read_header, setting_of
 from rotator.services.csv_import.records import (
@@ -16,9 +19,6 @@ from rotator.services.csv_import.records import (
     column_name,
     read_records,
 )
-from rotator.core.customers.settings import is_id
-from rotator.core.customers.vocabulary import normalize
-from rotator.core.formatting import quoted
 
 _SUM_LABEL = re.compile(
     r"(?:(?:grand|sub|sous) ?)?(?:totals?|sum)(?: general)?|average|overall|totale|totaal|suma|somme"

@@ -32,14 +32,14 @@ class ImportRequest:
 
     Attributes:
         groups: those that share the customer list in Vault, the primary group first.
-        customer_list: the parsed file.
+        customer_file: the parsed file.
         dry_run: whether to stop after the preview.
         match_ids: whether an id matches an existing customer regardless of case and leading zeros.
         confirmed_new_ids: ids to add even if they look like a sum row or an existing customer.
     """
 
     groups: tuple[Group, ...]
-    customer_list: CustomerList
+    customer_file: CustomerList
     dry_run: bool = False
     match_ids: bool = False
     confirmed_new_ids: Collection[str] = ()
@@ -86,11 +86,11 @@ def import_customers(
         runtime.groups.follow(context)
         roster = runtime.groups.roster(group)
         new_ids = request.confirmed_new_ids
-        customer_list = resolve_ids(
-            request.customer_list, roster.members, match_ids=request.match_ids, new=new_ids
+        customer_file = resolve_ids(
+            request.customer_file, roster.members, match_ids=request.match_ids, new=new_ids
         )
-        predicted = _validate_rows(runtime, context, group, roster, customer_list)
-        preview = preview_import(context, group, customer_list, roster, predicted, new_ids, caller)
+        predicted = _validate_rows(runtime, context, group, roster, customer_file)
+        preview = preview_import(context, group, customer_file, roster, predicted, new_ids, caller)
         on_preview(preview)
         if request.dry_run:
             return ImportResult()
@@ -98,7 +98,7 @@ def import_customers(
             raise CancelledError
 
         runtime.audit_start(context)
-        changed = runtime.groups.news(context, group, _settings_by_customer(customer_list))
+        changed = runtime.groups.news(context, group, _settings_by_customer(customer_file))
         if changed and (errors := save_settings(runtime, context, request.groups, changed, caller)):
             raise next(iter(errors.values()))
         # Sync again, to update the roster and to learn which stops `max_ended` has deferred.
@@ -110,42 +110,45 @@ def import_customers(
             for customer in source.followed.waiting
         )
     return ImportResult(
-        added_count=len(customer_list.rows.keys() - roster.members.keys()),
+        added_count=len(customer_file.rows.keys() - roster.members.keys()),
         written_count=len(changed),
         deferred_stops_warning=str(who_waits(group, deferred)) if deferred else None,
     )
 
 
-def _settings_by_customer(customer_list: CustomerList) -> SettingsByCustomer:
-    return {customer: row.settings for customer, row in customer_list.rows.items()}
+def _settings_by_customer(customer_file: CustomerList) -> SettingsByCustomer:
+    return {customer: row.settings for customer, row in customer_file.rows.items()}
 
 
 def _validate_rows(
-    runtime: Services, context: Context, group: Group, roster: Roster, customer_list: CustomerList
+    runtime: Services, context: Context, group: Group, roster: Roster, customer_file: CustomerList
 ) -> Followed:
     """Check the rows against the group's rules, and return the roster that they would produce.
 
     Raises:
         WrongList: with the parser's errors too, so that the operator can fix all errors in one pass.
     """
-    errors = [*customer_list.mistakes, *_find_past_dates(customer_list, roster, context.clock.now())]
+    errors = [
+        *customer_file.mistakes,
+        *_find_past_dates(customer_file, roster, context.clock.now()),
+    ]
     try:
-        predicted = runtime.groups.foresee(context, group, _settings_by_customer(customer_list))
+        predicted = runtime.groups.foresee(context, group, _settings_by_customer(customer_file))
     except WrongSettings as error:
-        raise WrongList([*errors, *_locate_errors(customer_list, error.mistakes)]) from None
+        raise WrongList([*errors, *_locate_errors(customer_file, error.mistakes)]) from None
     if errors:
         raise WrongList(errors)
     return predicted
 
 
 def _find_past_dates(
-    customer_list: CustomerList, roster: Roster, now: datetime
+    customer_file: CustomerList, roster: Roster, now: datetime
 ) -> Iterator[Mistake]:
     """Yield an error for each new schedule whose first date has passed.
 
     For example, a trial whose end date has last year's number would end immediately.
     """
-    for customer, row in customer_list.rows.items():
+    for customer, row in customer_file.rows.items():
         schedules = roster.members[customer].dated if customer in roster.members else {}
         for name, value in row.settings.items():
             if is_dated(name, value) and value != schedules.get(name):
@@ -155,10 +158,10 @@ def _find_past_dates(
                     yield Mistake(row.line, message)
 
 
-def _locate_errors(customer_list: CustomerList, errors: Mapping[str, str]) -> Iterator[Mistake]:
+def _locate_errors(customer_file: CustomerList, errors: Mapping[str, str]) -> Iterator[Mistake]:
     """Yield each customer's validation error with its line number and the cells that it concerns."""
     for customer, message in errors.items():
-        row = customer_list.rows.get(customer)
+        row = customer_file.rows.get(customer)
         line, settings = (row.line, row.settings) if row is not None else (0, {})
         concerned = {name: value for name, value in settings.items() if name in message} or settings
         cells = ", ".join(f"{name} {value}" for name, value in concerned.items())

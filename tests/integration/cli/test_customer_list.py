@@ -8,8 +8,8 @@ from itertools import product
 
 import pytest
 
-from rotator.services.csv_import.records import WrongList
 from rotator.services.csv_import.reader import CustomerList, read_customers
+from rotator.services.csv_import.records import WrongList
 
 ROWS = (
     ("member", "state", "Company", "limit", "limit_reset"),

@@ -95,14 +95,14 @@ def import_(
     config = session.config()
     groups = chosen_list(config, group)
     try:
-        customer_list = _read_file(file, Layout(map_column, ignore_column, ignore_row))
+        customer_file = _read_file(file, Layout(map_column, ignore_column, ignore_row))
         if not dry_run:
             say_where(config)
         result = import_customers(
             config,
             ImportRequest(
                 groups,
-                customer_list,
+                customer_file,
                 dry_run=dry_run,
                 match_ids=match_ids,
                 confirmed_new_ids=new_member,
@@ -186,11 +186,15 @@ def _format_change(change: RowChange) -> str:
     before, after = change.before, change.after
     if before is None:
         given = (
-            f"{name} {value}" for name, value in after.items() if value not in ("default", "nothing")
+            f"{name} {value}"
+            for name, value in after.items()
+            if value not in ("default", "nothing")
         )
         return ", ".join(["new", *given])
     return ", ".join(
-        f"{name} {before[name]} -> {value}" for name, value in after.items() if before[name] != value
+        f"{name} {before[name]} -> {value}"
+        for name, value in after.items()
+        if before[name] != value
     )
 
 

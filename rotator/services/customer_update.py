@@ -1,0 +1,356 @@
+"""Adds customers and changes their settings (``member add``, ``set``, ``resume`` and ``end``).
+
+An update first writes the customer list, as a sign-up service would, and then reconciles each of
+the customers' targets, so that the keys match the new settings when it returns. An immediate
+suspension uses the opposite order: see `rotator.services.suspension`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any
+
+from rotator.config import Config
+from rotator.core.customers.group import in_one_field, targets_beside
+from rotator.core.customers.roster import Roster
+from rotator.core.customers.scheduled_settings import changing, from_day, instead, to_come, value_at
+from rotator.core.customers.settings import (
+    DEFAULT,
+    Member,
+    Raise,
+    change_meant,
+    read_setting,
+    written,
+)
+from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.target import Access, SecretRef
+from rotator.engine.context import Context
+from rotator.engine.customers.registry import WrongSettings
+from rotator.engine.operations.customers import apply_customer_settings, resume_customer
+from rotator.engine.operations.operation import Operation
+from rotator.errors import ServiceError
+from rotator.services.connection import Caller, open_runtime
+from rotator.services.customer_changes import (
+    ConfirmMassStop,
+    CustomerSelection,
+    SettingsByCustomer,
+    check_mass_stop,
+    invalid_settings_error,
+    run_with_confirmation,
+    save_settings,
+    validate_customer_ids,
+)
+from rotator.services.errors import InvalidRequestError
+from rotator.services.operation_runner import operate_on_targets
+from rotator.services.selection import named_targets, not_served
+from rotator.wiring import Services
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerUpdateRequest:
+    """A request to give some customers the same settings.
+
+    Attributes:
+        settings: as the customer list has them. A setting that is left out keeps its value.
+        add: whether the customers are new. Otherwise all of them must exist.
+        starts: the day on which the settings take effect, or None for now.
+        until: the day on which a plan or a higher limit ends, or None. Excludes `starts`.
+        keep_scheduled_end: whether resumed customers still end on the day that is scheduled.
+        reason: the operator's, for the audit trail.
+        timeout: how long to try each target, or None for the default.
+        confirmed: whether the operator has agreed in advance to stop more than ``max_ended``.
+    """
+
+    customers: CustomerSelection
+    settings: Mapping[str, Any]
+    add: bool = False
+    starts: datetime | None = None
+    until: datetime | None = None
+    keep_scheduled_end: bool = False
+    reason: str | None = None
+    timeout: timedelta | None = None
+    confirmed: bool = False
+
+    @property
+    def is_resume(self) -> bool:
+        return self.settings.get("state") == Access.ACTIVE and not self.add
+
+    @property
+    def is_limit_increase(self) -> bool:
+        """Whether the limit is temporary. The roster stores it, and the customer list does not."""
+        return self.until is not None and "limit" in self.settings
+
+    @property
+    def is_scheduled(self) -> bool:
+        """Whether a setting is written with a schedule, as in ``pro until 2027-02-01 then free``."""
+        return self.starts is not None or (self.until is not None and not self.is_limit_increase)
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerChange:
+    """The change to one customer's settings.
+
+    Attributes:
+        settings: what is written to the customer list.
+        before: None for a new customer.
+        at: when the change was computed.
+        error: why the change could not be saved, or None.
+    """
+
+    customer: str
+    settings: Mapping[str, Any]
+    before: Member | None
+    after: Member
+    at: datetime
+    error: ServiceError | None
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerOutcome:
+    """How an update ended for one of a customer's targets.
+
+    Attributes:
+        key_location: the Vault field that serves the target's key.
+        is_primary: whether the target is in the primary group. Other groups use only the state.
+    """
+
+    outcome: Outcome
+    key_location: SecretRef
+    change: CustomerChange
+    is_primary: bool
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerUpdateResult:
+    """How an update ended.
+
+    Attributes:
+        changes: one for each customer.
+        outcomes: one for each target.
+        management_key_rejected: whether OpenRouter rejected the management key.
+    """
+
+    changes: tuple[CustomerChange, ...]
+    outcomes: tuple[CustomerOutcome, ...]
+    management_key_rejected: bool
+
+
+def update_customers(
+    config: Config,
+    request: CustomerUpdateRequest,
+    caller: Caller,
+    confirm: ConfirmMassStop,
+    on_outcome: Callable[[CustomerOutcome], None] = lambda _: None,
+) -> CustomerUpdateResult:
+    """Save the customers' new settings, and return when their keys match the settings.
+
+    Args:
+        confirm: asked before anything is changed, if more than ``max_ended`` would be stopped.
+        on_outcome: receives each outcome as soon as it is known, possibly in a worker thread.
+
+    Raises:
+        InvalidRequestError: an id or a setting is invalid. Nothing was changed.
+        CancelledError: the operator declined. Nothing was changed.
+        ServiceError, AuditUnavailable: the customer list could not be read, or new customers could
+            not be written to it.
+    """
+    attempt = partial(_attempt_update, config, request, caller, on_outcome)
+    return run_with_confirmation(attempt, confirm, confirmed=request.confirmed)
+
+
+def _attempt_update(
+    config: Config,
+    request: CustomerUpdateRequest,
+    caller: Caller,
+    on_outcome: Callable[[CustomerOutcome], None],
+    *,
+    confirmed: bool,
+) -> CustomerUpdateResult:
+    with open_runtime(config, "member", caller) as runtime:
+        context = runtime.context()
+        runtime.audit_start(context)
+        changes = _save_changes(runtime, context, request, caller, confirmed=confirmed)
+        locations, served_by = _locate_keys(runtime, context, request)
+
+        def with_change(outcome: Outcome) -> CustomerOutcome:
+            group, _, customer = outcome.name.partition("/")
+            is_primary = group == request.customers.primary_group.name
+            return CustomerOutcome(outcome, locations[outcome.name], changes[customer], is_primary)
+
+        skipped = [
+            with_change(_served_by_sibling(name, served_by[name]))
+            for name in locations
+            if name in served_by
+        ]
+        for outcome in skipped:
+            on_outcome(outcome)
+        context, targets = runtime.with_members(context, caller.warn)
+        names = [name for name in locations if name not in served_by]
+        results = operate_on_targets(
+            config,
+            context,
+            caller,
+            named_targets(config, targets, names, not_served(runtime)),
+            partial(_reconcile_target, config, request, changes),
+            timeout=request.timeout,
+            on_outcome=lambda outcome: on_outcome(with_change(outcome)),
+        )
+    return CustomerUpdateResult(
+        changes=tuple(changes.values()),
+        outcomes=(*skipped, *map(with_change, results.outcomes)),
+        management_key_rejected=results.management_key_rejected,
+    )
+
+
+def _reconcile_target(
+    config: Config,
+    request: CustomerUpdateRequest,
+    changes: Mapping[str, CustomerChange],
+    operation: Operation,
+) -> Outcome:
+    """Make one target's keys match the saved settings. If they were not saved, raise that error."""
+    if (error := changes[operation.name.partition("/")[2]].error) is not None:
+        raise error
+    if request.is_resume:
+        return resume_customer(operation, targets_beside(config.groups, operation.name))
+    return apply_customer_settings(operation)
+
+
+def _served_by_sibling(name: str, sibling: str) -> Outcome:
+    detail = f"this is saved, but the customer's key is served as {sibling}, and stays as it is"
+    return Outcome(name, Verdict.UNCHANGED, detail=detail)
+
+
+def _save_changes(
+    runtime: Services,
+    context: Context,
+    request: CustomerUpdateRequest,
+    caller: Caller,
+    *,
+    confirmed: bool,
+) -> dict[str, CustomerChange]:
+    """Validate the request for all customers, and then write it. Return the changes by customer."""
+    customers, group = request.customers, request.customers.primary_group
+    runtime.groups.follow(context)
+    roster, now = runtime.groups.roster(group), context.clock.now()
+    validate_customer_ids(runtime, customers, caller, must_be_new=request.add)
+    settings = _settings_to_write(request, roster, now)
+    increases = _limit_increases(request, roster)
+    try:
+        predicted = runtime.groups.foresee(context, group, settings, increases).roster
+    except WrongSettings as error:
+        raise invalid_settings_error(error.mistakes) from None
+    if not confirmed:
+        check_mass_stop(context, group, roster, settings, increases)
+    errors = save_settings(
+        runtime,
+        context,
+        customers.groups,
+        settings,
+        caller,
+        limit_increases=increases,
+        reason=request.reason,
+        bypass_stop_limit=True,
+    )
+    if request.add and errors:  # A customer who was not saved has no target to report the error on.
+        raise next(iter(errors.values()))
+    return {
+        customer: CustomerChange(
+            customer,
+            settings[customer],
+            before=roster.members.get(customer),
+            after=predicted.members[customer],
+            at=now,
+            error=errors.get(customer),
+        )
+        for customer in customers.ids
+    }
+
+
+def _locate_keys(
+    runtime: Services, context: Context, request: CustomerUpdateRequest
+) -> tuple[dict[str, SecretRef], Mapping[str, str]]:
+    """Return the key location of each target to report on, and the targets that others serve.
+
+    The second value maps a target name to the sibling group's target that serves its key.
+    """
+    locations, groups = request.customers.key_locations(), runtime.config.groups
+    if all(len(in_one_field(groups, group)) == 1 for group in request.customers.groups):
+        return locations, {}
+    runtime.groups.follow(context)  # The new state may have moved a customer to another group.
+    served_by = runtime.groups.elsewhere()
+    if request.is_resume:  # The suspension is recorded in the ledger of the serving target.
+        for name in [name for name in locations if name in served_by]:
+            locations[served_by[name]] = locations.pop(name)
+    return locations, served_by
+
+
+def _settings_to_write(
+    request: CustomerUpdateRequest, roster: Roster, now: datetime
+) -> SettingsByCustomer:
+    ids = request.customers.ids
+    if request.is_limit_increase:
+        return {customer: {} for customer in ids}
+    if request.is_scheduled:
+        return {customer: _schedule(request, roster.members[customer], now) for customer in ids}
+    if request.keep_scheduled_end:
+        return {customer: _resumed_state(roster.members[customer], now) for customer in ids}
+    return dict.fromkeys(ids, request.settings)
+
+
+def _limit_increases(request: CustomerUpdateRequest, roster: Roster) -> dict[str, Raise | None]:
+    """Return, by customer, the temporary limit increase to set, or None to end the current one.
+
+    Raises:
+        InvalidRequestError: a temporary limit is relative, such as ``+10``.
+    """
+    ids, group = request.customers.ids, request.customers.primary_group
+    if "limit" not in request.settings or request.is_scheduled:
+        return {}
+    if request.until is None:  # A new permanent limit replaces a temporary increase.
+        return dict.fromkeys(ids)
+    limit = request.settings["limit"]
+    if (difference := change_meant(limit)) is not None:
+        raise invalid_settings_error(
+            {customer: group.sum_for(roster.members[customer], difference) for customer in ids}
+        )
+    return dict.fromkeys(ids, Raise(read_setting("limit", limit), request.until))
+
+
+def _schedule(request: CustomerUpdateRequest, customer: Member, now: datetime) -> dict[str, Any]:
+    """Merge a setting that starts or ends on a day into the customer's current schedule.
+
+    Raises:
+        InvalidRequestError: the setting is to end on a day on which it would apply anyway.
+    """
+    settings, schedules = request.settings, customer.dated
+    values = {"state": customer.access, "plan": customer.plan, "limit": written(customer.limit)}
+    # Only one setting is scheduled. A limit that comes with a plan is prepaid credit for that plan.
+    name = next(name for name in values if name in settings)
+    requested, current = settings[name], DEFAULT if values[name] is None else values[name]
+    day = request.starts or request.until
+    assert day is not None  # `is_scheduled`
+    value_on_day = value_at(name, schedules.get(name, str(current)), day)
+    if requested == "suspended" and value_on_day == "ended":  # Keep the earlier end.
+        return {name: instead(name, current, schedules, now)}
+    if request.starts is not None:
+        schedule = from_day(name, current, day, requested, schedules, now)
+        if requested == "suspended":  # A suspended customer still ends on the scheduled day.
+            schedule = instead(name, schedule, schedules, day)
+        return {**settings, name: schedule}
+    if value_on_day == requested:
+        raise InvalidRequestError(
+            f"{name} {requested} counts then, too: `--{name} NAME --from DAY` says what comes after it"
+        )
+    return {name: changing(requested, day, instead(name, value_on_day, schedules, day))}
+
+
+def _resumed_state(customer: Member, now: datetime) -> dict[str, str]:
+    """Return a state that is active until the customer's scheduled end, if there is one."""
+    for day, name, value in to_come(customer.dated, now):
+        if name == "state" and value == "ended":
+            return {"state": changing("active", day, "ended")}
+    return {"state": "active"}

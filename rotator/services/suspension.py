@@ -1,0 +1,295 @@
+"""Suspends customers immediately (``member suspend``).
+
+A suspension is an emergency: it needs OpenRouter, but continues if Vault or the audit file is
+unavailable. It is recorded in two places, the target's ledger and the customer list, and either
+record is enough to keep the customer from getting a new key. `_suspend` explains the order of the
+writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from functools import partial
+
+from rotator.config import Config
+from rotator.core.customers.group import Group, targets_beside
+from rotator.core.customers.scheduled_settings import instead, to_come
+from rotator.core.customers.settings import Member
+from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.reasons import Reason
+from rotator.core.target import Access, Target
+from rotator.engine.context import Context
+from rotator.engine.operations.customers import clear_manual_suspension
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.suspend import suspend_customer
+from rotator.errors import AuditUnavailable, RotatorError, ServiceError
+from rotator.services.connection import (
+    Caller,
+    context_in_emergency,
+    in_threads,
+    open_runtime,
+    operator,
+)
+from rotator.services.customer_changes import (
+    ConfirmMassStop,
+    CustomerSelection,
+    audit_customer_change,
+    check_mass_stop,
+    run_with_confirmation,
+    validate_customer_ids,
+)
+from rotator.services.operation_runner import operation_timeout, warn_about_propagation
+from rotator.wiring import Services
+
+SUSPENDED_SETTINGS: Mapping[str, str] = {"state": str(Access.SUSPENDED)}
+
+
+@dataclass(frozen=True, slots=True)
+class SuspensionRequest:
+    """A request to disable all keys of some customers.
+
+    Attributes:
+        lock: whether only `member resume` ends the suspension, whatever the customer list says.
+        reason: the operator's, for the audit trail.
+        timeout: how long to try each target, or None for the default.
+        confirmed: whether the operator has agreed in advance to stop more than ``max_ended``.
+    """
+
+    customers: CustomerSelection
+    lock: bool = False
+    reason: str | None = None
+    timeout: timedelta | None = None
+    confirmed: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class SuspensionResult:
+    """How a suspension ended.
+
+    Attributes:
+        outcomes: one for each customer in each of the selected groups. `ATTENTION` can mean that
+            the keys are disabled, but that the suspension could not be recorded completely.
+    """
+
+    outcomes: tuple[Outcome, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class _Subject:
+    """One customer in one group.
+
+    Attributes:
+        name: ``group/customer``, under which the outcome is reported.
+        target: the target that serves the key. It belongs to a sibling group if that group serves
+            the customer in the same Vault field.
+    """
+
+    customer: str
+    name: str
+    target: Target
+
+
+def suspend_customers(
+    config: Config, request: SuspensionRequest, caller: Caller, confirm: ConfirmMassStop
+) -> SuspensionResult:
+    """Disable all keys of the customers, and record the suspension.
+
+    Each customer is suspended independently, so a failure for one does not delay the others.
+
+    Args:
+        confirm: asked before anything is changed, if more than ``max_ended`` would be stopped.
+
+    Raises:
+        InvalidRequestError: a customer does not exist. Nothing was changed.
+        CancelledError: the operator declined. Nothing was changed.
+    """
+    attempt = partial(_attempt_suspension, config, request, caller)
+    return run_with_confirmation(attempt, confirm, confirmed=request.confirmed)
+
+
+def _attempt_suspension(
+    config: Config, request: SuspensionRequest, caller: Caller, *, confirmed: bool
+) -> SuspensionResult:
+    customers, group = request.customers, request.customers.primary_group
+    with open_runtime(config, "member", caller, emergency=True) as runtime:
+        context, targets, lists_are_known = _load_targets(runtime, caller)
+        runtime.audit_start(context)
+        if (
+            lists_are_known
+        ):  # Otherwise skip the checks: a Vault outage must not block a suspension.
+            validate_customer_ids(runtime, customers, caller, must_be_new=False)
+            if not confirmed:
+                settings = dict.fromkeys(customers.ids, SUSPENDED_SETTINGS)
+                check_mass_stop(context, group, runtime.groups.roster(group), settings, {})
+        subjects = _resolve_subjects(runtime, context, customers, targets)
+        outcomes = _suspend(
+            runtime, context, request, subjects, caller, lists_are_known=lists_are_known
+        )
+        warn_about_propagation(context, caller)
+    return SuspensionResult(outcomes)
+
+
+def _load_targets(runtime: Services, caller: Caller) -> tuple[Context, tuple[Target, ...], bool]:
+    """Return the context, the known targets, and whether every customer list could be read."""
+    context, vault_responds = context_in_emergency(runtime, caller)
+    if not vault_responds:
+        return context, (), False
+    context, targets = runtime.with_members(context, caller.warn)
+    return context, targets, runtime.groups.are_known()
+
+
+def _resolve_subjects(
+    runtime: Services, context: Context, customers: CustomerSelection, targets: Iterable[Target]
+) -> list[_Subject]:
+    """Find the target that serves each customer's key in each of the selected groups."""
+    known = {target.name: target for target in targets}
+    served_by = runtime.groups.elsewhere()
+    subjects = []
+    for customer in customers.ids:
+        for group in customers.groups:
+            name = f"{group.name}/{customer}"
+            target = known.get(served_by.get(name, name))
+            if target is None:
+                # The customer list is unreadable. Default settings are enough to disable keys.
+                default = group.target_of(customer, Member(Access.ACTIVE, context.clock.now()))
+                target = replace(default, beside=targets_beside(runtime.config.groups, name))
+            subjects.append(_Subject(customer, name, target))
+    return subjects
+
+
+def _suspend(
+    runtime: Services,
+    context: Context,
+    request: SuspensionRequest,
+    subjects: list[_Subject],
+    caller: Caller,
+    *,
+    lists_are_known: bool,
+) -> tuple[Outcome, ...]:
+    """Make the writes of a suspension, in an order that is safe to interrupt after any of them."""
+    config, groups = runtime.config, request.customers.groups
+    start_operation = partial(
+        Operation.start,
+        context,
+        operator=operator(),
+        timeout=operation_timeout(config, request.timeout),
+        on_progress=caller.warn,
+    )
+
+    def disable_keys(subject: _Subject) -> Outcome:
+        operation = start_operation(subject.target)
+        try:
+            outcome = suspend_customer(operation, listed=lists_are_known, lock=request.lock)
+        except AuditUnavailable as error:
+            detail = f"its keys still work: {error}"
+            return Outcome(
+                subject.name, Verdict.FAILED, reason=Reason.AUDIT_UNAVAILABLE, detail=detail
+            )
+        return replace(outcome, name=subject.name)
+
+    def hand_over_to_list(subject: _Subject) -> RotatorError | None:
+        operation = start_operation(subject.target)
+        try:
+            clear_manual_suspension(operation, targets_beside(config.groups, operation.name))
+        except RotatorError as error:
+            return error
+        return None
+
+    # 1. The ledger, then the keys. With the ledger first, a daemon does not replace the disabled
+    # key, and finishes the suspension if this process dies. If the ledger cannot be written soon,
+    # the keys are disabled without it. Both come before the customer list, because a list that is
+    # full, invalid or unwritable must not let a customer keep spending.
+    outcomes = in_threads(config.daemon.workers, disable_keys, subjects)
+    results = list(zip(subjects, outcomes, strict=True))
+    suspended = dict.fromkeys(
+        subject.customer for subject, outcome in results if outcome.verdict is not Verdict.FAILED
+    )
+
+    # 2. The customer lists, except for customers who failed in step 1. If the lists were
+    # unreadable, such an id may be a typo, and writing it would add a customer.
+    if not lists_are_known:
+        with suppress(RotatorError):  # Vault may be back, and show which list has each customer.
+            runtime.groups.follow(context)
+    errors = _write_customer_lists(runtime, context, groups, suspended)
+
+    # 3. Remove the operator's override from the ledger, so that the sign-up service can reactivate
+    # the customer. This must follow step 2: while the list says "active", only the override keeps
+    # the keys disabled. It cannot be left to a daemon, because the list may say "active" again
+    # before a daemon has seen the suspension. A lock keeps the override until `member resume`.
+    if not request.lock:
+        listed = [
+            subject
+            for subject in subjects
+            if subject.customer in suspended and subject.customer not in errors
+        ]
+        failures = in_threads(config.daemon.workers, hand_over_to_list, listed)
+        for subject, failure in zip(listed, failures, strict=True):
+            if failure is not None:
+                errors[subject.customer] = failure
+
+    # 4. Who suspended the customers, and why. This is last, so that it cannot delay the other
+    # writes. Each of those has its own audit event already.
+    audited = {**SUSPENDED_SETTINGS, **({"lock": "yes"} if request.lock else {})}
+    for customer in suspended:
+        audit_customer_change(context, groups, customer, audited, request.reason, caller)
+    return tuple(
+        _final_outcome(outcome, errors.get(subject.customer)) for subject, outcome in results
+    )
+
+
+def _write_customer_lists(
+    runtime: Services, context: Context, groups: tuple[Group, ...], customers: Collection[str]
+) -> dict[str, RotatorError]:
+    """Suspend customers in their own list and in those of sibling groups. Return errors by customer."""
+    errors = _write_customer_list(runtime, context, groups[0], customers)
+    # A sibling group serves keys in the same Vault field. If the customer stayed active in its
+    # list, that group would take over the field and issue a new key.
+    for sibling in runtime.config.groups:
+        if any(sibling.name in group.beside for group in groups):
+            roster = runtime.groups.roster(sibling)
+            active = {
+                customer
+                for customer, settings in roster.members.items()
+                if settings.access is Access.ACTIVE and customer in customers
+            }
+            errors |= _write_customer_list(runtime, context, sibling, active)
+    return errors
+
+
+def _write_customer_list(
+    runtime: Services, context: Context, group: Group, customers: Collection[str]
+) -> dict[str, RotatorError]:
+    known, now = runtime.groups.roster(group).members, context.clock.now()
+    settings = {customer: _suspended_state(known.get(customer), now) for customer in customers}
+    try:
+        return dict(runtime.groups.change(context, group, settings, named=True))
+    except ServiceError as error:
+        return dict.fromkeys(customers, error)
+
+
+def _suspended_state(current: Member | None, now: datetime) -> Mapping[str, str]:
+    """Return the state to write. Keep a scheduled end, but no schedule that reactivates the customer."""
+    if current is None or any(
+        name == "state" and value == Access.ACTIVE for _, name, value in to_come(current.dated, now)
+    ):
+        return SUSPENDED_SETTINGS
+    return {"state": instead("state", Access.SUSPENDED.value, current.dated, now)}
+
+
+def _final_outcome(outcome: Outcome, list_error: RotatorError | None) -> Outcome:
+    """Combine the outcome of disabling the keys with that of writing the customer list."""
+    if list_error is None:
+        if outcome.verdict is Verdict.ATTENTION and outcome.reason is Reason.UNAVAILABLE:
+            # The ledger could not be written, but the list alone keeps the customer suspended.
+            return Outcome(outcome.name, Verdict.DONE, reason=Reason.SUSPENDED)
+        return outcome
+    if outcome.verdict is not Verdict.DONE:
+        return outcome
+    detail = (
+        f"all its keys are off, and stay off. But its list does not say so: {list_error}. "
+        "Repeat the command once that is mended"
+    )
+    return replace(outcome, verdict=Verdict.ATTENTION, detail=detail)

@@ -1,0 +1,100 @@
+"""The suspension service, called without the command line."""
+
+from __future__ import annotations
+
+import pytest
+
+from rotator.core.model.outcome import Verdict
+from rotator.services.connection import Caller
+from rotator.services.customer_changes import MassStop, select_customers
+from rotator.services.customer_update import CustomerUpdateRequest, update_customers
+from rotator.services.errors import CancelledError
+from rotator.services.suspension import SuspensionRequest, suspend_customers
+from sandbox.faults import Fault, FaultKind
+from tests.integration.daemon.test_members import GROUP, key_of, patch
+from tests.support.stand import Stand
+
+CALLER = Caller(warn=lambda _: None)
+
+
+def unexpected_confirmation(mass_stop):
+    pytest.fail(f"asked to confirm {mass_stop}")
+
+
+@pytest.fixture
+def stand(stand: Stand) -> Stand:
+    """Two customers with keys. Stopping both needs a confirmation."""
+    stand.write([], more=GROUP + "max_ended = 1\n")
+    config = stand.config()
+    customers = select_customers(config, ["acme", "beta"])
+    request = CustomerUpdateRequest(customers, {"state": "active"}, add=True)
+    update_customers(config, request, CALLER, unexpected_confirmation)
+    return stand
+
+
+def suspend(stand, *ids, confirm=unexpected_confirmation):
+    config = stand.config()
+    request = SuspensionRequest(select_customers(config, ids))
+    return suspend_customers(config, request, CALLER, confirm).outcomes
+
+
+def disabled_customers(stand):
+    return [customer for customer in ("acme", "beta") if key_of(stand, customer)["disabled"]]
+
+
+def listed_states(stand):
+    customers = stand.sandbox.vault.read("customers")["data"]
+    return {customer: settings["state"] for customer, settings in customers.items()}
+
+
+def reconcile_customer(stand, customer):
+    """Make the customer's key match the customer list, without changing a setting."""
+    config = stand.config()
+    request = CustomerUpdateRequest(select_customers(config, [customer]), {})
+    update_customers(config, request, CALLER, unexpected_confirmation)
+
+
+def test_keys_are_disabled_and_the_list_decides_from_then_on(stand):
+    (outcome,) = suspend(stand, "acme")
+    assert (outcome.name, outcome.verdict) == ("customers/acme", Verdict.DONE)
+    assert disabled_customers(stand) == ["acme"]
+    assert listed_states(stand) == {"acme": "suspended", "beta": "active"}
+
+    patch(stand, acme={"state": "active"})
+    reconcile_customer(stand, "acme")
+    assert disabled_customers(stand) == []
+
+
+def test_a_declined_confirmation_changes_nothing(stand):
+    before, asked = stand.state(), []
+
+    def decline(mass_stop):
+        asked.append(mass_stop)
+        return False
+
+    with pytest.raises(CancelledError):
+        suspend(stand, "acme", "beta", confirm=decline)
+    assert asked == [MassStop(stopped=("acme", "beta"), total=2)]
+    assert stand.state() == before
+
+
+def test_a_confirmed_mass_stop_suspends_all_customers(stand):
+    suspend(stand, "acme", "beta", confirm=lambda _: True)
+    assert disabled_customers(stand) == ["acme", "beta"]
+    assert listed_states(stand) == {"acme": "suspended", "beta": "suspended"}
+
+
+def test_keys_are_disabled_and_stay_disabled_if_the_list_cannot_be_written(stand):
+    path = "/v1/secret/data/customers"
+    stand.sandbox.faults.add(
+        Fault(api="vault", path=path, method="POST", kind=FaultKind.ERROR, status=403, count=None)
+    )
+    (outcome,) = suspend(stand, "acme")
+    assert outcome.verdict is Verdict.ATTENTION
+    assert "its list does not say so" in outcome.detail
+    assert disabled_customers(stand) == ["acme"]
+    assert listed_states(stand) == {"acme": "active", "beta": "active"}
+
+    stand.sandbox.faults.clear()
+    reconcile_customer(stand, "acme")
+    assert disabled_customers(stand) == ["acme"]
