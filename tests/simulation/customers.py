@@ -26,7 +26,6 @@ import pytest
 from rotator.adapters.hooks import ConfiguredHooks
 from rotator.cli.app import Session
 from rotator.cli.commands.member.command import member
-from rotator.cli.common import session
 from rotator.config import Config, References, load
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import NewKey, Spent
@@ -41,6 +40,7 @@ from rotator.engine.resync import resync, settle_interrupted
 from rotator.errors import RotatorError
 from rotator.ports import MintedKey
 from rotator.secret import Secret
+from rotator.services import connection
 from rotator.wiring import Services
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.clock import FakeClock
@@ -299,7 +299,7 @@ class Life:
             BrokenPromiseError: a customer has not what the shop or a person wanted.
         """
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr(session, "connect", self._connect)
+            patched.setattr(connection, "connect", self._connect)
             first = [Event("writes", GROUPS[0], name) for name in NAMES]
             for each in (*first, Event("rests"), *events, Event("rests")):
                 self._happen(each)
