@@ -14,6 +14,7 @@ from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.test_members import GROUP, key_of, patch
 from tests.support.stand import Stand
 
+CUSTOMERS = ("acme", "beta", "gamma", "delta")
 CALLER = Caller(warn=lambda _: None)
 
 
@@ -23,10 +24,10 @@ def unexpected_confirmation(mass_stop):
 
 @pytest.fixture
 def stand(stand: Stand) -> Stand:
-    """Two customers with keys. Stopping both needs a confirmation."""
-    stand.write([], more=GROUP + "max_ended = 1\n")
+    """Four customers with keys. Stopping all of them needs a confirmation."""
+    stand.write([], more=GROUP + "max_ended = 3\n")
     config = stand.config()
-    customers = select_customers(config, ["acme", "beta"])
+    customers = select_customers(config, CUSTOMERS)
     request = CustomerUpdateRequest(customers, {"state": "active"}, add=True)
     update_customers(config, request, CALLER, unexpected_confirmation)
     return stand
@@ -39,12 +40,12 @@ def suspend(stand, *ids, confirm=unexpected_confirmation):
 
 
 def disabled_customers(stand):
-    return [customer for customer in ("acme", "beta") if key_of(stand, customer)["disabled"]]
+    return [customer for customer in CUSTOMERS if key_of(stand, customer)["disabled"]]
 
 
-def listed_states(stand):
+def suspended_in_list(stand):
     customers = stand.sandbox.vault.read("customers")["data"]
-    return {customer: settings["state"] for customer, settings in customers.items()}
+    return [customer for customer in CUSTOMERS if customers[customer]["state"] == "suspended"]
 
 
 def reconcile_customer(stand, customer):
@@ -58,7 +59,7 @@ def test_keys_are_disabled_and_the_list_decides_from_then_on(stand):
     (outcome,) = suspend(stand, "acme")
     assert (outcome.name, outcome.verdict) == ("customers/acme", Verdict.DONE)
     assert disabled_customers(stand) == ["acme"]
-    assert listed_states(stand) == {"acme": "suspended", "beta": "active"}
+    assert suspended_in_list(stand) == ["acme"]
 
     patch(stand, acme={"state": "active"})
     reconcile_customer(stand, "acme")
@@ -73,15 +74,15 @@ def test_a_declined_confirmation_changes_nothing(stand):
         return False
 
     with pytest.raises(CancelledError):
-        suspend(stand, "acme", "beta", confirm=decline)
-    assert asked == [MassStop(stopped=("acme", "beta"), total=2)]
+        suspend(stand, *CUSTOMERS, confirm=decline)
+    assert asked == [MassStop(stopped=CUSTOMERS, total=4)]
     assert stand.state() == before
 
 
 def test_a_confirmed_mass_stop_suspends_all_customers(stand):
-    suspend(stand, "acme", "beta", confirm=lambda _: True)
-    assert disabled_customers(stand) == ["acme", "beta"]
-    assert listed_states(stand) == {"acme": "suspended", "beta": "suspended"}
+    suspend(stand, *CUSTOMERS, confirm=lambda _: True)
+    assert disabled_customers(stand) == [*CUSTOMERS]
+    assert suspended_in_list(stand) == [*CUSTOMERS]
 
 
 def test_keys_are_disabled_and_stay_disabled_if_the_list_cannot_be_written(stand):
@@ -93,7 +94,7 @@ def test_keys_are_disabled_and_stay_disabled_if_the_list_cannot_be_written(stand
     assert outcome.verdict is Verdict.ATTENTION
     assert "its list does not say so" in outcome.detail
     assert disabled_customers(stand) == ["acme"]
-    assert listed_states(stand) == {"acme": "active", "beta": "active"}
+    assert suspended_in_list(stand) == []
 
     stand.sandbox.faults.clear()
     reconcile_customer(stand, "acme")
