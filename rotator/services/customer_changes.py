@@ -12,7 +12,7 @@ from rotator.core.customers.group import MEMBER, Group
 from rotator.core.customers.roster import Roster
 from rotator.core.customers.settings import Raise
 from rotator.core.formatting import few, moment, similar
-from rotator.core.target import Access, SecretRef
+from rotator.core.target import Access, CustomerRef, SecretRef, parse_customer_ref
 from rotator.engine.context import Context
 from rotator.engine.customers.registry import WrongSettings
 from rotator.engine.customers.store import follow_now
@@ -75,6 +75,13 @@ def select_customers(
 def _strip_group(groups: Collection[Group], name: str) -> str:
     prefix, _, customer = name.partition("/")
     return customer if prefix in {group.name for group in groups} else name
+
+
+def require_customer_ref(target_name: str) -> CustomerRef:
+    """Return the group and id of a target that is known to be a customer's."""
+    customer = parse_customer_ref(target_name)
+    assert customer is not None, target_name
+    return customer
 
 
 def validate_customer_ids(

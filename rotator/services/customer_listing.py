@@ -17,6 +17,7 @@ from rotator.engine.context import Context
 from rotator.engine.observation.key_watch import look_at
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller, open_runtime
+from rotator.services.customer_changes import require_customer_ref
 from rotator.services.errors import InvalidRequestError
 from rotator.services.group_summary import FEW_CUSTOMERS
 from rotator.services.selection import chosen_group
@@ -140,7 +141,9 @@ def _observe_customers(
     except ServiceError as error:
         caller.warn(f"cannot tell what customers can still spend: {error}")
         return {}
-    return {snapshot.target.name.partition("/")[2]: snapshot for snapshot in snapshots}
+    return {
+        require_customer_ref(snapshot.target.name).customer_id: snapshot for snapshot in snapshots
+    }
 
 
 def _is_suspended_by_operator(snapshot: Snapshot) -> bool:

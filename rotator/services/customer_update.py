@@ -39,6 +39,7 @@ from rotator.services.customer_changes import (
     SettingsByCustomer,
     check_mass_stop,
     invalid_settings_error,
+    require_customer_ref,
     run_with_confirmation,
     save_settings,
     validate_customer_ids,
@@ -176,9 +177,11 @@ def _attempt_update(
         locations, served_by = _locate_keys(runtime, context, request)
 
         def with_change(outcome: Outcome) -> CustomerOutcome:
-            group, _, customer = outcome.name.partition("/")
-            is_primary = group == request.customers.primary_group.name
-            return CustomerOutcome(outcome, locations[outcome.name], changes[customer], is_primary)
+            customer = require_customer_ref(outcome.name)
+            is_primary = customer.group == request.customers.primary_group.name
+            return CustomerOutcome(
+                outcome, locations[outcome.name], changes[customer.customer_id], is_primary
+            )
 
         skipped = [
             with_change(_served_by_sibling(name, served_by[name]))
@@ -212,7 +215,7 @@ def _reconcile_target(
     operation: Operation,
 ) -> Outcome:
     """Make one target's keys match the saved settings. If they were not saved, raise that error."""
-    if (error := changes[operation.name.partition("/")[2]].error) is not None:
+    if (error := changes[require_customer_ref(operation.name).customer_id].error) is not None:
         raise error
     if request.is_resume:
         return resume_customer(operation, targets_beside(config.groups, operation.name))

@@ -21,6 +21,7 @@ from rotator.engine.observation.key_watch import look_at
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller
 from rotator.services.csv_import.reader import CustomerList
+from rotator.services.customer_changes import require_customer_ref
 from rotator.services.group_summary import FEW_CUSTOMERS
 
 _MAX_TYPO_CHECKS = 20
@@ -118,7 +119,7 @@ def preview_import(
         if new[customer].is_active and new[customer].may_have_lower_limit(old[customer])
     ]
     are_too_many = len(lowered) > FEW_CUSTOMERS
-    reached = {} if are_too_many else _find_reached_limits(context, group, lowered, caller)
+    reached = {} if are_too_many else _find_reached_limits(context, lowered, caller)
     changes = []
     for customer in rows:
         before = old[customer].format_settings(now) if customer in old else None
@@ -177,7 +178,7 @@ def _find_possible_typos(
 
 
 def _find_reached_limits(
-    context: Context, group: Group, targets: Collection[Target], caller: Caller
+    context: Context, targets: Collection[Target], caller: Caller
 ) -> dict[str, str]:
     """Return, by customer, a message that says until when the new limit rejects requests."""
     try:
@@ -186,7 +187,7 @@ def _find_reached_limits(
         caller.warn(f"cannot tell who has spent a lower limit already: {error}")
         return {}
     return {
-        snapshot.target.name.removeprefix(f"{group.name}/"): message
+        require_customer_ref(snapshot.target.name).customer_id: message
         for snapshot in snapshots
         if (message := refusal(snapshot))
     }

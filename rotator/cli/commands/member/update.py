@@ -27,7 +27,7 @@ from rotator.core.model.outcome import Outcome, Verdict
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 from rotator.services.connection import Caller
-from rotator.services.customer_changes import ConfirmMassStop, MassStop
+from rotator.services.customer_changes import ConfirmMassStop, MassStop, require_customer_ref
 from rotator.services.customer_update import (
     CustomerChange,
     CustomerOutcome,
@@ -192,7 +192,9 @@ def _explain_resume(outcomes: Iterable[Outcome]) -> None:
     ]
     if not stopped:
         return
-    ids = shlex.join(dict.fromkeys(outcome.name.partition("/")[2] for outcome in stopped))
+    ids = shlex.join(
+        dict.fromkeys(require_customer_ref(outcome.name).customer_id for outcome in stopped)
+    )
     deleted_at = min((outcome.until for outcome in stopped if outcome.until), default=None)
     deadline = f" After {day_of(deleted_at)}, that needs new keys." if deleted_at else ""
     explain(f"`rotator member resume {ids}` switches the same keys on again.{deadline}")
