@@ -61,11 +61,11 @@ GROUPS = {
     "Act on keys": {
         "leaked": ("leaked.command", "Identify leaked keys, replace them and disable them."),
         "rotate": ("rotate", "Replace keys now; return when the new key is served."),
-        "rollback": ("target_ops", "Serve the previous key again."),
-        "retire": ("target_ops", "Disable old keys now, used or not."),
-        "adopt": ("target_ops", "Take over a key that rotator did not make."),
-        "hold": ("target_ops", "Pause a target until you release it."),
-        "release": ("target_ops", "End a hold, and retry what failed."),
+        "rollback": ("rollback", "Serve the previous key again."),
+        "retire": ("retire", "Disable old keys now, used or not."),
+        "adopt": ("adopt", "Take over a key that rotator did not make."),
+        "hold": ("hold", "Pause a target until you release it."),
+        "release": ("release", "End a hold, and retry what failed."),
     },
     "Customers": {
         "member": ("member.command", "Add, change, suspend and end customers."),

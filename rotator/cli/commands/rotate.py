@@ -1,12 +1,10 @@
-"""``rotate``: replace keys now."""
+"""``rotator rotate``: replace keys now."""
 
 from __future__ import annotations
 
 import os
 import shlex
 from collections.abc import Iterable
-from contextlib import suppress
-from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -17,18 +15,28 @@ from rotator.cli import exit_codes
 from rotator.cli.app import Session, tell
 from rotator.cli.common.json_output import outcome_document
 from rotator.cli.common.options import json_option, timeout_option
-from rotator.cli.common.runner import GOOD, command_each, new_key, replaced, say_what_follows
-from rotator.cli.common.session import agrees, ask, complete_target, pass_session, say_where
+from rotator.cli.common.runner import new_key, replaced, results_exit_code, say_what_follows
+from rotator.cli.common.session import (
+    agrees,
+    ask,
+    complete_target,
+    interruptible_caller,
+    pass_session,
+    say_where,
+)
 from rotator.cli.output import counted, document, safe, say, short, warn
+from rotator.config import Config
 from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Before, Demand
-from rotator.core.reasons import Reason
-from rotator.core.target import Target
-from rotator.engine.context import Context
-from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import ServiceError
+from rotator.services.rotation import (
+    RotationRequest,
+    RotationResult,
+    TextOverwrite,
+    retry_blocked_targets,
+    rotate_targets,
+)
 
-_WITHOUT_VAULT = (
+_VAULT_UNAVAILABLE_WARNING = (
     "the leaked key was not disabled and may still work, because no replacement can be published without Vault. "
     "To stop it anyway, run `rotator leaked`, and paste the key or the hash that `rotator keys --json` shows"
 )
@@ -91,104 +99,79 @@ def rotate(
     if everything or compromised:
         say_where(config)
     if everything:
-        groups = f" and of every customer in {', '.join(g.name for g in config.groups)}"
-        whose = f"all {len(config.targets)} targets{groups if config.groups else ''}"
-        also = ", and disable all old ones now" if compromised else ""
-        ask(f"Replace the keys of {whose}{also}?", yes=yes)
-    demand = Demand(
-        named=not everything, compromised=compromised, overwrite_foreign=overwrite_foreign
+        _ask_to_rotate_all(config, compromised=compromised, yes=yes)
+    request = RotationRequest(
+        None if everything else names,
+        compromised=compromised,
+        overwrite_foreign=overwrite_foreign,
+        allow_newer_ledgers=compromised and yes,
+        timeout=timeout,
     )
-
-    def rotated(
-        names: Iterable[str] | None, *, reads_newer: bool, halfway: Iterable[Outcome] = ()
-    ) -> tuple[list[Outcome], int]:
-        # What has a new key already needs no other one.
-        begun = {each.name: Before(each.old) for each in halfway if each.new is not None}
-        return command_each(
-            config,
-            "rotate",
-            names,
-            lambda command: rotate_key(
-                command, replace(demand, before=begun.get(command.name)), reads_newer=reads_newer
-            ),
-            timeout=timeout,
-            emergency=compromised,
-            agree=partial(_ask_about_texts, yes=yes) if overwrite_foreign else lambda *_: None,
-            tell=(lambda _: None) if as_json else _tell,
-        )
-
+    confirm = partial(_confirm_text_overwrite, yes=yes)
+    on_outcome = (lambda _: None) if as_json else _print_outcome
     try:
-        outcomes, code = rotated(None if everything else names, reads_newer=compromised and yes)
+        with interruptible_caller() as caller:
+            result = rotate_targets(config, request, caller, confirm, on_outcome)
     except ServiceError as error:
         if compromised and error.service == "vault":
-            warn(_WITHOUT_VAULT)
+            warn(_VAULT_UNAVAILABLE_WARNING)
             return tell(error)
         raise
-    stopped = {each.name: each for each in outcomes if each.reason is Reason.LEDGER_NEWER}
-    if stopped and compromised and not yes and _goes_on(stopped.values()):
-        outcomes = [each for each in outcomes if each.name not in stopped]
-        before = code if {each.verdict for each in outcomes} - GOOD else exit_codes.DONE
-        others, code = rotated(stopped, reads_newer=True, halfway=stopped.values())
-        outcomes, code = outcomes + others, exit_codes.worst(before, code)
-    named = {each.name for each in outcomes}
-    elsewhere = {each.name: each for outcome in outcomes for each in outcome.elsewhere}
-    outcomes += [each for name, each in elsewhere.items() if name not in named]
+    may_retry = result.blocked and compromised and not yes
+    if may_retry and _confirm_newer_ledgers(result.targets_with_newer_ledgers):
+        with interruptible_caller() as caller:
+            result = retry_blocked_targets(
+                config, request, caller, confirm, on_outcome, result=result
+            )
     if as_json:
-        document({"targets": [_document(outcome) for outcome in outcomes]})
+        document({"targets": [_outcome_json(outcome) for outcome in result.outcomes]})
     else:
-        say_what_follows(outcomes)
-    return code
+        say_what_follows(result.outcomes)
+    return _exit_code(result)
 
 
-def _document(outcome: Outcome) -> dict[str, Any]:
-    seconds = outcome.propagation_seconds
-    return outcome_document(outcome, **new_key(outcome), propagation_seconds=seconds)
+def _ask_to_rotate_all(config: Config, *, compromised: bool, yes: bool) -> None:
+    """End the command unless the operator agrees to rotate every target."""
+    groups = f" and of every customer in {', '.join(group.name for group in config.groups)}"
+    scope = f"all {len(config.targets)} targets{groups if config.groups else ''}"
+    effect = ", and disable all old ones now" if compromised else ""
+    ask(f"Replace the keys of {scope}{effect}?", yes=yes)
 
 
-def _ask_about_texts(context: Context, targets: Iterable[Target], *, yes: bool) -> None:
-    """Ask before a text without a single key is replaced as a whole, and say how to get it back."""
-    found: list[tuple[Target, int, int]] = []
-
-    def read(target: Target) -> None:
-        with suppress(ServiceError):  # the rotation tells
-            seen = context.secrets.read(target.secret.path)
-            text = seen.fields.text(target.secret.field) if seen.fields is not None else None
-            if text is not None and len(text.keys()) != 1:
-                found.append((target, seen.version, len(text.reveal())))
-
-    context.in_parallel(read, targets, None)
-    for target, version, length in found:
-        field, path = shlex.quote(target.secret.field), shlex.quote(target.secret.path)
-        warn(
-            f"{target.name}: a key replaces the whole text in {target.secret} ({length:,} characters). "
-            f"Version {version} keeps it: `vault kv get -version={version} -field={field} {path}`"
-        )
+def _confirm_text_overwrite(overwrite: TextOverwrite, *, yes: bool) -> bool:
+    """Print how the text can be recovered, and return whether the operator agrees to replace it."""
+    name, secret, version = overwrite.target.name, overwrite.target.secret, overwrite.version
+    field, path = shlex.quote(secret.field), shlex.quote(secret.path)
+    warn(
+        f"{name}: a key replaces the whole text in {secret} ({overwrite.length:,} characters). "
+        f"Version {version} keeps it: `vault kv get -version={version} -field={field} {path}`"
+    )
+    try:
         ask("Replace it?", yes=yes)
+    except click.Abort:
+        return False
+    return True
 
 
-def _goes_on(stopped: Iterable[Outcome]) -> bool:
-    """Ask whether to replace leaked keys although a newer rotator wrote the ledgers of some targets.
-
-    Those may be other targets than the ones that were named, but use the same keys.
-    """
-    every = (other for each in stopped for other in each.elsewhere or (each,))
-    names = " ".join(sorted({each.name for each in every if each.reason is Reason.LEDGER_NEWER}))
+def _confirm_newer_ledgers(targets: Iterable[str]) -> bool:
+    """Return whether to replace leaked keys although a newer release wrote these targets' ledgers."""
+    names = " ".join(targets)
     if not os.isatty(0):
         warn(f"to do it all the same, type `rotator rotate {names} --compromised --yes`")
         return False
-    what = f"Replace the keys of {safe(names)} all the same, and disable the old ones now?"
+    question = f"Replace the keys of {safe(names)} all the same, and disable the old ones now?"
     try:
-        return agrees(what)
-    except click.Abort:  # what was done is printed all the same
+        return agrees(question)
+    except click.Abort:  # the results so far are still printed
         click.echo(err=True)
         return False
 
 
-def _tell(outcome: Outcome) -> None:
-    """Print how one rotation ended."""
-    for each in outcome.elsewhere:
-        if each.verdict is Verdict.ROTATED:
-            say(f"{each.name}: {replaced(each)}, because it used a key of {outcome.name}")
+def _print_outcome(outcome: Outcome) -> None:
+    """Print the result of one rotation, and of the rotations that it caused in other targets."""
+    for other in outcome.elsewhere:
+        if other.verdict is Verdict.ROTATED:
+            say(f"{other.name}: {replaced(other)}, because it used a key of {outcome.name}")
     if outcome.verdict is Verdict.HELD:
         say(f"{outcome.name}: skipped: {outcome.detail}")
         return
@@ -198,3 +181,18 @@ def _tell(outcome: Outcome) -> None:
         say(f"{outcome.name}: {replaced(outcome)}{disabled}")
     if outcome.detail:
         warn(f"{outcome.name}: {outcome.detail}")
+
+
+def _outcome_json(outcome: Outcome) -> dict[str, Any]:
+    seconds = outcome.propagation_seconds
+    return outcome_document(outcome, **new_key(outcome), propagation_seconds=seconds)
+
+
+def _exit_code(result: RotationResult) -> int:
+    """Return the exit code. After a retry, the first run counts only if another target failed in it."""
+    first_code = results_exit_code(result.first)
+    if result.retry is None:
+        return first_code
+    if all(outcome.is_success for outcome in result.not_blocked):
+        first_code = exit_codes.DONE
+    return exit_codes.worst(first_code, results_exit_code(result.retry))

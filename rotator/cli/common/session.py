@@ -82,6 +82,13 @@ def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
     return Caller(warn, stopping, _open_audit_stream, on_audit_fallback)
 
 
+@contextmanager
+def interruptible_caller() -> Iterator[Caller]:
+    """Yield a `terminal_caller` that asks the service to stop at the first SIGINT or SIGTERM."""
+    with Interrupt().listening() as interrupt:
+        yield terminal_caller(interrupt)
+
+
 def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[BinaryIO | None]:
     """Open the daemon's standard output if possible, so that all audit events reach one log."""
     output = None

@@ -1,0 +1,83 @@
+"""``rotator adopt``: start to manage existing keys."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import click
+
+from rotator.cli import exit_codes
+from rotator.cli.app import Session
+from rotator.cli.common.options import json_option, timeout_option
+from rotator.cli.common.runner import finished
+from rotator.cli.common.session import (
+    complete_target,
+    interruptible_caller,
+    pass_session,
+    terminal_caller,
+)
+from rotator.cli.output import document, say, short
+from rotator.config import Config
+from rotator.core.model.outcome import Verdict
+from rotator.services.adoption import AdoptionRequest, adopt_instance_keys, adopt_target
+
+
+@click.command()
+@click.argument("name", required=False, shell_complete=complete_target)
+@click.option(
+    "--all",
+    "everything",
+    is_flag=True,
+    help="Vault was restored, moved or lost: take over all keys of this `instance`.",
+)
+@timeout_option
+@json_option
+@pass_session
+def adopt(
+    session: Session,
+    *,
+    name: str | None,
+    everything: bool,
+    timeout: timedelta | None,
+    as_json: bool,
+) -> int:
+    """Take over the key that a target serves, without replacing it now.
+
+    The daemon takes over keys of the account by itself when it sees them. This command looks
+    again now, and lets an overdue key wait for its next scheduled rotation.
+
+    After Vault was restored from a backup, it does not know the account's newer keys. With --all
+    they become old keys, and go as after any rotation. If this Vault is a copy that somebody else
+    goes on using, set `vault.copy_of` instead.
+
+    Exit code: 0 rotator manages the key; 1 failed; 3 the value is not a key of this account.
+
+    \b
+    Examples:
+      rotator adopt billing-api
+      rotator adopt --all                after Vault was restored or moved
+    """
+    if (name is None) is not everything:
+        both = "name a target or use --all, not both"
+        raise click.UsageError(both if everything else "name a target, or use --all")
+    config = session.config()
+    if name is None:
+        return _adopt_all(config, as_json=as_json)
+    with interruptible_caller() as caller:
+        results = adopt_target(config, AdoptionRequest(name, timeout), caller)
+    (outcome,) = results.outcomes
+    is_new = outcome.verdict is Verdict.ADOPTED
+    status = "is managed by rotator now" if is_new else "was made by rotator"
+    line = f"{name}: {short(outcome.new)} {status} (version {outcome.version})"
+    json_fields = {"key": outcome.new, "secret_version": outcome.version} if as_json else None
+    return finished(results, line, json_fields=json_fields)
+
+
+def _adopt_all(config: Config, *, as_json: bool) -> int:
+    installation_id = adopt_instance_keys(config, terminal_caller())
+    if as_json:
+        document({"instance": config.instance, "installation": installation_id})
+        return exit_codes.DONE
+    say(f'all keys of the instance "{config.instance}" belong to this installation')
+    say("`rotator run` takes over those that Vault does not know, within a minute")
+    return exit_codes.DONE

@@ -1,0 +1,50 @@
+"""``rotator retire``: disable old keys immediately."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import click
+
+from rotator.cli.app import Session
+from rotator.cli.common.options import json_option, timeout_option
+from rotator.cli.common.runner import finished
+from rotator.cli.common.session import (
+    complete_target,
+    interruptible_caller,
+    pass_session,
+)
+from rotator.cli.output import short
+from rotator.services.old_keys import OldKeyRequest, retire_old_keys
+
+
+@click.command()
+@click.argument("name", shell_complete=complete_target)
+@click.argument("key", metavar="[HASH]", required=False)
+@timeout_option
+@json_option
+@pass_session
+def retire(
+    session: Session, *, name: str, key: str | None, timeout: timedelta | None, as_json: bool
+) -> int:
+    """Disable old keys of a target now, even if they are still used.
+
+    Returns when they are disabled. Applications that still use them fail from then on. The
+    served key is never touched. HASH is an old key's hash from `rotator status NAME`, or how it
+    begins. Without it, all old keys of the target are disabled.
+
+    Exit code: 0 they are disabled, or there were none; 1 a key still works, the message says why.
+
+    \b
+    Examples:
+      rotator retire billing-api
+      rotator retire billing-api 3f9a21c07b44
+    """
+    config = session.config()
+    with interruptible_caller() as caller:
+        results = retire_old_keys(config, OldKeyRequest(name, key, timeout), caller)
+    (outcome,) = results.outcomes
+    lines = [f"{name}: {short(key_hash)} is disabled" for key_hash in outcome.keys]
+    lines = lines or [f"{name} has no old key that still works"]
+    json_fields = {"disabled": list(outcome.keys)} if as_json else None
+    return finished(results, *lines, json_fields=json_fields)

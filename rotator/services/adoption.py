@@ -1,0 +1,55 @@
+"""Adoption of one target's key, or of all keys of the instance (`rotator adopt`)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import timedelta
+
+from rotator.config import Config
+from rotator.engine.observation.installation import adopt_all
+from rotator.engine.operations.adopt import adopt_key
+from rotator.engine.storage.audit import note
+from rotator.services.connection import Caller, open_runtime, operator
+from rotator.services.operation_runner import OperationResults, run_operations
+
+
+@dataclass(frozen=True, slots=True)
+class AdoptionRequest:
+    """The target whose key is to be adopted, and how long to try (None for the default)."""
+
+    name: str
+    timeout: timedelta | None = None
+
+
+def adopt_target(config: Config, request: AdoptionRequest, caller: Caller) -> OperationResults:
+    """Start to manage the key that a target serves, without replacing it.
+
+    Raises:
+        InvalidRequestError, ServiceError, AuditUnavailable: as `run_operations`.
+    """
+    return run_operations(
+        config,
+        caller,
+        "adopt",
+        [request.name],
+        adopt_key,
+        timeout=request.timeout,
+        notify_daemons=True,
+    )
+
+
+def adopt_instance_keys(config: Config, caller: Caller) -> str:
+    """Make this installation the owner of all keys of the instance, and return the installation's id.
+
+    This is for a restored or moved Vault, whose ledgers do not know the account's newer keys.
+
+    Raises:
+        ServiceError, AuditUnavailable: the decision could not be recorded.
+    """
+    with open_runtime(config, "adopt", caller) as runtime:
+        context = runtime.context(
+            asks=False
+        )  # the ownership check would reject this very situation
+        runtime.audit_start(context)
+        note(context, "adopt", None, operator(), "--all")
+        return adopt_all(context, runtime.wanted()).id

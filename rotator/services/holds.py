@@ -1,0 +1,157 @@
+"""Holding and releasing targets, and releasing groups (`rotator hold`, `rotator release`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import partial
+
+from rotator.config import Config
+from rotator.core.customers.group import Group
+from rotator.core.model.outcome import Outcome, Verdict
+from rotator.engine.context import Context
+from rotator.engine.operations.hold import is_backing_off, place_hold, release_hold
+from rotator.engine.operations.operation import Operation
+from rotator.engine.storage.audit import note
+from rotator.services.connection import Caller, operator
+from rotator.services.operation_runner import OperationResults, run_operations
+from rotator.wiring import Services
+
+
+@dataclass(frozen=True, slots=True)
+class HoldRequest:
+    """A hold on one target.
+
+    Attributes:
+        name: the target's name.
+        why: the operator's reason.
+        until: when the hold expires, or None if it lasts until it is released.
+        timeout: how long to wait for a change that is in progress, or None for the default.
+    """
+
+    name: str
+    why: str
+    until: datetime | None = None
+    timeout: timedelta | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ReleaseRequest:
+    """The target to release, and how long to try (None for the default)."""
+
+    name: str
+    timeout: timedelta | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class GroupReleaseRequest:
+    """The group to release, and how long to try each customer (None for the default)."""
+
+    group: Group
+    timeout: timedelta | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class GroupReleaseResult:
+    """The result of releasing a group.
+
+    Attributes:
+        released: the customers whose changes were waiting for an operator's approval.
+        retried: the customers whose past failures were cleared.
+        failures: the outcomes of the targets that could not be retried.
+    """
+
+    released: tuple[str, ...]
+    retried: tuple[str, ...]
+    failures: tuple[Outcome, ...]
+
+
+def hold_target(config: Config, request: HoldRequest, caller: Caller) -> OperationResults:
+    """Put a target on hold, and return once no change to it is in progress.
+
+    Raises:
+        InvalidRequestError, ServiceError, AuditUnavailable: as `run_operations`.
+    """
+    return run_operations(
+        config,
+        caller,
+        "hold",
+        [request.name],
+        partial(place_hold, why=request.why, until=request.until),
+        timeout=request.timeout,
+        notify_daemons=True,
+    )
+
+
+def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> OperationResults:
+    """End a target's hold and clear its failures. For a customer, also approve a waiting change.
+
+    Raises:
+        InvalidRequestError, ServiceError, AuditUnavailable: as `run_operations`.
+    """
+    approved: list[str] = []
+
+    def approve_waiting_change(runtime: Services, context: Context) -> None:
+        for group in config.groups:
+            if request.name.startswith(f"{group.name}/"):
+                runtime.groups.follow(context)
+                customer = request.name.partition("/")[2]
+                approved.extend(runtime.groups.release(context, group, customer))
+
+    return run_operations(
+        config,
+        caller,
+        "release",
+        [request.name],
+        lambda operation: release_hold(operation, apply_settings=bool(approved)),
+        timeout=request.timeout,
+        notify_daemons=True,
+        prepare=approve_waiting_change,
+    )
+
+
+def release_group(
+    config: Config,
+    request: GroupReleaseRequest,
+    caller: Caller,
+    on_released: Callable[[tuple[str, ...]], None],
+) -> GroupReleaseResult:
+    """Approve all waiting changes of a group, and retry its failed customers. Holds are kept.
+
+    Args:
+        on_released: receives the customers whose changes were approved, if any, before the retries.
+
+    Raises:
+        ServiceError, AuditUnavailable: as `run_operations`.
+    """
+    group = request.group
+    released: tuple[str, ...] = ()
+
+    def approve_waiting_changes(runtime: Services, context: Context) -> None:
+        nonlocal released
+        note(context, "release", group.name, operator())
+        if released := runtime.groups.release(context, group):
+            on_released(released)
+
+    def retry_if_failed(operation: Operation) -> Outcome:
+        if operation.name.startswith(f"{group.name}/") and is_backing_off(operation):
+            return release_hold(operation)
+        return Outcome(operation.name, Verdict.UNCHANGED)
+
+    outcomes = run_operations(
+        config,
+        caller,
+        "release",
+        None,
+        retry_if_failed,
+        timeout=request.timeout,
+        notify_daemons=True,
+        prepare=approve_waiting_changes,
+    ).outcomes
+    retried = (outcome for outcome in outcomes if outcome.verdict is Verdict.DONE)
+    return GroupReleaseResult(
+        released,
+        tuple(outcome.name.partition("/")[2] for outcome in retried),
+        tuple(outcome for outcome in outcomes if not outcome.is_success),
+    )

@@ -1,0 +1,199 @@
+"""Manual rotation of some or all targets (`rotator rotate`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from functools import partial
+
+from rotator.config import Config
+from rotator.core.model.outcome import Outcome
+from rotator.core.model.request import Before, Demand
+from rotator.core.reasons import Reason
+from rotator.core.target import Target
+from rotator.engine.context import Context
+from rotator.engine.operations.operation import Operation
+from rotator.engine.operations.rotate import rotate_key
+from rotator.errors import ServiceError
+from rotator.services.connection import Caller
+from rotator.services.errors import CancelledError
+from rotator.services.operation_runner import OperationResults, run_operations
+
+
+@dataclass(frozen=True, slots=True)
+class RotationRequest:
+    """Which targets to rotate, and how.
+
+    Attributes:
+        names: the targets, or None for all targets that are not on hold.
+        compromised: the keys have leaked, so all old keys are disabled immediately.
+        overwrite_foreign: replace a value even if it is not a key of this account.
+        allow_newer_ledgers: rotate even if a newer release of rotator wrote a target's ledger.
+        timeout: how long to try each target, or None for the default.
+    """
+
+    names: tuple[str, ...] | None
+    compromised: bool = False
+    overwrite_foreign: bool = False
+    allow_newer_ledgers: bool = False
+    timeout: timedelta | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class TextOverwrite:
+    """A field whose whole text the new key would replace, because it does not contain exactly one key.
+
+    Attributes:
+        version: the secret's current version, from which the text can be recovered.
+        length: the number of characters in the text.
+    """
+
+    target: Target
+    version: int
+    length: int
+
+
+@dataclass(frozen=True, slots=True)
+class RotationResult:
+    """The result of a rotation request.
+
+    Attributes:
+        first: the results of `rotate_targets`.
+        retry: the results of `retry_blocked_targets`, or None if it was not called.
+    """
+
+    first: OperationResults
+    retry: OperationResults | None = None
+
+    @property
+    def blocked(self) -> tuple[Outcome, ...]:
+        """The first outcomes of the targets that a newer release's ledger has blocked."""
+        return tuple(filter(_is_blocked, self.first.outcomes))
+
+    @property
+    def not_blocked(self) -> tuple[Outcome, ...]:
+        """The first outcomes of all other requested targets."""
+        return tuple(outcome for outcome in self.first.outcomes if not _is_blocked(outcome))
+
+    @property
+    def targets_with_newer_ledgers(self) -> list[str]:
+        """The targets that have those ledgers. They may only share a key with a requested target."""
+        related = (other for outcome in self.blocked for other in outcome.elsewhere or (outcome,))
+        return sorted({outcome.name for outcome in related if _is_blocked(outcome)})
+
+    @property
+    def outcomes(self) -> tuple[Outcome, ...]:
+        """The final outcomes: the requested targets, then others that served a leaked key."""
+        requested = self.first.outcomes
+        if self.retry is not None:
+            requested = self.not_blocked + self.retry.outcomes
+        names = {outcome.name for outcome in requested}
+        related = {other.name: other for outcome in requested for other in outcome.elsewhere}
+        return requested + tuple(other for name, other in related.items() if name not in names)
+
+
+def rotate_targets(
+    config: Config,
+    request: RotationRequest,
+    caller: Caller,
+    confirm: Callable[[TextOverwrite], bool],
+    on_outcome: Callable[[Outcome], None],
+) -> RotationResult:
+    """Replace the keys of the requested targets, and return once Vault serves the new keys.
+
+    Args:
+        confirm: is asked about each text that would be overwritten, before any target is changed.
+        on_outcome: receives each requested target's outcome as soon as it is known.
+
+    Raises:
+        CancelledError: `confirm` returned False.
+        InvalidRequestError, ServiceError, AuditUnavailable: as `run_operations`.
+    """
+    return RotationResult(_rotate(config, request, caller, confirm, on_outcome, request.names, {}))
+
+
+def retry_blocked_targets(
+    config: Config,
+    request: RotationRequest,
+    caller: Caller,
+    confirm: Callable[[TextOverwrite], bool],
+    on_outcome: Callable[[Outcome], None],
+    *,
+    result: RotationResult,
+) -> RotationResult:
+    """Repeat a request for the targets that newer ledgers have blocked, and ignore that obstacle.
+
+    This is a separate call so that no connection stays open while the operator decides.
+
+    Args:
+        result: what `rotate_targets` returned for the request.
+    """
+    names = tuple(outcome.name for outcome in result.blocked)
+    # With its original baseline, a target that already has its new key is not rotated again.
+    baselines = {
+        outcome.name: Before(outcome.old) for outcome in result.blocked if outcome.new is not None
+    }
+    request = replace(request, allow_newer_ledgers=True)
+    return replace(
+        result, retry=_rotate(config, request, caller, confirm, on_outcome, names, baselines)
+    )
+
+
+def _rotate(
+    config: Config,
+    request: RotationRequest,
+    caller: Caller,
+    confirm: Callable[[TextOverwrite], bool],
+    on_outcome: Callable[[Outcome], None],
+    names: tuple[str, ...] | None,
+    baselines: Mapping[str, Before],
+) -> OperationResults:
+    def rotate_one(operation: Operation) -> Outcome:
+        demand = Demand(
+            named=request.names is not None,
+            compromised=request.compromised,
+            overwrite_foreign=request.overwrite_foreign,
+            before=baselines.get(operation.name),
+        )
+        return rotate_key(operation, demand, reads_newer=request.allow_newer_ledgers)
+
+    confirm_texts = partial(_confirm_text_overwrites, confirm)
+    return run_operations(
+        config,
+        caller,
+        "rotate",
+        names,
+        rotate_one,
+        timeout=request.timeout,
+        emergency=request.compromised,
+        confirm=confirm_texts if request.overwrite_foreign else lambda *_: None,
+        on_outcome=on_outcome,
+    )
+
+
+def _confirm_text_overwrites(
+    confirm: Callable[[TextOverwrite], bool], context: Context, targets: Iterable[Target]
+) -> None:
+    """Ask about each field whose whole text would be replaced.
+
+    Raises:
+        CancelledError: the operator declined.
+    """
+    overwrites: list[TextOverwrite] = []
+
+    def read_field(target: Target) -> None:
+        with suppress(ServiceError):  # the rotation reports the error
+            secret = context.secrets.read(target.secret.path)
+            text = secret.fields.text(target.secret.field) if secret.fields is not None else None
+            if text is not None and len(text.keys()) != 1:
+                overwrites.append(TextOverwrite(target, secret.version, len(text.reveal())))
+
+    context.in_parallel(read_field, targets, None)
+    if not all(confirm(overwrite) for overwrite in overwrites):
+        raise CancelledError
+
+
+def _is_blocked(outcome: Outcome) -> bool:
+    return outcome.reason is Reason.LEDGER_NEWER
