@@ -2,28 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from datetime import timedelta
+from collections.abc import Iterable, Mapping
 from typing import Any
-
-import click
 
 from rotator.cli import exit_codes
 from rotator.cli.common.json_output import outcome_document
-from rotator.cli.common.session import interruptible_caller, terminal_caller
 from rotator.cli.output import document, explain, say, short, warn
-from rotator.config import Config
 from rotator.core.formatting import day_of
 from rotator.core.model.outcome import Outcome, Verdict
-from rotator.engine.context import Context
-from rotator.engine.operations.operation import Operation
-from rotator.services.errors import InvalidRequestError
 from rotator.services.operation_runner import (
     OperationResults,
-    run_operations,
-    warn_about_propagation,
 )
-from rotator.wiring import Services
 
 
 def finished(
@@ -95,39 +84,3 @@ def code_of(outcomes: Iterable[Outcome], *, refused: bool = False) -> int:
         return exit_codes.DONE
     has_failed = Verdict.FAILED in problems and not refused
     return exit_codes.FAILURE if has_failed else exit_codes.ATTENTION
-
-
-def command_each(
-    config: Config,
-    name: str,
-    names: Iterable[str],
-    do: Callable[[Operation], Outcome],
-    *,
-    timeout: timedelta | None,
-    first: Callable[[Services, Context], None],
-    tell: Callable[[Outcome], None],
-) -> tuple[list[Outcome], int]:
-    """Call `run_operations` for a command that does not have a service yet."""
-
-    def prepare(runtime: Services, context: Context) -> None:
-        try:
-            first(runtime, context)
-        except click.UsageError as error:  # only the service layer's errors are an orderly stop
-            raised.append(error)
-            raise InvalidRequestError from None
-
-    raised: list[Exception] = []
-    try:
-        with interruptible_caller() as caller:
-            results = run_operations(
-                config, caller, name, names, do, timeout=timeout, prepare=prepare, on_outcome=tell
-            )
-    except InvalidRequestError:
-        if raised:
-            raise raised[0] from None
-        raise
-    return list(results.outcomes), results_exit_code(results)
-
-
-def warn_of_propagation(context: Context) -> None:
-    warn_about_propagation(context, terminal_caller())
