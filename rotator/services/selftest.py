@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 
 from rotator.adapters.clock import SystemClock
@@ -15,19 +15,10 @@ from rotator.core.selftest import Options, Report
 from rotator.engine.selftest.calls import MAX_WRITES, MAX_WRITES_PER_MINUTE, Calls
 from rotator.engine.selftest.run import Observer, run_selftest
 from rotator.engine.selftest.throwaway import MAX_LIMIT, name_prefix
-from rotator.secret import Secret
 from rotator.services.errors import CancelledError
-from rotator.services.interrupts import InterruptScope
+from rotator.services.standalone import StandaloneAccess
 from rotator.wiring import draw
 from rotator.wiring.selftest import configured_access
-
-
-@dataclass(frozen=True, slots=True)
-class SelftestAccount:
-    """The OpenRouter account to test, for an operator who has no configuration."""
-
-    base_url: str
-    management_key: Secret
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,14 +64,18 @@ def parse_key_hash(text: str) -> str | None:
 
 
 def run_account_selftest(
-    account: Config | SelftestAccount,
+    account: Config | StandaloneAccess,
     request: SelftestRequest,
     *,
     confirm: Callable[[SelftestPreview], bool],
     observer: Observer,
-    catch_interrupts: InterruptScope,
+    catch_interrupts: Callable[[], AbstractContextManager[Callable[[], bool]]],
 ) -> SelftestResult:
     """Run the checks once the operator has confirmed, and delete the test keys afterwards.
+
+    Args:
+        catch_interrupts: opens a block that catches interrupts, and yields a function that says if
+            one arrived. It opens after `confirm`, so that Ctrl-C at the prompt ends the command.
 
     Raises:
         CancelledError: the operator declined, and nothing was sent to OpenRouter.

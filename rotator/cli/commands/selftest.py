@@ -23,19 +23,19 @@ from rotator.cli.common.standalone import (
     base_url_option,
     has_configuration,
     key_file_option,
-    read_management_key,
+    read_standalone_access,
 )
 from rotator.cli.output import counted, document, say, warn
 from rotator.config import Config
 from rotator.core.formatting import moment
 from rotator.core.selftest import Check, LeftoverKey, Options, Report, Result, Verdict
 from rotator.services.selftest import (
-    SelftestAccount,
     SelftestPreview,
     SelftestRequest,
     parse_key_hash,
     run_account_selftest,
 )
+from rotator.services.standalone import StandaloneAccess
 
 _MODEL = re.compile(r"[\w.~-]{1,100}/[\w.:-]{1,100}", re.ASCII)
 _ID_WIDTH = max(map(len, Check))
@@ -147,10 +147,10 @@ def selftest(
 
 def _choose_account(
     session: Session, key_file: Path | None, base_url: str
-) -> Config | SelftestAccount:
+) -> Config | StandaloneAccess:
     """Return the configuration, or the account that the options and the environment name."""
     if key_file is not None or not has_configuration(session):
-        return SelftestAccount(base_url, read_management_key(session, key_file))
+        return read_standalone_access(session, base_url, key_file)
     # Ignoring the option would create keys in another place than the user has named.
     if click.get_current_context().get_parameter_source("base_url") is not ParameterSource.DEFAULT:
         raise click.UsageError(

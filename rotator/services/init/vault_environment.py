@@ -8,10 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import click
-
 from rotator.adapters.vault import VaultSettings
 from rotator.config import SecretSource, parsers, read_secret
+from rotator.services.errors import InvalidRequestError
 
 _UNSUPPORTED = {
     "VAULT_CACERT_BYTES": "save the certificate in a file, and set {prefix}_CACERT to its path",
@@ -113,7 +112,7 @@ class VaultEnvironment:
             problem = (
                 "must be http://HOST:PORT or https://HOST:PORT; rotator supports no other proxies"
             )
-            raise click.UsageError(f"{variable.name} {problem}") from None
+            raise InvalidRequestError(f"{variable.name} {problem}") from None
 
     def _proxy(self, address: str) -> Variable | None:
         return (
@@ -123,17 +122,19 @@ class VaultEnvironment:
         )
 
     def settings(self, address: str) -> VaultSettings:
-        """Return how to reach the server, or end the command."""
+        """Return how to reach the server, or raise `InvalidRequestError`."""
         namespace, server_name = self.get("VAULT_NAMESPACE"), self.get("VAULT_TLS_SERVER_NAME")
         authorities, proxy = self.get("VAULT_CACERT", "VAULT_CAPATH"), self._proxy(address)
         certificate, key = self.get("VAULT_CLIENT_CERT"), self.get("VAULT_CLIENT_KEY")
         if key and not certificate:
-            raise click.UsageError(f"{key.name} is set without {self.prefix}_CLIENT_CERT: set both")
+            raise InvalidRequestError(
+                f"{key.name} is set without {self.prefix}_CLIENT_CERT: set both"
+            )
         for variable in filter(None, (namespace, server_name, authorities, certificate, key)):
             try:
                 parsers.plain(variable.value)
             except ValueError as error:
-                raise click.UsageError(f"{variable.name} {error}") from None
+                raise InvalidRequestError(f"{variable.name} {error}") from None
         return VaultSettings(
             address=address,
             namespace=namespace.value if namespace else None,
@@ -202,16 +203,16 @@ def _spelled(name: str, command: str) -> str:
 
 
 def usable_address(variable: Variable) -> str:
-    """Return an address that a token may be sent to, or end the command."""
+    """Return an address that a token may be sent to, or raise `InvalidRequestError`."""
     if variable.value.startswith("unix:"):
         problem = "is a Unix socket, which is not supported: use the address of a TCP listener"
-        raise click.UsageError(f"{variable.name} {problem}")
+        raise InvalidRequestError(f"{variable.name} {problem}")
     try:
         address = parsers.url(variable.value)
     except ValueError as error:
-        raise click.UsageError(f"{variable.name} {error}") from None
+        raise InvalidRequestError(f"{variable.name} {error}") from None
     if parsers.is_unencrypted(address):
-        raise click.UsageError(
+        raise InvalidRequestError(
             f"{variable.name} must begin with https://, because the token is sent there: `init` does not support "
             "http:// to another machine. If the network is trusted, write the configuration manually, with "
             "`insecure = true` in [vault]"

@@ -1,0 +1,112 @@
+"""Collects the addresses and credentials for ``init``: from the environment, or else by prompts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.vault import VaultClient, VaultSettings
+from rotator.adapters.vault.login import TokenLogin
+from rotator.config import SecretSource
+from rotator.config.parsers import without_quotes
+from rotator.core.keys.model import IssuedKey
+from rotator.errors import ConfigurationError
+from rotator.secret import Secret
+from rotator.services.account_keys import list_account_keys
+from rotator.services.errors import InvalidRequestError
+from rotator.services.init.callbacks import InitPrompts
+from rotator.services.init.vault_environment import Variable, VaultEnvironment, usable_address
+from rotator.services.standalone import StandaloneAccess
+from rotator.wiring.credentials import token_advice
+
+
+@dataclass(frozen=True, slots=True)
+class InitAccess:
+    """The operator's own access to OpenRouter and Vault.
+
+    Attributes:
+        vault_proxy: the value for `vault.proxy`, or None.
+        token_source: where the generated configuration reads the Vault token.
+        key_was_prompted, token_was_prompted: whether the operator entered the management key or the
+            token at a prompt, so that its source does not have it yet.
+        reword_error: replaces the names of settings in an error with the names of variables.
+    """
+
+    openrouter: StandaloneAccess
+    vault: VaultSettings
+    vault_proxy: str | SecretSource | None
+    token: Secret
+    token_source: SecretSource
+    key_was_prompted: bool
+    token_was_prompted: bool
+    reword_error: Callable[[str], str]
+
+
+def resolve_access(
+    environ: Mapping[str, str],
+    *,
+    base_url: str,
+    key_variable: str,
+    prompts: InitPrompts | None,
+    warn: Callable[[str], None],
+) -> InitAccess:
+    """Read the addresses and credentials from the environment, and prompt for missing ones.
+
+    Args:
+        key_variable: the name of the variable that has the management key.
+        prompts: None if the operator cannot be asked.
+
+    Raises:
+        InvalidRequestError: a value is invalid, or is missing and the operator cannot be asked.
+    """
+    variables = {name: without_quotes(value.strip()) for name, value in environ.items()}
+    environment = VaultEnvironment(variables)
+    for warning in environment.warnings():
+        warn(warning)
+    address = environment.address() or Variable("VAULT_ADDR", "")
+    token_source, token = environment.token()
+    key, token_variable = variables.get(key_variable, ""), f"{environment.prefix}_TOKEN"
+    required = {address.name: address.value, token_variable: token, key_variable: key}
+    missing = [name for name, value in required.items() if not value]
+    token_hint = f"`{environment.command} print token` prints yours"
+    if missing and prompts is None:
+        hint = "" if token else f"; {token_hint}"
+        raise InvalidRequestError(f"set {', '.join(missing)}{hint}")
+    if prompts is not None and not address.value:
+        address = Variable(address.name, prompts.ask_vault_address().strip())
+    url = usable_address(address)  # before the operator enters secrets in vain
+    if prompts is not None:
+        token = token or prompts.ask_vault_token(token_hint)
+        key = key or prompts.ask_management_key()
+    return InitAccess(
+        vault=environment.settings(url),
+        vault_proxy=environment.proxy(url),
+        openrouter=StandaloneAccess(
+            base_url, Secret(key.strip()).key(), SecretSource(env=key_variable)
+        ),
+        token=Secret(token.strip()),
+        token_source=token_source,
+        key_was_prompted=key_variable in missing,
+        token_was_prompted=token_variable in missing,
+        reword_error=environment.reword,
+    )
+
+
+def open_vault(access: InitAccess) -> VaultClient:
+    """Return a Vault client with the operator's token. Nothing is sent yet."""
+    login = TokenLogin(lambda: access.token, advice=token_advice(access.token_source))
+    try:
+        return VaultClient(access.vault, login, SystemClock())
+    except ConfigurationError as error:
+        raise ConfigurationError(tuple(map(access.reword_error, error.problems))) from None
+
+
+def fetch_account_keys(access: InitAccess, warn: Callable[[str], None]) -> dict[str, IssuedKey]:
+    """Return the account's keys by hash.
+
+    Raises:
+        ServiceError: OpenRouter is unreachable, or rejects the management key.
+    """
+    with access.openrouter.open_issuer() as issuer:
+        return {key.hash: key for key, _ in list_account_keys(issuer, warn)}

@@ -1,0 +1,81 @@
+"""Writes the configuration and the management key's file. No existing file is overwritten."""
+
+from __future__ import annotations
+
+import os
+from itertools import count
+from pathlib import Path
+
+from rotator.config import parse
+from rotator.config.schema import AuditConfig
+from rotator.secret import Secret
+from rotator.services.errors import InvalidRequestError
+from rotator.services.init.vault_environment import text_in
+
+
+class ConfigWriteError(Exception):
+    """The configuration file cannot be written.
+
+    Attributes:
+        text: the configuration, so that the result of a long search is not lost.
+    """
+
+    def __init__(self, message: str, text: str) -> None:
+        super().__init__(message)
+        self.text = text
+
+
+def validate_config_path(file: Path) -> None:
+    """Raise `InvalidRequestError` if the file exists or cannot be created."""
+    if os.path.lexists(file):
+        raise InvalidRequestError(
+            f"{file} exists already, and is left as it is: name another file with --config"
+        )
+    if not os.access(file.parent, os.W_OK | os.X_OK):
+        reason = "you may not write there" if file.parent.is_dir() else "there is no such directory"
+        raise InvalidRequestError(f"cannot write {file}: {reason}")
+
+
+def save_management_key(key: Secret) -> Path:
+    """Write the management key to a file that only its owner can read, and return the file.
+
+    The file is in the home directory, because `git add` could pick it up next to the configuration.
+    An existing file with the same key is reused.
+    """
+    folder = Path.home().absolute() / ".config" / "rotator"
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for number in count(1):
+        file = folder / ("management-key" if number == 1 else f"management-key-{number}")
+        try:
+            descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        except FileExistsError:
+            if Secret(text_in(file).strip()).sha256() == key.sha256():
+                return file
+            continue
+        with open(descriptor, "w", encoding="utf-8") as stream:  # noqa: PTH123 - a descriptor has no path
+            stream.write(key.reveal() + "\n")
+        return file
+    raise AssertionError
+
+
+def choose_audit_path(config_file: Path) -> Path:
+    """Return the default audit file for a system-wide setup, or one next to the configuration."""
+    default = AuditConfig().path
+    assert default is not None
+    is_system_wide = config_file.is_relative_to("/etc") and os.access(default.parent, os.W_OK)
+    return default if is_system_wide else config_file.with_name("audit.jsonl")
+
+
+def write_config_file(file: Path, text: str) -> None:
+    """Create the configuration file, and check that rotator accepts it.
+
+    Raises:
+        ConfigWriteError: the file cannot be created.
+        ConfigurationError: the configuration was written, but is invalid.
+    """
+    try:
+        with file.open("x", encoding="utf-8") as stream:
+            stream.write(text)
+    except OSError as error:
+        raise ConfigWriteError(f"{file}: cannot be written: {error.strerror}", text) from None
+    parse(text.encode(), file)

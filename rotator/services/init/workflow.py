@@ -1,0 +1,243 @@
+"""Chooses the targets and the state path from a search of Vault, and writes the configuration."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.openrouter import OpenRouterSettings
+from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSearch, as_meant
+from rotator.config import SecretSource
+from rotator.config.generator import USUAL_FIELD, First, fits, written
+from rotator.core.formatting import few
+from rotator.core.keys.discovery import Discovery, FirstTarget, Place, discover, to_be_made
+from rotator.core.keys.model import IssuedKey
+from rotator.engine.observation.discovery import groups_in
+from rotator.errors import Refused
+from rotator.services.errors import InvalidRequestError
+from rotator.services.init.access import InitAccess, open_vault
+from rotator.services.init.callbacks import InitConsole, InitPrompts
+from rotator.services.init.files import choose_audit_path, save_management_key, write_config_file
+from rotator.services.init.search import (
+    SearchIncompleteError,
+    VaultSearchResult,
+    resolve_search_roots,
+    search_vault,
+)
+from rotator.wiring.state_path import (
+    USUAL_MOUNT,
+    State,
+    existing_state,
+    new_state,
+    writable_mounts,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class InitRequest:
+    """Where to search, and where to write the configuration.
+
+    Attributes:
+        file: the absolute path of the configuration file, which must not exist.
+        paths: where in Vault to search. Without any, all KV version 2 engines are searched.
+        resume_from: the secret at which an earlier search ended, or None.
+        accept_defaults: whether the default answer may be used if the operator cannot be asked.
+    """
+
+    file: Path
+    paths: tuple[str, ...] = ()
+    resume_from: str | None = None
+    accept_defaults: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class InitResult:
+    """What the configuration contains, and what the operator needs to know about Vault.
+
+    Attributes:
+        targets: the targets and the groups.
+        notes: the comments for the reader of the file.
+        state: where rotator will keep its state, and whether an installation is there already.
+        has_dedicated_mount: whether an engine is mounted at `dedicated_mount`.
+        resume_hint: how to continue the search if it ended early, or None.
+        dedicated_mount: where an engine only for rotator's state is expected.
+    """
+
+    targets: tuple[FirstTarget, ...]
+    notes: tuple[str, ...]
+    state: State
+    has_dedicated_mount: bool
+    resume_hint: str | None
+    dedicated_mount: str = USUAL_MOUNT
+
+
+def create_configuration(
+    request: InitRequest,
+    access: InitAccess,
+    keys: Mapping[str, IssuedKey],
+    console: InitConsole,
+    prompts: InitPrompts | None,
+) -> InitResult:
+    """Search Vault for the account's keys, and write a configuration. Nothing in Vault is changed.
+
+    Args:
+        keys: the account's keys by hash.
+        prompts: None if the operator cannot be asked.
+
+    Raises:
+        InvalidRequestError: a path cannot be used, or no secret was named for the first key.
+        SearchIncompleteError: the search ended early without a target.
+        ServiceError: Vault is unreachable, or rejects the token.
+        ConfigWriteError: the file cannot be written.
+    """
+    with closing(open_vault(access)) as vault:
+        result = _inspect_vault(vault, request, keys, console, prompts)
+    key_source = access.openrouter.source
+    if access.key_was_prompted:
+        key_source = SecretSource(file=save_management_key(access.openrouter.management_key))
+        console.report(f"The management key is in {key_source.file}, which only you can read.")
+    write_config_file(request.file, _render_config(request.file, access, key_source, result))
+    return result
+
+
+def _inspect_vault(
+    vault: VaultClient,
+    request: InitRequest,
+    keys: Mapping[str, IssuedKey],
+    console: InitConsole,
+    prompts: InitPrompts | None,
+) -> InitResult:
+    """Search Vault, and choose the targets and the state path."""
+    search = VaultSearch(vault, SystemClock())
+    engines = search.engines()
+    paths = tuple(as_meant(vault, path.strip("/")) for path in request.paths)
+    roots = resolve_search_roots(paths, engines, console)
+    mounts = [mount for mount, kind in engines.items() if kind == "kv-v2"]
+    # Ask before the search, so that its results can be written even if Vault fails during it.
+    state = existing_state(vault, mounts, (), keys.values())
+    writable = writable_mounts(vault, mounts)
+    found = search_vault(search, roots, request.resume_from, keys, console)
+    if found.state_prefixes and not found.error:
+        state = existing_state(vault, mounts, found.state_prefixes, keys.values())
+    discovery = _discover_targets(vault, found, keys, state, console)
+    targets, notes, resume_hint = discovery.targets, discovery.notes, None
+    if found.remaining:
+        resume_hint = console.format_resume_hint(paths, found.remaining, found.error)
+        if not targets:
+            raise SearchIncompleteError(resume_hint)
+        notes = (*notes, resume_hint)
+    if not targets:
+        default = _suggest_first_secret(paths, mounts, found.folders)
+        target = _choose_first_target(default, request, console, prompts)
+        target = replace(target, secret=as_meant(vault, target.secret))
+        console.report(f"rotator will make a first key in {target.secret}.")
+        targets = (target,)
+    secrets = [target.secret for target in targets]
+    state = state or new_state(writable, secrets, keys.values(), SystemClock().now())
+    if not found.error:
+        _report_unwritable_secrets(vault, secrets, console)
+    return InitResult(targets, notes, state, USUAL_MOUNT in mounts, resume_hint)
+
+
+def _discover_targets(
+    vault: VaultClient,
+    found: VaultSearchResult,
+    keys: Mapping[str, IssuedKey],
+    state: State | None,
+    console: InitConsole,
+) -> Discovery:
+    """Return targets for the keys that were found, and the groups of an existing installation."""
+    locations = [location for location in found.key_locations if fits(location)]
+    installation = state.installation if state is not None else None
+    discovery = discover(locations, keys, installation, SystemClock().now())
+    for note in discovery.notes:
+        console.report(note)
+    if invalid := [str(location) for location in found.key_locations if not fits(location)]:
+        console.report(f"No target for {few(invalid)}: a configuration cannot have such a name.")
+    if state is not None:
+        # If the groups cannot be read, `status` later reports the customers that have no group.
+        with suppress(Refused, ValueError):
+            groups = groups_in(VaultLedgerStore(vault, state.prefix), keys)
+            return replace(discovery, targets=(*discovery.targets, *groups))
+    return discovery
+
+
+def _suggest_first_secret(
+    paths: Sequence[str], mounts: Sequence[str], folders: Collection[str]
+) -> str:
+    """Return the default path for a first key: the first path below a mount, or a new one."""
+    below_mounts = [path.strip("/") for path in paths if path.strip("/") not in mounts]
+    mount = next((mount for mount in mounts if mount != USUAL_MOUNT), "secret")
+    secret = below_mounts[0] if below_mounts else f"{mount}/apps/openrouter"
+    return f"{secret}/openrouter" if secret in folders else secret
+
+
+def _choose_first_target(
+    secret: str, request: InitRequest, console: InitConsole, prompts: InitPrompts | None
+) -> FirstTarget:
+    """Return a target for the first key, at the suggested path or at one that the operator enters."""
+    if prompts is None and not request.accept_defaults:
+        example = f"`rotator init --yes {shlex.quote(secret)}`"
+        raise InvalidRequestError(
+            f"no secret has a key yet: name one for the first key, such as {example}"
+        )
+    while True:
+        if prompts is not None:
+            secret = prompts.ask_first_secret(secret).strip().strip("/")
+        if fits(Place(secret, USUAL_FIELD, "")):
+            return to_be_made(secret, USUAL_FIELD)
+        problem = (
+            f"{secret} cannot be used: name a KV engine and a path, such as secret/apps/billing"
+        )
+        if prompts is None:
+            raise InvalidRequestError(problem)
+        console.warn(problem)
+
+
+def _report_unwritable_secrets(
+    vault: VaultClient, secrets: Iterable[str], console: InitConsole
+) -> None:
+    """Report the secrets to which the operator's token could not write a key."""
+    api_paths = {secret: vault.locate(secret).data for secret in secrets}
+    capabilities = vault.capabilities(api_paths.values())
+    if capabilities is None:
+        return
+    unwritable = [
+        secret
+        for secret, api_path in api_paths.items()
+        if not capabilities[api_path] & {"create", "update", "root"}
+    ]
+    if unwritable:
+        console.report(
+            f"Your token may not write {few(unwritable)}: before `rotator run`, give it the rights "
+            "that `rotator vault-policy` prints."
+        )
+
+
+def _render_config(
+    file: Path, access: InitAccess, key_source: SecretSource, result: InitResult
+) -> str:
+    base_url = access.openrouter.base_url
+    return written(
+        First(
+            instance=result.state.instance,
+            management_key=key_source,
+            address=access.vault.address,
+            token=access.token_source,
+            state=result.state.prefix,
+            audit=choose_audit_path(file),
+            targets=result.targets,
+            base_url=base_url if base_url != OpenRouterSettings().base_url else None,
+            namespace=access.vault.namespace,
+            ca_cert=access.vault.ca_cert,
+            client_cert=access.vault.client_cert,
+            client_key=access.vault.client_key,
+            tls_server_name=access.vault.tls_server_name,
+            proxy=access.vault_proxy,
+            notes=result.notes,
+        )
+    )
