@@ -10,9 +10,7 @@ from rotator.cli.common.json_output import outcome_document
 from rotator.cli.output import document, explain, say, short, warn
 from rotator.core.formatting import day_of
 from rotator.core.model.outcome import Outcome, Verdict
-from rotator.services.operation_runner import (
-    OperationResults,
-)
+from rotator.services.operation_runner import OperationResults
 
 
 def finished(
