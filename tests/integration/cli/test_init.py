@@ -185,6 +185,14 @@ def test_a_configuration_that_exists_is_left_as_it_is(newcomer: Newcomer) -> Non
     assert newcomer.sandbox.calls.last() == []
 
 
+def test_a_configuration_that_cannot_be_written_is_printed(newcomer: Newcomer) -> None:
+    newcomer.file = newcomer.folder / ("x" * 300)  # too long a name, which only the write detects
+    result = newcomer.call("--yes", "secret/apps/billing")
+    assert result.exit_code == 2
+    assert "[[target]]" in result.stdout
+    assert "cannot be written: File name too long; the configuration is above" in result.stderr
+
+
 def test_without_a_terminal_it_names_each_variable_that_is_missing(newcomer: Newcomer) -> None:
     result = newcomer.call(VAULT_ADDR=None, VAULT_TOKEN=None, OPENROUTER_MANAGEMENT_KEY=None)
     assert result.exit_code == 2
