@@ -72,11 +72,6 @@ def folded(line: str, columns: int, indent: int) -> str:
     return "\n".join(lines)
 
 
-def counted(number: int, noun: str) -> str:
-    """Return a number and what it counts: "1 target", "2 targets"."""
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
-
-
 def short(key_hash: str | None) -> str:
     """Return how a key's hash begins: enough to name the key in a command."""
     return key_hash[:12] if key_hash is not None else "(no key)"

@@ -12,7 +12,8 @@ from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import pass_session, terminal_caller
-from rotator.cli.output import counted, document, safe, say, warn
+from rotator.cli.output import document, safe, say, warn
+from rotator.core.formatting import pluralize
 from rotator.services.audit_verification.workflow import (
     AuditVerificationRequest,
     UnreadableTrailError,
@@ -89,8 +90,10 @@ def verify(
     else:
         for finding in report.findings:
             say(str(finding))
-        found = counted(len(report.problems), "problem") if report.problems else "no problems"
-        say(f"{counted(report.lines, 'event')}, {counted(len(report.chains), 'chain')}: {found}")
+        found = pluralize(len(report.problems), "problem") if report.problems else "no problems"
+        say(
+            f"{pluralize(report.lines, 'event')}, {pluralize(len(report.chains), 'chain')}: {found}"
+        )
     return exit_codes.FAILURE if report.problems else exit_codes.DONE
 
 

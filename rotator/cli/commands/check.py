@@ -11,7 +11,8 @@ from rotator.cli.app import Session
 from rotator.cli.common.json_output import fields_of
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, terminal_caller
-from rotator.cli.output import counted, document, say, warn
+from rotator.cli.output import document, say, warn
+from rotator.core.formatting import pluralize
 from rotator.services.health_check.result import Result
 from rotator.services.health_check.workflow import HealthCheckRequest, check_health
 
@@ -50,7 +51,7 @@ def check(
     failed = [each for each in results if not each.ok]
     warnings = sum(result.warning for result in results)
     if strict and warnings and not failed:
-        warn(f"check failed because of --strict: {counted(warnings, 'warning')}")
+        warn(f"check failed because of --strict: {pluralize(warnings, 'warning')}")
         return exit_codes.FAILURE
     if not failed:
         return exit_codes.DONE

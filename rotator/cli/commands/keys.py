@@ -19,17 +19,8 @@ from rotator.cli.common.standalone import (
     key_file_option,
     read_standalone_access,
 )
-from rotator.cli.output import (
-    counted,
-    csv_rows,
-    document,
-    is_terminal,
-    say,
-    short,
-    table,
-    warn,
-)
-from rotator.core.formatting import in_past, limited, moment, money, span
+from rotator.cli.output import csv_rows, document, is_terminal, say, short, table, warn
+from rotator.core.formatting import in_past, limited, moment, money, pluralize, span
 from rotator.core.keys.model import IssuedKey
 from rotator.core.keys.owner import Owner, Role
 from rotator.services.keys import KeyListEntry, KeyStateRequest, change_key_state, list_keys
@@ -146,7 +137,7 @@ def _summary(rows: list[KeyListEntry], idle: timedelta) -> None:
     working = [row for row in rows if row.state == "works"]
     spaces = len({row.workspace for row in rows})
     where = f" in {spaces} workspaces" if spaces > 1 else ""
-    say(f"The account has {counted(len(rows), 'key')}{where}; {len(working)} can be used.")
+    say(f"The account has {pluralize(len(rows), 'key')}{where}; {len(working)} can be used.")
     spent = sum(row.key.credits.monthly or 0.0 for row in rows)
     left = sum(row.remaining_budget or 0.0 for row in working)
     unlimited = sum(row.remaining_budget is None for row in working)

@@ -7,7 +7,8 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.session import pass_session, terminal_caller
-from rotator.cli.output import counted, say, warn
+from rotator.cli.output import say, warn
+from rotator.core.formatting import pluralize
 from rotator.services.notifications import send_test_notification
 
 
@@ -29,5 +30,5 @@ def test(session: Session) -> int:
     if result.failures:
         warn(f"{result.failures}; the others did")
         return exit_codes.FAILURE
-    say(f"sent to {counted(result.destinations, 'receiver')}")
+    say(f"sent to {pluralize(result.destinations, 'receiver')}")
     return exit_codes.DONE

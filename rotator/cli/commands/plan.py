@@ -24,8 +24,8 @@ from rotator.cli.common.status_format import (
     visible_rows,
 )
 from rotator.cli.common.target_format import plan_document
-from rotator.cli.output import counted, document, say, table
-from rotator.core.formatting import in_future, limited, local
+from rotator.cli.output import document, say, table
+from rotator.core.formatting import in_future, limited, local, pluralize
 from rotator.core.model.actions import Rotate
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import Stage
@@ -90,10 +90,10 @@ def _print_forecast(forecast: RotationForecast, writes_per_day: int) -> None:
     ]
     table(("DAY", "ROTATIONS", "CHANGES"), lines, numbers=(1, 2))
     say()
-    total = counted(sum(forecast.rotations_by_day.values()), "rotation")
+    total = pluralize(sum(forecast.rotations_by_day.values()), "rotation")
     say(f"{total}; {writes_per_day} changes a day (openrouter.writes_per_day)")
     if forecast.days_over_quota:
-        days = counted(len(forecast.days_over_quota), "day")
+        days = pluralize(len(forecast.days_over_quota), "day")
         say(
             f"{days} with more than that allows: some keys are replaced later. "
             "Replace them less often, or spread them with `jitter`."

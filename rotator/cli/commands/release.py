@@ -16,9 +16,9 @@ from rotator.cli.common.session import (
     interruptible_caller,
     pass_session,
 )
-from rotator.cli.output import counted, say, warn
+from rotator.cli.output import say, warn
 from rotator.config import Config
-from rotator.core.formatting import few
+from rotator.core.formatting import few, pluralize
 from rotator.core.reasons import Reason
 from rotator.services.holds import (
     GroupReleaseRequest,
@@ -61,7 +61,7 @@ def _release_group(config: Config, request: GroupReleaseRequest) -> int:
     name = request.group.name
 
     def print_customers(verb: str, customers: tuple[str, ...]) -> None:
-        say(f"{name}: {counted(len(customers), 'customer')} {verb}: {few(customers, 5)}")
+        say(f"{name}: {pluralize(len(customers), 'customer')} {verb}: {few(customers, 5)}")
 
     with interruptible_caller() as caller:
         result = release_group(config, request, caller, partial(print_customers, "released"))

@@ -24,8 +24,9 @@ from rotator.cli.common.session import (
     pass_session,
     say_where,
 )
-from rotator.cli.output import counted, document, safe, say, short, warn
+from rotator.cli.output import document, safe, say, short, warn
 from rotator.config import Config
+from rotator.core.formatting import pluralize
 from rotator.core.model.outcome import Outcome, Verdict
 from rotator.errors import ServiceError
 from rotator.services.rotation import (
@@ -177,7 +178,7 @@ def _print_outcome(outcome: Outcome) -> None:
         return
     if outcome.new is not None:
         keys = ", ".join(map(short, outcome.keys))
-        disabled = f"; {counted(len(outcome.keys), 'old key')} disabled: {keys}" if keys else ""
+        disabled = f"; {pluralize(len(outcome.keys), 'old key')} disabled: {keys}" if keys else ""
         say(f"{outcome.name}: {replaced(outcome)}{disabled}")
     if outcome.detail:
         warn(f"{outcome.name}: {outcome.detail}")

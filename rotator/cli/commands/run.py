@@ -12,7 +12,8 @@ from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.session import Interrupt, pass_session, terminal_caller
 from rotator.cli.common.target_format import failure_document, target_document
-from rotator.cli.output import counted, document, say, short, warn
+from rotator.cli.output import document, say, short, warn
+from rotator.core.formatting import pluralize
 from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import State
 from rotator.services.single_run import (
@@ -104,7 +105,7 @@ def _print_result(result: SingleRunResult) -> None:
         for line in _format_target(target):
             say(line)
     idle_count = f"; nothing to do for {idle}" if idle else ""
-    say(f"{counted(len(result.targets), 'target')}{idle_count}")
+    say(f"{pluralize(len(result.targets), 'target')}{idle_count}")
     if result.listing_error is not None:
         warn(f"could not list the account's keys: {result.listing_error}")
     for target in result.unconfigured_targets:

@@ -25,9 +25,9 @@ from rotator.cli.common.standalone import (
     key_file_option,
     read_standalone_access,
 )
-from rotator.cli.output import counted, document, say, warn
+from rotator.cli.output import document, say, warn
 from rotator.config import Config
-from rotator.core.formatting import moment
+from rotator.core.formatting import moment, pluralize
 from rotator.core.selftest import Check, LeftoverKey, Options, Report, Result, Verdict
 from rotator.services.selftest import (
     SelftestPreview,
@@ -207,9 +207,9 @@ class _Console:
 def _print_summary(report: Report) -> None:
     passed, failed, skipped = map(report.count, Verdict)
     keys = (
-        f"{counted(len(report.leftover_keys), 'test key')} may remain"
+        f"{pluralize(len(report.leftover_keys), 'test key')} may remain"
         if report.leftover_keys
-        else f"{counted(report.keys_created, 'test key')} created and deleted"
+        else f"{pluralize(report.keys_created, 'test key')} created and deleted"
     )
     say()
     say(f"{passed} passed, {failed} failed, {skipped} skipped; {keys}.")

@@ -12,8 +12,8 @@ from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.options import csv_option, json_option, over_option
 from rotator.cli.common.session import pass_session, terminal_caller
-from rotator.cli.output import counted, csv_rows, document, explain, say, table, warn
-from rotator.core.formatting import few, moment, money
+from rotator.cli.output import csv_rows, document, explain, say, table, warn
+from rotator.core.formatting import few, moment, money, pluralize
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import State
 from rotator.services.spend import (
@@ -186,7 +186,7 @@ def _print(report: Report, by: Grouping, *, whole: bool) -> None:
     at_least = "at least " if any(row.at_least for row in rows) else ""
     total = at_least + money(sum(row.spent.credits for row in rows))
     so_far = " so far" if report.ended is None else ""
-    say(f"{report.period}: {counted(len(rows), by)} spent {total}{so_far}.")
+    say(f"{report.period}: {pluralize(len(rows), by)} spent {total}{so_far}.")
     if whole and report.others.credits:
         say(
             f"Other keys of the account spent {money(report.others.credits)}. `rotator keys` lists them."

@@ -25,9 +25,9 @@ from rotator.cli.common.status_format import (
     visible_rows,
 )
 from rotator.cli.common.target_format import print_details, target_document
-from rotator.cli.output import counted, document, say, table
+from rotator.cli.output import document, say, table
 from rotator.config import Config
-from rotator.core.formatting import few, in_future, span
+from rotator.core.formatting import few, in_future, pluralize, span
 from rotator.core.planner.status import TargetView
 from rotator.core.reasons import Reason, State
 from rotator.core.rules.drain import Stage
@@ -81,7 +81,7 @@ def status(session: Session, *, names: tuple[str, ...], as_json: bool, everythin
             if seen.at_limit:
                 say(f"{few(seen.at_limit, 5)}: {Reason.LIMIT_SPENT.meaning}")
             if config.warnings:
-                advice = counted(len(config.warnings), "piece")
+                advice = pluralize(len(config.warnings), "piece")
                 say(f"{advice} of advice about the configuration: `rotator check --offline`")
             print_last_run(config, seen)
         report_row_errors(seen.rows)

@@ -12,9 +12,9 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import DEFAULT_CONFIG, Session
 from rotator.cli.common.session import agrees, pass_session, terminal_caller
-from rotator.cli.output import counted, say, warn
+from rotator.cli.output import say, warn
 from rotator.config import Config
-from rotator.core.formatting import few
+from rotator.core.formatting import few, pluralize
 from rotator.core.model.liveness import UNSEEN
 from rotator.services.errors import CancelledError
 from rotator.services.uninstall.old_keys import OldKeyEntry
@@ -59,7 +59,9 @@ def uninstall(session: Session, *, dry_run: bool, yes: bool) -> int:
         on_plan=partial(_print_plan, config),
         on_old_keys_changed=lambda target, actions: say(f"{target}: {actions}"),
         on_old_keys_remaining=partial(_print_remaining_keys, config),
-        on_documents_removed=lambda count: say(f"removed {counted(count, 'document')} from Vault"),
+        on_documents_removed=lambda count: say(
+            f"removed {pluralize(count, 'document')} from Vault"
+        ),
     )
     try:
         leftovers = remove_installation(
@@ -80,7 +82,7 @@ def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
         say(f"Vault has nothing of rotator at {config.vault.state}")
         return
     say("This is removed for good:")
-    documents = counted(plan.document_count, "document")
+    documents = pluralize(plan.document_count, "document")
     say(f"- rotator's own data: {documents} in Vault at {config.vault.state}")
     _print_item(
         f"also of targets that {config.source} does not name. Has another file them?",

@@ -20,9 +20,8 @@ from rotator.cli.common.daemon_stdout import daemon_output
 from rotator.cli.output import leave_standard_output, warn
 from rotator.config import Config, load
 from rotator.errors import AuditUnavailable, ConfigurationError
-from rotator.services.connection import Caller, open_runtime
+from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError, InvalidRequestError
-from rotator.wiring import Services
 
 
 def pass_session(command: Callable[..., int | None]) -> Callable[..., int | None]:
@@ -99,25 +98,6 @@ def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[Bina
         )
     leave_standard_output(output is None)
     return output or nullcontext()
-
-
-@contextmanager
-def services_for(
-    config: Config,
-    mode: str,
-    stopping: Callable[[], bool] = lambda: False,
-    *,
-    emergency: bool = False,
-) -> Iterator[Services]:
-    """Open a runtime for a command that does not have a service yet."""
-    early_exit = None
-    with open_runtime(config, mode, terminal_caller(stopping), emergency=emergency) as runtime:
-        try:
-            yield runtime
-        except (click.ClickException, click.exceptions.Exit, click.Abort) as error:
-            early_exit = error
-    if early_exit is not None:
-        raise early_exit
 
 
 def agrees(question: str, *, yes: bool = False) -> bool:

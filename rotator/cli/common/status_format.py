@@ -12,9 +12,9 @@ import click
 from rotator.cli import exit_codes
 from rotator.cli.app import tell
 from rotator.cli.common.target_format import failing
-from rotator.cli.output import counted, is_terminal, say
+from rotator.cli.output import is_terminal, say
 from rotator.config import Config
-from rotator.core.formatting import few, in_future
+from rotator.core.formatting import few, in_future, pluralize
 from rotator.core.reasons import TONES, State, Tone
 from rotator.core.target import Access
 from rotator.errors import Unauthorised
@@ -97,7 +97,7 @@ def print_state_counts(found: list[Row], shown: list[Row]) -> None:
     left = len(found) - len(shown)
     more = f" ({left} not shown, see --all)" if left else ""
     say()
-    say(f"{counted(len(found), 'target')}: {told}{more}" if found else "no targets")
+    say(f"{pluralize(len(found), 'target')}: {told}{more}" if found else "no targets")
 
 
 def print_notes(found: list[Row], now: datetime, *, everything: bool) -> None:
@@ -128,7 +128,7 @@ def print_groups(sums: Iterable[GroupSum]) -> None:
         say(f"{each.name}: {states}")
         if each.coming[0]:
             number, minutes = each.coming
-            say(f"{each.name}: {counted(number, 'first key')} to come, in about {minutes} min")
+            say(f"{each.name}: {pluralize(number, 'first key')} to come, in about {minutes} min")
         if each.without_key:
             first = f"`rotator status {each.name}/{each.without_key[0]}` says why"
             say(f"{each.name}: no working key: {few(each.without_key, 5)} ({first})")

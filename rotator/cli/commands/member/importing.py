@@ -12,8 +12,8 @@ from rotator.cli import exit_codes
 from rotator.cli.app import Session
 from rotator.cli.common.options import group_option
 from rotator.cli.common.session import ask, pass_session, say_where, terminal_caller
-from rotator.cli.output import counted, say, warn
-from rotator.core.formatting import few, quoted
+from rotator.cli.output import say, warn
+from rotator.core.formatting import few, pluralize, quoted
 from rotator.services.csv_import.columns import MAPPABLE
 from rotator.services.csv_import.preview import ImportPreview, RowChange
 from rotator.services.csv_import.reader import CustomerList, Layout, read_customers
@@ -115,7 +115,7 @@ def import_(
         raise click.UsageError(_format_errors(file, error.mistakes)) from None
     if result.added_count:
         minutes = max(1, result.added_count // config.openrouter.writes_per_minute)
-        say(f"{counted(result.added_count, 'first key')} to come, in about {minutes} min")
+        say(f"{pluralize(result.added_count, 'first key')} to come, in about {minutes} min")
         say("`rotator run` makes them, and `rotator status` shows how far it is")
     elif result.written_count:
         say("`rotator run` does what has changed, and `rotator status` shows how far it is")
@@ -145,11 +145,11 @@ def _format_errors(file: Path, errors: Iterable[Mistake]) -> str:
     source = "standard input" if file == _STDIN else file
     messages = [
         f"{source}{f':{first_line}' if first_line else ''}: {message}"
-        + (f" (and in {counted(len(other_lines), 'more row')})" if other_lines else "")
+        + (f" (and in {pluralize(len(other_lines), 'more row')})" if other_lines else "")
         for message, (first_line, *other_lines) in lines_by_message.items()
     ]
     omitted = len(messages) - _MAX_PRINTED_LINES
-    footer = [f"and {counted(omitted, 'more mistake')}"] if omitted > 0 else []
+    footer = [f"and {pluralize(omitted, 'more mistake')}"] if omitted > 0 else []
     return "\n".join(["nothing was changed:", *messages[:_MAX_PRINTED_LINES], *footer])
 
 
@@ -171,7 +171,7 @@ def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) ->
     added = sum(change.before is None for change in changes)
     say(f"{added} new, {len(changes) - added} changed, {preview.unchanged_count} unchanged")
     if preview.cut_off:
-        say(f"{counted(len(preview.cut_off), 'customer')} cut off: {few(preview.cut_off, 5)}")
+        say(f"{pluralize(len(preview.cut_off), 'customer')} cut off: {few(preview.cut_off, 5)}")
     if dry_run and preview.deferred_stops_warning is not None:
         say(preview.deferred_stops_warning)
     if preview.absent:
@@ -204,6 +204,6 @@ def _print_absent(preview: ImportPreview) -> None:
     example = next((customer for customer in preview.absent if customer not in misspelled), None)
     hint = f"; `rotator member end {example}` ends one" if example is not None else ""
     say(
-        f"{counted(len(preview.absent), 'customer')} not in the list: {few(preview.absent, 5)}. "
+        f"{pluralize(len(preview.absent), 'customer')} not in the list: {few(preview.absent, 5)}. "
         f"They stay as they are{hint}"
     )

@@ -11,11 +11,11 @@ import click
 from rotator.cli.app import Session
 from rotator.cli.common.options import csv_option, group_option, json_option, over_option
 from rotator.cli.common.session import pass_session, terminal_caller
-from rotator.cli.output import counted, csv_rows, document, say, table, warn
+from rotator.cli.output import csv_rows, document, say, table, warn
 from rotator.core.customers.group import Group
 from rotator.core.customers.scheduled_settings import to_come, what_comes
 from rotator.core.customers.settings import AS_GROUP, DEFAULT, OWN, SETTINGS, Member, written
-from rotator.core.formatting import few, in_past, limit_of, moment, money, until
+from rotator.core.formatting import few, in_past, limit_of, moment, money, pluralize, until
 from rotator.core.target import Access
 from rotator.services.customer_listing import (
     CustomerListing,
@@ -68,7 +68,7 @@ def _print_table(listing: CustomerListing) -> None:
     rows = (_table_cells(listing, customer) for customer in customers)
     table(columns, [[row[column] for column in columns] for row in rows], flexible=0)
     say()
-    say(counted(len(customers), "customer"))
+    say(pluralize(len(customers), "customer"))
     if listing.outdated_limit_ids:
         say(
             f"Not this limit yet: {few(listing.outdated_limit_ids)}. `rotator run` sets it within a "
