@@ -5,7 +5,7 @@ The text of a row stands in the code, beside what it explains. Above each table 
 where the page's next table of the kind begins.
 
 The function that makes a ``--json`` document explains its fields in its docstring, below a line such as
-``Fields of status:``. A name such as ``{Stage}`` is replaced by all words of that kind.
+``Fields of status:``. A name such as ``{RetirementStage}`` is replaced by all words of that kind.
 """
 
 from __future__ import annotations
@@ -27,20 +27,20 @@ from pydantic import Field, TypeAdapter
 from pydantic.fields import FieldInfo
 from pydantic.json_schema import GenerateJsonSchema
 
-from rotator.adapters.audit.schema import models
-from rotator.config.errors import nested
-from rotator.config.load import TABLES, Head
-from rotator.config.schema import Listen, SecretSource, Table
-from rotator.core.keys.owner import Role
-from rotator.core.ledger.history import What
-from rotator.core.model.actions import Change
-from rotator.core.model.outcome import Verdict
-from rotator.core.reasons import NEEDS_A_PERSON, Reason, State
-from rotator.core.rules.drain import Stage
+from rotator.adapters.audit.schema import event_models
+from rotator.config.errors import iter_table_models
+from rotator.config.load import TABLE_MODELS, TopLevelTable
+from rotator.config.schema import ConfigTable, ListenAddress, SecretSource
+from rotator.core.keys.owner import KeyRole
+from rotator.core.ledger.history import HistoryEntryKind
+from rotator.core.model.actions import Action
+from rotator.core.model.outcome import ResultCode
+from rotator.core.reasons import ATTENTION_STATES, Reason, TargetState
+from rotator.core.rules.drain import RetirementStage
 from rotator.core.scheduling.durations import format_duration
-from rotator.core.target import AtMost
-from rotator.events import CATALOGUE
-from rotator.web.metrics import DESCRIBED
+from rotator.core.target import SafetyThreshold
+from rotator.events import EVENT_TYPES
+from rotator.web.metrics import METRIC_DEFINITIONS
 
 DOCS = Path(__file__).parent
 ROOT = DOCS.parent
@@ -54,13 +54,13 @@ Row = tuple[str, ...]
 
 def reasons() -> Iterator[Row]:
     yield "code", "meaning"
-    yield from ((f"`{each}`", each.meaning) for each in Reason if each.state in NEEDS_A_PERSON)
+    yield from ((f"`{each}`", each.meaning) for each in Reason if each.state in ATTENTION_STATES)
 
 
 def metrics() -> Iterator[Row]:
     yield "metric", "labels", "meaning"
-    for each in DESCRIBED:
-        yield f"`{each.name}`", " ".join(f"`{label}`" for label in each.labels), each.says
+    for each in METRIC_DEFINITIONS:
+        yield f"`{each.name}`", " ".join(f"`{label}`" for label in each.labels), each.help_text
 
 
 def settings() -> Iterator[Row]:
@@ -86,20 +86,24 @@ def settings() -> Iterator[Row]:
         yield f"`{key}`", "required" if "required" in those else " or ".join(those), text
 
 
-def keys() -> Iterator[tuple[str, type[Table], str]]:
+def keys() -> Iterator[tuple[str, type[ConfigTable], str]]:
     """Yield every key of the file, with its table and its name there."""
 
-    def inside(table: type[Table], place: str) -> Iterator[tuple[str, type[Table], str]]:
+    def inside(
+        table: type[ConfigTable], place: str
+    ) -> Iterator[tuple[str, type[ConfigTable], str]]:
         for name, field in table.model_fields.items():
-            inner = [each for each in nested(field.annotation) if each is not SecretSource]
+            inner = [
+                each for each in iter_table_models(field.annotation) if each is not SecretSource
+            ]
             if not inner or field.is_required():
                 yield f"{place}{name}", table, name
             named = "NAME." if get_origin(field.annotation) is Mapping else ""
             for each in inner:
                 yield from inside(each, f"{place}{name}.{named}")
 
-    yield from inside(Head, "")
-    for name, table in TABLES.items():
+    yield from inside(TopLevelTable, "")
+    for name, table in TABLE_MODELS.items():
         yield from inside(table, f"{name}.NAME." if name == "policy" else f"{name}.")
 
 
@@ -131,25 +135,25 @@ def written(value: object) -> str:
     match value:
         case timedelta():
             return format_duration(value)
-        case AtMost(share=float(share)):
+        case SafetyThreshold(share=float(share)):
             return f"{share:.0%}"
-        case Listen(host, port):
+        case ListenAddress(host, port):
             return f"{host}:{port}"
     return str(value)
 
 
 def events() -> Iterator[Row]:
     yield "event", "what happens"
-    for event in CATALOGUE:
+    for event in EVENT_TYPES:
         text, _, _ = (inspect.getdoc(event) or "").partition("\n\nAttributes:")
         yield f"`{event.name}`", text
 
 
 def results() -> Iterator[Row]:
     yield "`result`", "meaning"
-    for each in Verdict:
-        assert each.name in texts_below(Verdict), f"Verdict.{each.name} needs a text below it"
-        yield f"`{each}`", texts_below(Verdict)[each.name]
+    for each in ResultCode:
+        assert each.name in texts_below(ResultCode), f"Verdict.{each.name} needs a text below it"
+        yield f"`{each}`", texts_below(ResultCode)[each.name]
 
 
 def fields(command: str) -> Iterator[Row]:
@@ -186,10 +190,10 @@ def words() -> dict[str, str]:
     """Return all words of each kind as a sentence lists them, with what the source says of each."""
     kinds: dict[str, dict[str, str | None]] = {
         kind.__name__: {each: texts_below(kind).get(each.name) for each in kind}
-        for kind in (State, Stage, What, Role)
+        for kind in (TargetState, RetirementStage, HistoryEntryKind, KeyRole)
     }
-    del kinds["State"][State.UNSEEN]  # only the page and the metrics have that
-    kinds["Change"] = dict.fromkeys(action.code for action in get_args(Change))
+    del kinds["TargetState"][TargetState.UNSEEN]  # only the page and the metrics have that
+    kinds["Action"] = dict.fromkeys(action.code for action in get_args(Action))
     return {
         kind: ", ".join(f"`{word}` ({text})" if text else f"`{word}`" for word, text in of.items())
         for kind, of in kinds.items()
@@ -250,7 +254,7 @@ class Plain(GenerateJsonSchema):
 
 def schema() -> str:
     """Return the JSON Schema of a line of the audit trail."""
-    line: Any = Annotated[Union[*models().values()], Field(discriminator="event")]
+    line: Any = Annotated[Union[*event_models().values()], Field(discriminator="event")]
     found = TypeAdapter(line).json_schema(schema_generator=Plain)
     return json.dumps(found | {"title": "A line of rotator's audit trail"}, indent=2) + "\n"
 

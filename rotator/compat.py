@@ -8,62 +8,102 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from importlib import import_module
+from operator import attrgetter
 from typing import Any
 
 ALIASES: Mapping[str, Mapping[str, str]] = {
     "rotator.adapters.logs": {
+        "Format": "rotator.adapters.logs.LogFormat",
         "log_context": "rotator.adapters.logs.format.log_context",
     },
     "rotator.adapters.logs.lines": {
         "log_context": "rotator.adapters.logs.format.log_context",
-        "rendering": "rotator.adapters.logs.format.rendering",
+        "rendering": "rotator.adapters.logs.format.create_formatter",
     },
     "rotator.adapters.vault": {
-        "Listing": "rotator.adapters.vault.search.Listing",
-        "TokenFacts": "rotator.adapters.vault.client.TokenFacts",
+        "Listing": "rotator.adapters.vault.search.SecretListing",
+        "PER_SECOND": "rotator.adapters.vault.search.MAX_REQUESTS_PER_SECOND",
+        "TokenFacts": "rotator.adapters.vault.client.VaultTokenInfo",
+        "as_meant": "rotator.adapters.vault.kv.strip_api_data_segment",
     },
     "rotator.config": {
         "AuditConfig": "rotator.config.schema.AuditConfig",
         "DaemonConfig": "rotator.config.schema.DaemonConfig",
-        "Listen": "rotator.config.schema.Listen",
+        "Listen": "rotator.config.schema.ListenAddress",
         "LogConfig": "rotator.config.schema.LogConfig",
         "NotifyConfig": "rotator.config.schema.NotifyConfig",
         "OpenRouterConfig": "rotator.config.schema.OpenRouterConfig",
+        "References": "rotator.config.secrets.SecretResolver",
         "VaultConfig": "rotator.config.schema.VaultConfig",
     },
     "rotator.daemon": {
         "Daemon": "rotator.daemon.loop.Daemon",
-        "Notifications": "rotator.daemon.notifications.Notifications",
-        "Passes": "rotator.daemon.once.Passes",
-        "Signals": "rotator.daemon.supervisor.Signals",
-        "State": "rotator.daemon.controller.state.State",
-        "ask_people": "rotator.daemon.notifications.ask_people",
+        "Notifications": "rotator.daemon.notifications.NotificationLoop",
+        "Passes": "rotator.daemon.once.RunResult",
+        "Signals": "rotator.daemon.supervisor.SignalQueue",
+        "State": "rotator.daemon.controller.state.DaemonState",
+        "ask_people": "rotator.daemon.notifications.notify_operator_action_required",
         "run_once": "rotator.daemon.once.run_once",
         "supervise": "rotator.daemon.supervisor.supervise",
-        "tell_people": "rotator.daemon.notifications.tell_people",
+        "tell_people": "rotator.daemon.notifications.notify_run_result",
     },
     "rotator.engine.commands": {
         "Outcome": "rotator.core.model.outcome.Outcome",
-        "UnknownKey": "rotator.engine.operations.key_prefix.UnknownKey",
-        "Verdict": "rotator.core.model.outcome.Verdict",
-        "hurried": "rotator.engine.operations.emergency.hurried",
-        "whole_hash": "rotator.engine.operations.key_prefix.whole_hash",
-        "why_of": "rotator.engine.operations.outcome.why_of",
+        "UnknownKey": "rotator.engine.operations.key_prefix.UnknownKeyError",
+        "Verdict": "rotator.core.model.outcome.ResultCode",
+        "hurried": "rotator.engine.operations.emergency.with_wait_budget",
+        "whole_hash": "rotator.engine.operations.key_prefix.resolve_key_prefix",
+        "why_of": "rotator.engine.operations.outcome.describe_blocker",
     },
     "rotator.web": {
         "AuditRecorder": "rotator.web.audit_recorder.AuditRecorder",
         "serve": "rotator.web.server.serve",
     },
     "rotator.wiring": {
-        "ManagementKey": "rotator.wiring.credentials.ManagementKey",
-        "NoAudit": "rotator.wiring.runtime.NoAudit",
-        "REREAD_AFTER": "rotator.wiring.credentials.REREAD_AFTER",
-        "References": "rotator.config.secrets.References",
-        "WITHOUT_PROVIDER": "rotator.wiring.credentials.WITHOUT_PROVIDER",
-        "issuer_with": "rotator.wiring.standalone.issuer_with",
+        "ManagementKey": "rotator.wiring.credentials.ManagementKeyProvider",
+        "NoAudit": "rotator.wiring.runtime.ReadOnlyAuditSink",
+        "READ_ONLY": "rotator.wiring.runtime.READ_ONLY_COMMANDS",
+        "REREAD_AFTER": "rotator.wiring.credentials.MANAGEMENT_KEY_CACHE_SECONDS",
+        "References": "rotator.config.secrets.SecretResolver",
+        "Services": "rotator.wiring.runtime.Runtime",
+        "WITHOUT_PROVIDER": "rotator.wiring.credentials.COMMANDS_WITHOUT_OPENROUTER",
+        "connect": "rotator.wiring.runtime.create_runtime",
+        "draw": "rotator.wiring.runtime.new_id",
+        "issuer_with": "rotator.wiring.standalone.create_standalone_issuer",
+        "own_secrets": "rotator.wiring.credentials.credential_sources",
+        "secrets_at_use": "rotator.wiring.credentials.on_demand_secret_sources",
+        "settings_of": "rotator.wiring.runtime.build_planner_settings",
     },
 }
 """For each module, the released name and the current location of what it names."""
+
+MEMBER_ALIASES: Mapping[str, Mapping[str, str]] = {
+    "rotator.daemon.controller.state.DaemonState": {
+        "hanging": "overdue_activities",
+        "key_refused": "management_key_error",
+        "notes": "roster_warnings",
+        "obstacle": "startup_error",
+        "progress": "watchdog",
+        "runaways": "spend_anomalies",
+        "table": "registry",
+        "trouble": "unhealthy_reason",
+        "used_at": "budget_usage_at",
+        "uses": "budget_usage",
+        "vault_away": "outage",
+        "without_vault": "current_outage",
+    },
+    "rotator.wiring.runtime.Runtime": {
+        "begun": "started_contexts",
+        "gate": "rate_limiter",
+        "groups": "customers",
+        "patience": "wait_budget",
+        "references": "secret_resolver",
+        "say_goodbye": "audit_stop",
+        "wanted": "installation_config",
+        "with_members": "load_targets",
+    },
+}
+"""For each exported class, the released and the current name of each renamed member."""
 
 
 def released_names(module: str) -> Callable[[str], Any]:
@@ -73,7 +113,15 @@ def released_names(module: str) -> Callable[[str], Any]:
     def resolve_alias(name: str) -> Any:
         if name not in aliases:
             raise AttributeError(f"module {module!r} has no attribute {name!r}")
-        location, _, attribute = aliases[name].rpartition(".")
-        return getattr(import_module(location), attribute)
+        # A program that uses a released name also expects the released members of the classes.
+        for class_path in MEMBER_ALIASES.keys() & aliases.values():
+            for released, current in MEMBER_ALIASES[class_path].items():
+                setattr(_import(class_path), released, property(attrgetter(current)))
+        return _import(aliases[name])
 
     return resolve_alias
+
+
+def _import(path: str) -> Any:
+    module, _, name = path.rpartition(".")
+    return getattr(import_module(module), name)

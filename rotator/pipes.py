@@ -5,12 +5,12 @@ from __future__ import annotations
 import select
 from typing import Any
 
-PIECE = select.PIPE_BUF
+ATOMIC_WRITE_BYTES = select.PIPE_BUF
 """A pipe with room takes this many bytes without blocking (pipe(7))."""
 
 
-def has_room(stream: Any, seconds: float) -> bool:
-    """Tell if a stream takes a `PIECE` now, or within some seconds.
+def wait_until_writable(stream: Any, seconds: float) -> bool:
+    """Tell if a stream takes a `ATOMIC_WRITE_BYTES` now, or within some seconds.
 
     Also true for anything but a pipe, and for a pipe without a reader: there a write fails at once.
     """

@@ -14,14 +14,14 @@ from typing import Any, NoReturn
 
 MASK = "***"
 
-WHOLE_KEY = re.compile(r"sk-or-[a-z0-9]{1,8}-[0-9a-f]{64}(?![0-9A-Za-z])", re.ASCII)
+API_KEY_PATTERN = re.compile(r"sk-or-[a-z0-9]{1,8}-[0-9a-f]{64}(?![0-9A-Za-z])", re.ASCII)
 """How OpenRouter's keys look today."""
 
-BEARER_TOKEN = re.compile(r"(?<![A-Za-z0-9])sk-or-[A-Za-z0-9._~+/-]{6,}=*", re.ASCII)
+LENIENT_API_KEY_PATTERN = re.compile(r"(?<![A-Za-z0-9])sk-or-[A-Za-z0-9._~+/-]{6,}=*", re.ASCII)
 """How they may look one day: OpenRouter promises no form, but each is a bearer token (RFC 6750)."""
 
 
-class _Guarded:
+class _MaskedValue:
     __slots__ = ()
 
     def __repr__(self) -> str:
@@ -43,7 +43,7 @@ class _Guarded:
         raise TypeError(f"{type(self).__name__} cannot be pickled or copied")
 
 
-class Secret(_Guarded):
+class Secret(_MaskedValue):
     """A key, a token or a password."""
 
     __slots__ = ("_value",)
@@ -62,22 +62,22 @@ class Secret(_Guarded):
         """
         return hashlib.sha256(self._value.encode("utf-8", "surrogatepass")).hexdigest()
 
-    def keys(self) -> tuple[Secret, ...]:
+    def extract_keys(self) -> tuple[Secret, ...]:
         """Return the different keys of OpenRouter in this text, whatever stands around them."""
-        found = WHOLE_KEY.findall(self._value) or BEARER_TOKEN.findall(self._value)
+        found = API_KEY_PATTERN.findall(self._value) or LENIENT_API_KEY_PATTERN.findall(self._value)
         return tuple(map(Secret, dict.fromkeys(found)))
 
-    def key(self) -> Secret:
+    def extract_key(self) -> Secret:
         """Return the one key in this text, or all of the text if it has none, or several."""
-        found = self.keys()
+        found = self.extract_keys()
         return found[0] if len(found) == 1 else self
 
     def with_key(self, key: Secret) -> Secret:
         """Return this text with another key in place of its own. No other character changes."""
-        return Secret(self._value.replace(self.key().reveal(), key.reveal()))
+        return Secret(self._value.replace(self.extract_key().reveal(), key.reveal()))
 
 
-class SecretFields(_Guarded):
+class SecretFields(_MaskedValue):
     """All fields of one version of a Vault secret, also those of other people."""
 
     __slots__ = ("_fields",)
@@ -92,7 +92,7 @@ class SecretFields(_Guarded):
     def names(self) -> Iterator[str]:
         return iter(self._fields)
 
-    def text(self, field: str) -> Secret | None:
+    def get_secret(self, field: str) -> Secret | None:
         """Return one field, or None if it is missing or empty. What is no string is returned as JSON."""
         value = self._fields.get(field)
         if value in (None, ""):
@@ -101,12 +101,12 @@ class SecretFields(_Guarded):
 
     def with_key(self, field: str, key: Secret) -> SecretFields:
         """Return a copy with a new key in one field: in place of the one in there, or of everything."""
-        text = self.text(field)
+        text = self.get_secret(field)
         value: Any = key.reveal() if text is None else text.with_key(key).reveal()
         if not isinstance(self._fields.get(field), str | None) and value != key.reveal():
             value = json.loads(value)
         return SecretFields({**self._fields, field: value})
 
-    def without(self, field: str) -> SecretFields:
+    def without_field(self, field: str) -> SecretFields:
         """Return a copy that lacks one field."""
         return SecretFields({name: each for name, each in self._fields.items() if name != field})

@@ -20,7 +20,7 @@ class SystemClock:
         woke up would take yesterday's claim for a fresh one, so ``CLOCK_BOOTTIME`` is read where
         there is one (clock_gettime(2)).
         """
-        return time.clock_gettime(_UNSTOPPED)
+        return time.clock_gettime(_MONOTONIC_CLOCK_ID)
 
     def sleep(self, seconds: float) -> None:
         """Wait for so many seconds, if any."""
@@ -29,4 +29,4 @@ class SystemClock:
 
 
 # Elsewhere than on Linux CLOCK_MONOTONIC counts the time asleep, or nothing better is there.
-_UNSTOPPED: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_MONOTONIC_CLOCK_ID: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)

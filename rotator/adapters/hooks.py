@@ -19,34 +19,34 @@ from string import punctuation
 from urllib.parse import quote, urlsplit
 
 from rotator import __version__
-from rotator.core.target import NOTIFY, HookEvent
-from rotator.errors import ConfigurationError, Transient
+from rotator.core.target import NOTIFY_HOOK, HookEvent
+from rotator.errors import ConfigurationError, TransientError
 from rotator.network.connector import TCP_NODELAY, connect
-from rotator.network.deadline import TimedResponse
-from rotator.network.failures import why
-from rotator.network.sanitize import clean
-from rotator.network.tls import tls_context
-from rotator.network.urls import host_and_port
+from rotator.network.deadline import DeadlineResponse
+from rotator.network.failures import describe_network_error
+from rotator.network.sanitize import sanitize_message
+from rotator.network.tls import create_tls_context
+from rotator.network.urls import parse_host_and_port
 from rotator.ports import Clock
 from rotator.secret import Secret
 
-SIGNATURE = "X-Rotator-Signature"
+SIGNATURE_HEADER = "X-Rotator-Signature"
 """The header with ``sha256=`` and the HMAC of the body, as hex."""
 
-_KEPT = 64 * 1024
+_MAX_STDERR_BYTES = 64 * 1024
 """Bytes that are kept of what a command prints. Its last line says why it failed."""
 
-_MESSAGES = {
+_NOTIFICATION_TEMPLATES = {
     HookEvent.PUBLISHED: "{target} has a new key\nIt is in {secret}. A program that reads its key only at its start must be "
     "restarted while the old one works.",
     HookEvent.BEFORE_DISABLE: "the old key of {target} is about to be disabled\nRestart what may still have it.",
 }
 
-_PASSED_ON = ("PATH", "HOME", "LANG", "DBUS_SESSION_BUS_ADDRESS", "XDG_RUNTIME_DIR")
+_INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "DBUS_SESSION_BUS_ADDRESS", "XDG_RUNTIME_DIR")
 """Variables that a command gets from us. All others may hold secrets."""
 
 
-def not_found(program: str) -> str:
+def describe_missing_program(program: str) -> str:
     """Say that a program cannot be found here, or return nothing. Services and cron have a short PATH."""
     if which(program) is not None:
         return ""
@@ -59,7 +59,7 @@ def not_found(program: str) -> str:
 class _HookConnection(HTTPConnection):
     """An HTTP connection with rotator's connector, and one deadline for the whole response."""
 
-    response_class = TimedResponse
+    response_class = DeadlineResponse
 
     def connect(self) -> None:
         self.sock = connect((self.host, self.port), self.timeout, socket_options=[TCP_NODELAY])
@@ -91,7 +91,7 @@ class Hook:
     clock: Clock = field(kw_only=True)
     notify: Callable[[str, str], object] | None = None
 
-    def is_for(self, target: str) -> bool:
+    def applies_to(self, target: str) -> bool:
         return any(fnmatchcase(target, each) for each in self.targets)
 
     def run(self, facts: Mapping[str, str]) -> None:
@@ -100,16 +100,16 @@ class Hook:
         Raises:
             Transient: it failed or took too long.
         """
-        if self.call == NOTIFY and self.notify is not None:
-            title, text = _MESSAGES[self.on].format_map(facts).splitlines()
+        if self.call == NOTIFY_HOOK and self.notify is not None:
+            title, text = _NOTIFICATION_TEMPLATES[self.on].format_map(facts).splitlines()
             self.notify(f"rotator: {title}", text)
         elif isinstance(self.call, str):
-            self._request(self.call, facts)
+            self._call_webhook(self.call, facts)
         else:
-            self._run(self.call, facts)
+            self._run_command(self.call, facts)
 
-    def _run(self, command: tuple[str, ...], facts: Mapping[str, str]) -> None:
-        own = {name: os.environ[name] for name in _PASSED_ON if name in os.environ}
+    def _run_command(self, command: tuple[str, ...], facts: Mapping[str, str]) -> None:
+        own = {name: os.environ[name] for name in _INHERITED_ENV_VARS if name in os.environ}
         environment = own | {f"ROTATOR_{name.upper()}": value for name, value in facts.items()}
         name = command[0]
         try:
@@ -121,18 +121,18 @@ class Hook:
                 env=environment,
                 start_new_session=True,
             ) as process:
-                errors = self._errors_of(process)
+                errors = self._wait_and_read_stderr(process)
         except subprocess.TimeoutExpired:
-            raise Transient("hook", name, f"not done after {self.timeout:.0f} s") from None
+            raise TransientError("hook", name, f"not done after {self.timeout:.0f} s") from None
         except OSError as error:
-            told = not_found(name) or error.strerror or type(error).__name__
-            raise Transient("hook", name, told) from None
+            told = describe_missing_program(name) or error.strerror or type(error).__name__
+            raise TransientError("hook", name, told) from None
         if process.returncode != 0:
             lines = errors.decode(errors="replace").strip().splitlines() or [""]
-            told = f"exit code {process.returncode}: {clean(lines[-1])}".rstrip(": ")
-            raise Transient("hook", name, told)
+            told = f"exit code {process.returncode}: {sanitize_message(lines[-1])}".rstrip(": ")
+            raise TransientError("hook", name, told)
 
-    def _errors_of(self, process: subprocess.Popen[bytes]) -> bytes:
+    def _wait_and_read_stderr(self, process: subprocess.Popen[bytes]) -> bytes:
         """Wait for a command, and return the end of its standard error.
 
         One that hangs ends with its children. It may also be done while a service that it started
@@ -149,8 +149,8 @@ class Hook:
                 if not news.poll(0 if is_done else 50):
                     if is_done:
                         break
-                elif piece := os.read(pipe, _KEPT):
-                    errors = (errors + piece)[-_KEPT:]
+                elif piece := os.read(pipe, _MAX_STDERR_BYTES):
+                    errors = (errors + piece)[-_MAX_STDERR_BYTES:]
                 else:
                     process.wait(left)
                     break
@@ -161,35 +161,35 @@ class Hook:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
 
-    def _request(self, url: str, facts: Mapping[str, str]) -> None:
+    def _call_webhook(self, url: str, facts: Mapping[str, str]) -> None:
         body, host = json.dumps(facts).encode(), urlsplit(url).hostname or ""
         headers = {"Content-Type": "application/json", "User-Agent": f"rotator/{__version__}"}
         if self.secret is not None:
             try:
                 key = self.secret().reveal().encode()
             except ConfigurationError as error:
-                raise Transient("hook", host, str(error)) from None
+                raise TransientError("hook", host, str(error)) from None
             digest = hmac.new(key, body, hashlib.sha256).hexdigest()
-            headers[SIGNATURE] = f"sha256={digest}"
+            headers[SIGNATURE_HEADER] = f"sha256={digest}"
         try:
-            status = self._answer(url, body, headers)
+            status = self._post_request(url, body, headers)
         except (OSError, HTTPException) as error:  # the rest of a URL is often a password
-            told = why(error, self.timeout, host)
-            raise Transient("hook", "request", told) from None
+            told = describe_network_error(error, self.timeout, host)
+            raise TransientError("hook", "request", told) from None
         if not 200 <= status < 300:  # a redirect is none either: the facts would not be sent along
-            raise Transient("hook", host, f"HTTP {status}")
+            raise TransientError("hook", host, f"HTTP {status}")
 
-    def _answer(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
+    def _post_request(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
         """Send a request, and return the status of its answer. No proxy is used.
 
         Raises:
             OSError, HTTPException: there was no answer within the time-out, however slowly it came.
         """
         parts, ends = urlsplit(url), self.clock.monotonic() + self.timeout
-        host, port = host_and_port(url)
+        host, port = parse_host_and_port(url)
         connection = _HookConnection(host, port, self.timeout)
         if parts.scheme == "https":
-            context = tls_context(None)
+            context = create_tls_context(None)
             connection = _HookTlsConnection(host, port, timeout=self.timeout, context=context)
         with closing(connection):
             connection.connect()
@@ -208,9 +208,9 @@ class ConfiguredHooks:
         self._hooks = hooks
 
     def events(self, target: str) -> frozenset[HookEvent]:
-        return frozenset(each.on for each in self._hooks if each.is_for(target))
+        return frozenset(each.on for each in self._hooks if each.applies_to(target))
 
     def run(self, event: HookEvent, target: str, facts: Mapping[str, str]) -> None:
         for hook in self._hooks:
-            if hook.on is event and hook.is_for(target):
+            if hook.on is event and hook.applies_to(target):
                 hook.run(facts)

@@ -19,20 +19,20 @@ from functools import cache
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from rotator.errors import ConfigurationError, Refused, Transient
+from rotator.errors import ConfigurationError, RejectedError, TransientError
 from rotator.network.connector import connect
-from rotator.network.failures import why
-from rotator.network.sanitize import clean
-from rotator.network.tls import tls_context
+from rotator.network.failures import describe_network_error
+from rotator.network.sanitize import sanitize_message
+from rotator.network.tls import create_tls_context
 from rotator.secret import MASK, Secret
 
-HOW_TO_INSTALL = "install it beside rotator: pip install apprise"
+APPRISE_INSTALL_HINT = "install it beside rotator: pip install apprise"
 
-_PAGER = 1024
+_MAX_PAGER_BODY_CHARS = 1024
 """Who takes no more characters, such as PagerDuty, pages somebody for each part: the text is cut instead."""
 
-_NO_URL = "is not an apprise URL (https://github.com/caronc/apprise/wiki)"
-_REFUSED = "This receiver refused the whole message: `rotator status` shows what is new."
+_INVALID_URL_MESSAGE = "is not an apprise URL (https://github.com/caronc/apprise/wiki)"
+_FALLBACK_MESSAGE = "This receiver refused the whole message: `rotator status` shows what is new."
 """Is sent instead, so that a message that is refused for what it says does not hold up the next ones."""
 
 
@@ -41,21 +41,21 @@ class _Delivery:
     """One attempt to reach one destination.
 
     Attributes:
-        probe: request the server's root page instead of sending the message.
+        is_probe: request the server's root page instead of sending the message.
         causes: collects why the attempt failed, without secrets.
     """
 
     url: Secret
-    probe: bool
+    is_probe: bool
     causes: list[str] = field(default_factory=list)
 
 
-_delivery: ContextVar[_Delivery | None] = ContextVar("delivery", default=None)
+_current_delivery: ContextVar[_Delivery | None] = ContextVar("delivery", default=None)
 """The HTTP adapter and apprise's logger are shared by all threads, and find their delivery here."""
 
 
 @cache
-def _adapter_class() -> Any:
+def _build_http_adapter_class() -> Any:
     """Return an HTTP adapter that trusts the system's certificate authorities and records failures."""
     import requests
 
@@ -66,16 +66,16 @@ def _adapter_class() -> Any:
             host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
             # Only without `verify=no` and REQUESTS_CA_BUNDLE.
             if verify is True and host["scheme"] == "https":
-                return host, {**pool, "ssl_context": tls_context(None)}
+                return host, {**pool, "ssl_context": create_tls_context(None)}
             return host, pool
 
         def send(self, request: Any, *args: Any, **kwargs: Any) -> requests.Response:
-            delivery = _delivery.get()
+            delivery = _current_delivery.get()
             if delivery is None:
                 return super().send(request, *args, **kwargs)
             place = urlsplit(request.url)
             where = place.hostname or ""  # the rest is often a password
-            if delivery.probe:
+            if delivery.is_probe:
                 request = requests.Request("HEAD", f"{place.scheme}://{place.netloc}/").prepare()
             try:
                 answer = super().send(request, *args, **kwargs)
@@ -85,9 +85,11 @@ def _adapter_class() -> Any:
                 first: BaseException = error  # urllib3 puts wrappers without a cause around it
                 while first.__context__ is not None:
                     first = first.__context__
-                delivery.causes.append(why(first, seconds, where).replace("\n", "; "))
+                delivery.causes.append(
+                    describe_network_error(first, seconds, where).replace("\n", "; ")
+                )
                 raise
-            if not answer.ok and not delivery.probe:
+            if not answer.ok and not delivery.is_probe:
                 wrong = "; correct its URL in `notify.to`" if answer.status_code < 500 else ""
                 delivery.causes.append(f"{where} answers {answer.status_code}{wrong}")
             return answer
@@ -125,7 +127,7 @@ class _LibraryOverrides:
         import urllib3.util.connection
 
         for module, name, replacement in (
-            (requests.sessions, "HTTPAdapter", _adapter_class()),
+            (requests.sessions, "HTTPAdapter", _build_http_adapter_class()),
             (urllib3.util.connection, "create_connection", connect),  # used by requests
             (socket, "create_connection", connect),  # used by smtplib
         ):
@@ -133,53 +135,53 @@ class _LibraryOverrides:
             setattr(module, name, replacement)
 
 
-class _CauseHandler(logging.Handler):
+class _FailureLogHandler(logging.Handler):
     """Records what apprise logs about a failure, without any word of the destination's URL."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        delivery = _delivery.get()
-        if delivery is None or delivery.probe:  # a probe's response says nothing about messages
+        delivery = _current_delivery.get()
+        if delivery is None or delivery.is_probe:  # a probe's response says nothing about messages
             return
         # Words such as "mailto" and "from" are no secrets.
         hidden = unquote(re.sub(r"^\w+:|[?&][^=&]*=", " ", delivery.url.reveal())).lower()
         said = record.getMessage()
         if "://" not in said:
             said = re.sub(r"\w{4,}", lambda it: MASK if it[0].lower() in hidden else it[0], said)
-            delivery.causes.append(clean(said))
+            delivery.causes.append(sanitize_message(said))
 
 
 _LIBRARY_OVERRIDES = _LibraryOverrides()
-_CAUSE_HANDLER = _CauseHandler(logging.WARNING)
+_FAILURE_LOG_HANDLER = _FailureLogHandler(logging.WARNING)
 
 
 @contextmanager
-def _delivering(url: Secret, *, probe: bool = False) -> Iterator[list[str]]:
+def _delivery_scope(url: Secret, *, probe: bool = False) -> Iterator[list[str]]:
     """Route apprise's requests and log messages in this block to one delivery. Yield its causes."""
     log = logging.getLogger("apprise")
     # No other handler may see apprise's messages, because they can contain the URL.
-    log.handlers, log.propagate = [_CAUSE_HANDLER], False
+    log.handlers, log.propagate = [_FAILURE_LOG_HANDLER], False
     log.setLevel(logging.WARNING)
     delivery = _Delivery(url, probe)
-    token = _delivery.set(delivery)
+    token = _current_delivery.set(delivery)
     try:
         with _LIBRARY_OVERRIDES:
             yield delivery.causes
     finally:
-        _delivery.reset(token)
+        _current_delivery.reset(token)
 
 
-def _load(url: Secret) -> tuple[Any, list[str]]:
+def _load_destination(url: Secret) -> tuple[Any, list[str]]:
     """Return apprise for one destination, or None and the causes if the URL is invalid."""
     import apprise
 
-    # apprise 1 would lose `_delivery` in its thread pool.
+    # apprise 1 would lose `_current_delivery` in its thread pool.
     receiver = apprise.Apprise(asset=apprise.AppriseAsset(async_mode=False))
-    with _delivering(url) as causes:
+    with _delivery_scope(url) as causes:
         if not receiver.add(url.reveal()):
             return None, causes
     for service in receiver:
         if service.overflow_mode == apprise.OverflowMode.UPSTREAM:  # Discord refuses it
-            modes, short = apprise.OverflowMode, service.body_maxlen <= _PAGER
+            modes, short = apprise.OverflowMode, service.body_maxlen <= _MAX_PAGER_BODY_CHARS
             service.overflow_mode = modes.TRUNCATE if short else modes.SPLIT
     return receiver, causes
 
@@ -187,11 +189,11 @@ def _load(url: Secret) -> tuple[Any, list[str]]:
 class Notifier:
     """Sends a message to every receiver."""
 
-    def __init__(self, receivers: Callable[[], Iterable[Secret]]) -> None:
+    def __init__(self, read_destinations: Callable[[], Iterable[Secret]]) -> None:
         """Remember how to read the receivers' URLs."""
-        self._receivers = receivers
+        self._read_destinations = read_destinations
 
-    def send(self, title: str, text: str, *, last: bool = True) -> str:
+    def send(self, title: str, text: str, *, is_last_attempt: bool = True) -> str:
         """Send a message, and return which receivers did not take it, or "". This may take long.
 
         With `last`, who refuses the message gets a short one instead.
@@ -201,47 +203,53 @@ class Notifier:
             Transient: no receiver took it.
         """
         missed, number = [], 0
-        for number, url in enumerate(self._urls(), 1):
-            receiver, problems = _load(url)
+        for number, url in enumerate(self._read_urls(), 1):
+            receiver, problems = _load_destination(url)
             if receiver is None:
-                missed.append(": ".join((f"receiver {number} {_NO_URL}", *problems[:1])))
+                missed.append(
+                    ": ".join((f"receiver {number} {_INVALID_URL_MESSAGE}", *problems[:1]))
+                )
                 continue
-            with _delivering(url) as causes:
+            with _delivery_scope(url) as causes:
                 delivered = any(
                     receiver.notify(body=body, title=title, body_format="text")
-                    for body in ((text, _REFUSED) if last else (text,))
+                    for body in ((text, _FALLBACK_MESSAGE) if is_last_attempt else (text,))
                 )
             if not delivered:
                 failure = f"receiver {number} did not take the message"
                 missed.append(": ".join((failure, *(problems + causes)[:1])))
         if missed and len(missed) == number:
-            raise Transient(
+            raise TransientError(
                 "notify", "send", f"{', '.join(missed)}\n`rotator notify test` tries again"
             )
         return ", ".join(missed)
 
-    def unreachable(self) -> Iterator[str]:
+    def probe_destinations(self) -> Iterator[str]:
         """Yield which receivers surely get no message, and why. None is sent.
 
         Raises:
             Refused: as `send`.
         """
-        for number, url in enumerate(self._urls(), 1):
-            receiver, problems = _load(url)
+        for number, url in enumerate(self._read_urls(), 1):
+            receiver, problems = _load_destination(url)
             if receiver is None:
-                yield ": ".join((f"receiver {number} {_NO_URL}", *problems[:1]))
+                yield ": ".join((f"receiver {number} {_INVALID_URL_MESSAGE}", *problems[:1]))
             elif all(hasattr(sys.modules[type(each).__module__], "requests") for each in receiver):
-                with _delivering(url, probe=True) as causes:  # others, such as mail, would send it
+                with _delivery_scope(
+                    url, probe=True
+                ) as causes:  # others, such as mail, would send it
                     receiver.notify(body="-", body_format="text")
                 if causes:
                     yield f"receiver {number} cannot be reached: {causes[0]}"
 
-    def _urls(self) -> tuple[Secret, ...]:
+    def _read_urls(self) -> tuple[Secret, ...]:
         try:
             import apprise  # noqa: F401 - only checks that it is installed
         except ImportError:
-            raise Refused("notify", "send", f"apprise is missing; {HOW_TO_INSTALL}") from None
+            raise RejectedError(
+                "notify", "send", f"apprise is missing; {APPRISE_INSTALL_HINT}"
+            ) from None
         try:
-            return tuple(self._receivers())
+            return tuple(self._read_destinations())
         except ConfigurationError as error:
-            raise Refused("notify", "read the receivers", str(error)) from None
+            raise RejectedError("notify", "read the receivers", str(error)) from None

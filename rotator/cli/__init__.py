@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 
-INTERRUPTED = 130
+INTERRUPTED_EXIT_CODE = 130
 """The exit code if Ctrl-C comes before a command has begun."""
 
 
@@ -29,8 +29,8 @@ def main() -> None:
     for unused in ("httpx._main", "rich.traceback"):
         sys.modules.setdefault(unused, None)  # type: ignore[arg-type]
     try:
-        from rotator.cli.app import start
+        from rotator.cli.app import run_cli
 
-        start()
+        run_cli()
     except KeyboardInterrupt:
-        sys.exit(INTERRUPTED)
+        sys.exit(INTERRUPTED_EXIT_CODE)

@@ -19,25 +19,25 @@ from click.shell_completion import CompletionItem
 
 from rotator import __version__
 from rotator.cli import exit_codes
-from rotator.cli.compat import MOVED
-from rotator.cli.output import leave_standard_output, safe, warn
+from rotator.cli.compat import MOVED_COMMANDS
+from rotator.cli.output import escape_controls, reserve_stdout_for_audit, warn
 from rotator.errors import (
-    AuditUnavailable,
+    AuditUnavailableError,
     ConfigurationError,
-    InvariantViolation,
+    InvariantViolationError,
+    OperatorActionRequiredError,
     RotatorError,
-    Transient,
-    Unauthorised,
-    Undecided,
+    TransientError,
+    UnauthorizedError,
 )
 from rotator.redaction import redact
 
 if TYPE_CHECKING:
     from rotator.config import Config
 
-DEFAULT_CONFIG = "/etc/rotator/config.toml"
+DEFAULT_CONFIG_PATH = "/etc/rotator/config.toml"
 
-GROUPS = {
+COMMAND_SECTIONS = {
     "Set up and run": {
         "init": ("init.command", "Find your keys in Vault, and write a first configuration."),
         "check": ("check", "Check the set-up, and that applications have keys."),
@@ -76,50 +76,50 @@ GROUPS = {
 }
 """Every command as the help shows it, with its module and what the help says of it."""
 
-COMMANDS = {name: each for group in GROUPS.values() for name, each in group.items()}
+COMMANDS = {name: each for group in COMMAND_SECTIONS.values() for name, each in group.items()}
 
-_OF_THE_ROOT = frozenset({"--config", "--log-level"})
+_ROOT_OPTIONS = frozenset({"--config", "--log-level"})
 
 
 @dataclass(frozen=True, slots=True)
-class Session:
+class CliSession:
     """The shared options."""
 
-    path: Path
+    config_path: Path
     log_level: str | None
 
-    def config(self, *, logs: str | None = "critical", forgiving: bool = False) -> Config:
+    def load_config(self, *, log_level: str | None = "critical", lenient: bool = False) -> Config:
         """Read the configuration and set up the logs.
 
         Args:
-            logs: the level, or None for the configured one. A short command prints what matters.
-            forgiving: only warn of mistakes that the command can do without: an emergency must not
+            log_level: the level, or None for the configured one. A short command prints what matters.
+            lenient: only warn of mistakes that the command can do without: an emergency must not
                 wait until somebody has corrected another target.
 
         Raises:
             ConfigurationError: it cannot be used.
         """
-        config = self.load(forgiving=forgiving)
+        config = self.read_config_file(lenient=lenient)
         for mistake in config.ignored:
             warn(f"left out: {mistake}")
-        self.set_up_logs(config, logs)
+        self.set_up_logging(config, log_level)
         return config
 
-    def load(self, *, forgiving: bool = False) -> Config:
+    def read_config_file(self, *, lenient: bool = False) -> Config:
         from rotator.config import load
 
         try:
-            return load(self.path, forgiving=forgiving)
+            return load(self.config_path, forgiving=lenient)
         except ConfigurationError as error:
-            if len(error.problems) > 1 or os.access(self.path, os.R_OK):
+            if len(error.problems) > 1 or os.access(self.config_path, os.R_OK):
                 raise
             hint = "name the file with --config FILE, or in ROTATOR_CONFIG; `rotator init` writes a first one"
             raise ConfigurationError((*error.problems, hint)) from None
 
-    def set_up_logs(self, config: Config, logs: str | None = None) -> None:
+    def set_up_logging(self, config: Config, log_level: str | None = None) -> None:
         from rotator.adapters.logs import configure_logging
 
-        configure_logging(self.log_level or logs or config.log.level, config.log.format)
+        configure_logging(self.log_level or log_level or config.log.level, config.log.format)
 
     def set_up_standalone_logs(self) -> None:
         """Configure logging for a command that runs without a configuration."""
@@ -128,14 +128,14 @@ class Session:
         configure_logging(self.log_level or "critical", "auto")
 
 
-def as_usual(args: Sequence[str]) -> list[str]:
+def normalize_args(args: Sequence[str]) -> list[str]:
     """Accept what people know from kubectl and gh: `--config` after the command, and `-o json`."""
     left, first, others = list(args), list[str](), list[str]()
     while left:
         word = left.pop(0)
         if word == "--":
             return [*first, *others, word, *left]
-        if word.partition("=")[0] in _OF_THE_ROOT:
+        if word.partition("=")[0] in _ROOT_OPTIONS:
             first.append(word)
             if "=" not in word:
                 if not left:
@@ -148,14 +148,14 @@ def as_usual(args: Sequence[str]) -> list[str]:
     return first + others
 
 
-class Commands(click.Group):
+class LazyCommandGroup(click.Group):
     """The commands. Each is imported only when it is called: help and completion need none."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if os.environ.get("ROTATOR_CONFIG") == "":
             ctx.fail("ROTATOR_CONFIG is empty: name a file, or unset it")
-        with _harmless_errors():
-            return super().parse_args(ctx, as_usual(args))
+        with _sanitize_click_errors():
+            return super().parse_args(ctx, normalize_args(args))
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         del ctx
@@ -165,15 +165,15 @@ class Commands(click.Group):
         del ctx
         if cmd_name not in COMMANDS:
             return None
-        module = _imported(f"rotator.cli.commands.{COMMANDS[cmd_name][0]}")
+        module = _import_without_gc(f"rotator.cli.commands.{COMMANDS[cmd_name][0]}")
         command: click.Command = getattr(module, cmd_name.replace("-", "_"))
-        _refuse_empty_words(command)
+        _reject_empty_arguments(command)
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         del ctx
         widest = max(map(len, COMMANDS))
-        for title, commands in GROUPS.items():
+        for title, commands in COMMAND_SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl(
                     [(name.ljust(widest), told) for name, (_, told) in commands.items()]
@@ -190,36 +190,40 @@ class Commands(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Do what click does, but suggest the closest name for an unknown command."""
         name = args[0]
-        if name in MOVED and not ctx.resilient_parsing:
-            ctx.fail(f"`rotator {name}` has moved: type `{MOVED[name]}` in rotator's source tree")
+        if name in MOVED_COMMANDS and not ctx.resilient_parsing:
+            ctx.fail(
+                f"`rotator {name}` has moved: type `{MOVED_COMMANDS[name]}` in rotator's source tree"
+            )
         if name not in COMMANDS and not name.startswith("-") and not ctx.resilient_parsing:
-            from rotator.core.formatting import closest
+            from rotator.core.formatting import format_suggestion
 
             member = self.get_command(ctx, "member")
             if isinstance(member, click.Group) and name in member.commands:
                 ctx.fail(f"there is no command {name!r}; did you mean `rotator member {name}`?")
-            ctx.fail(f"there is no command {name!r}; {closest(name, COMMANDS)}".rstrip("; "))
+            ctx.fail(
+                f"there is no command {name!r}; {format_suggestion(name, COMMANDS)}".rstrip("; ")
+            )
         return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, and turn our own errors into one line and an exit code."""
         try:
             # Without the first, click would exit with 1 if nobody reads.
-            with _output(), _harmless_errors():
+            with _handle_stdout_errors(), _sanitize_click_errors():
                 code = super().invoke(ctx)
             ctx.exit(code or exit_codes.DONE)
         except RotatorError as error:
-            ctx.exit(tell(error))
+            ctx.exit(report_error(error))
         except click.exceptions.Exit as ended:
             done = ended.exit_code == exit_codes.DONE
             ctx.exit(
                 exit_codes.ATTENTION
-                if done and exit_codes.LINES_TO_SAVE in ctx.meta
+                if done and exit_codes.AUDIT_FALLBACK_META_KEY in ctx.meta
                 else ended.exit_code
             )
 
 
-def _imported(name: str) -> ModuleType:
+def _import_without_gc(name: str) -> ModuleType:
     """Import a module, and keep the garbage collector from looking through what it brings.
 
     All that stays until the process ends. To look at it took a sixth of a short command's time.
@@ -235,12 +239,12 @@ def _imported(name: str) -> ModuleType:
 
 
 @contextmanager
-def _harmless_errors() -> Iterator[None]:
+def _sanitize_click_errors() -> Iterator[None]:
     """Print what somebody typed without secrets, and without what moves a terminal's cursor."""
     try:
         yield
     except click.ClickException as error:
-        told = "\n".join(map(safe, redact(error.message).split("\n")))
+        told = "\n".join(map(escape_controls, redact(error.message).split("\n")))
         is_usage = type(error).show is click.UsageError.show  # not the help for a missing command
         if is_usage and (ctx := getattr(error, "ctx", None)) is not None:
             told += f"\nTry '{ctx.command_path} --help' for help."
@@ -249,17 +253,17 @@ def _harmless_errors() -> Iterator[None]:
         raise
 
 
-def _refuse_empty_words(command: click.Command) -> None:
+def _reject_empty_arguments(command: click.Command) -> None:
     """Refuse empty arguments: they come from variables that a script did not set."""
     for parameter in command.params:
         if isinstance(parameter, click.Argument) and parameter.callback is None:
-            parameter.callback = _not_empty
+            parameter.callback = _validate_not_empty
     if isinstance(command, click.Group):
         for each in command.commands.values():
-            _refuse_empty_words(each)
+            _reject_empty_arguments(each)
 
 
-def _not_empty(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
+def _validate_not_empty(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
     del ctx
     if value == "" or (isinstance(value, tuple) and "" in value):
         told = "is empty: is a variable of your script not set?"
@@ -267,33 +271,33 @@ def _not_empty(ctx: click.Context, parameter: click.Parameter, value: Any) -> An
     return value
 
 
-def tell(error: RotatorError) -> int:
+def report_error(error: RotatorError) -> int:
     """Print an error, and return its exit code."""
     if isinstance(error, ConfigurationError):
         for problem in error.problems:
             warn(problem)
         return exit_codes.USAGE
-    if isinstance(error, InvariantViolation):
+    if isinstance(error, InvariantViolationError):
         warn(f"this is a defect of rotator, please report it; nothing was changed: {error}")
         return exit_codes.FAILURE
-    if isinstance(error, AuditUnavailable):
+    if isinstance(error, AuditUnavailableError):
         warn(f"cannot write the audit trail, so nothing was changed: {error} (run `rotator check`)")
         return exit_codes.FAILURE
-    if isinstance(error, Undecided):
+    if isinstance(error, OperatorActionRequiredError):
         warn(f"nothing was changed: {error}")
         return exit_codes.ATTENTION
     told, code = str(error), exit_codes.FAILURE
-    if isinstance(error, Unauthorised):
-        told += "" if error.to_do else "; see `rotator check`"
+    if isinstance(error, UnauthorizedError):
+        told += "" if error.advice else "; see `rotator check`"
         code = exit_codes.ATTENTION if error.service == "openrouter" else code
-    elif isinstance(error, Transient) and not error.to_do:
+    elif isinstance(error, TransientError) and not error.advice:
         told += "; try again later"
     warn(told)
     return code
 
 
 @click.group(
-    cls=Commands,
+    cls=LazyCommandGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.version_option(__version__, prog_name="rotator")
@@ -302,7 +306,7 @@ def tell(error: RotatorError) -> int:
     "path",
     type=click.Path(path_type=Path, readable=False),  # `load` says more
     envvar="ROTATOR_CONFIG",
-    default=DEFAULT_CONFIG,
+    default=DEFAULT_CONFIG_PATH,
     show_default=True,
     show_envvar=True,
     help="The configuration file.",
@@ -328,22 +332,22 @@ def cli(ctx: click.Context, path: Path, log_level: str | None) -> None:
     line or configuration; 3 something needs attention (`rotator status` says why).
     `rotator COMMAND --help` explains a command.
     """
-    leave_standard_output(False)
-    ctx.obj = Session(path, log_level)
+    reserve_stdout_for_audit(False)
+    ctx.obj = CliSession(path, log_level)
 
 
-_NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
+_WRITE_FAILURE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
 
 
 @contextmanager
-def _output() -> Iterator[None]:
+def _handle_stdout_errors() -> Iterator[None]:
     """End quietly if nobody reads our output any more, and with a message if it cannot be written."""
     try:
         yield
         sys.stdout.flush()
     except OSError as error:
         if not isinstance(error, BrokenPipeError):
-            if error.errno not in _NO_ROOM or error.filename is not None:
+            if error.errno not in _WRITE_FAILURE_ERRNOS or error.filename is not None:
                 raise
             warn(f"cannot write the output: {error.strerror}")
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -365,7 +369,7 @@ def _open_standard_streams() -> None:
             setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115, PTH123 - for the process's life
 
 
-def start() -> None:
+def run_cli() -> None:
     _open_standard_streams()
-    with _output():
+    with _handle_stdout_errors():
         cli(prog_name="rotator")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-MOVED = {"demo": "make demo", "sandbox": "python -m sandbox"}
+MOVED_COMMANDS = {"demo": "make demo", "sandbox": "python -m sandbox"}
 """Commands that need the source tree today, and what to type there."""
 
 
-def add_released_fields(command: str | None, document: dict[str, Any]) -> None:
+def add_legacy_fields(command: str | None, document: dict[str, Any]) -> None:
     """Add the fields that a command's JSON document had in an earlier release."""
     targets = document.get("targets", ())
     match command:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 from collections.abc import Iterable
 
-from rotator.core.reasons import FAILED, NEEDS_A_PERSON, State
+from rotator.core.reasons import ATTENTION_STATES, FAILURE_STATES, TargetState
 
 DONE = 0
 """Done, or nothing to do. A target on hold is not a failure."""
@@ -18,27 +18,29 @@ USAGE = 2
 ATTENTION = 3
 """Something needs attention."""
 
-LINES_TO_SAVE = f"{__name__}.lines_to_save"
+AUDIT_FALLBACK_META_KEY = f"{__name__}.lines_to_save"
 """Set in click's `meta` if somebody has to save audit events from standard error."""
 
 NO_READER = 128 + signal.SIGPIPE
 """Nobody reads our output any more. A shell reports the same for programs that SIGPIPE ends."""
 
 
-def worst(*codes: int) -> int:
+def most_severe(*codes: int) -> int:
     """Return the code for several parts of one command."""
     return next((each for each in (FAILURE, USAGE, ATTENTION) if each in codes), DONE)
 
 
-def exit_code(states: Iterable[State], *, refused: bool = False, failed: bool = False) -> int:
+def from_states(
+    states: Iterable[TargetState], *, key_rejected: bool = False, failed: bool = False
+) -> int:
     """Return the code for the states of all targets.
 
     Args:
-        refused: OpenRouter refuses the management key. What fails because of that is not a
+        key_rejected: OpenRouter refuses the management key. What fails because of that is not a
             failure of its own.
         failed: something else failed.
     """
     found = set(states)
-    if failed or (found & FAILED and not refused):
+    if failed or (found & FAILURE_STATES and not key_rejected):
         return FAILURE
-    return ATTENTION if refused or found & NEEDS_A_PERSON else DONE
+    return ATTENTION if key_rejected or found & ATTENTION_STATES else DONE

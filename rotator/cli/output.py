@@ -12,10 +12,10 @@ from typing import Any
 
 import click
 
-from rotator.cli.compat import add_released_fields
-from rotator.redaction import printable
+from rotator.cli.compat import add_legacy_fields
+from rotator.redaction import escape_control_characters
 
-_LEAST_WIDTH = 8
+_MIN_COLUMN_WIDTH = 8
 _WORD = re.compile(r"\s*(?:`[^`]*`|\S)+")
 """With the space before it. A command in backquotes is one word, so that it can be copied."""
 
@@ -26,42 +26,42 @@ In many locales it splits lines at semicolons, and then ignores the quotes aroun
 """
 
 
-def safe(text: object) -> str:
+def escape_controls(text: object) -> str:
     """Escape everything that could move a terminal's cursor, colour it or end the line."""
-    return printable(str(text))
+    return escape_control_characters(str(text))
 
 
-class _Lines:
+class _EchoDestination:
     """Where lines for people go. Not in click's context, because a command's threads have none."""
 
-    aside = False
+    use_stderr = False
 
 
-def leave_standard_output(to_the_audit_trail: bool) -> None:  # noqa: FBT001 - one of two ways
+def reserve_stdout_for_audit(reserved: bool) -> None:  # noqa: FBT001 - one of two ways
     """Print lines for people on standard error if the audit trail uses standard output.
 
     A program that reads the trail there expects JSON on every line.
     """
-    _Lines.aside = to_the_audit_trail
+    _EchoDestination.use_stderr = reserved
 
 
-def say(text: str = "", *, indent: int = 2, fold: bool = True) -> None:
+def echo(text: str = "", *, indent: int = 2, wrap: bool = True) -> None:
     """Print a line for people. On a terminal, a long one is folded between words.
 
     Args:
         indent: how far to indent what follows the first line on a terminal.
-        fold: False for text that a program may read.
+        wrap: False for text that a program may read.
     """
-    _print(safe(text), indent if fold else None, err=_Lines.aside)
+    _print_line(escape_controls(text), indent if wrap else None, err=_EchoDestination.use_stderr)
 
 
-def _print(line: str, indent: int | None, *, err: bool) -> None:
+def _print_line(line: str, indent: int | None, *, err: bool) -> None:
     if indent is not None and (sys.stderr if err else sys.stdout).isatty():
-        line = folded(line, width(), indent)
+        line = wrap_line(line, terminal_width(), indent)
     click.echo(line, err=err)
 
 
-def folded(line: str, columns: int, indent: int) -> str:
+def wrap_line(line: str, columns: int, indent: int) -> str:
     """Break a line between words, and not within a command, so that the terminal need not."""
     lines = [""]
     for word in _WORD.findall(line):
@@ -72,80 +72,86 @@ def folded(line: str, columns: int, indent: int) -> str:
     return "\n".join(lines)
 
 
-def short(key_hash: str | None) -> str:
+def short_hash(key_hash: str | None) -> str:
     """Return how a key's hash begins: enough to name the key in a command."""
     return key_hash[:12] if key_hash is not None else "(no key)"
 
 
 def warn(text: str) -> None:
-    _print(f"rotator: {safe(text)}", 2, err=True)
+    _print_line(f"rotator: {escape_controls(text)}", 2, err=True)
 
 
-def explain(text: str) -> None:
+def print_terminal_hint(text: str) -> None:
     """Print for a person what the lines before mean. Scripts read those, and do not get this one."""
     if sys.stderr.isatty():
-        _print(safe(text), 2, err=True)
+        _print_line(escape_controls(text), 2, err=True)
 
 
-def document(value: dict[str, Any]) -> None:
+def print_json(value: dict[str, Any]) -> None:
     """Print a JSON document in one line, so that it is the last line of the output."""
-    add_released_fields(click.get_current_context().info_name, value)
+    add_legacy_fields(click.get_current_context().info_name, value)
     click.echo(json.dumps(value, ensure_ascii=True, separators=(",", ":")))
 
 
-def csv_rows(head: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+def print_csv(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     """Print a CSV table. No text in it is a formula to a spreadsheet."""
     writer = csv.writer(sys.stdout, lineterminator="\n")
-    writer.writerow(head)
+    writer.writerow(header)
     for row in rows:
-        writer.writerow([_inert(each) if isinstance(each, str) else each for each in row])
+        writer.writerow([_escape_formulas(each) if isinstance(each, str) else each for each in row])
 
 
-def _inert(text: str) -> str:
-    return _FORMULA_START.sub("'", safe(text))
+def _escape_formulas(text: str) -> str:
+    return _FORMULA_START.sub("'", escape_controls(text))
 
 
 def is_terminal() -> bool:
     return sys.stdout.isatty()
 
 
-def width() -> int:
+def terminal_width() -> int:
     return shutil.get_terminal_size((80, 24)).columns
 
 
-def table(
-    head: Sequence[str],
+def print_table(
+    header: Sequence[str],
     rows: Iterable[Sequence[str]],
     *,
-    flexible: int = 1,
-    numbers: Collection[int] = (),
+    flexible_column: int = 1,
+    right_aligned: Collection[int] = (),
     styles: Mapping[str, str] | None = None,
 ) -> None:
     """Print a table. On a terminal it fits the width, if enough is left of one column that is shortened.
 
     Args:
         rows: their cells, not escaped yet.
-        flexible: the column to shorten if there is not enough room.
-        numbers: the columns to align at the right.
+        flexible_column: the column to shorten if there is not enough room.
+        right_aligned: the columns to align at the right.
         styles: rich styles for a row, by its first cell.
     """
-    cells = [[safe(cell) for cell in row] for row in rows]
-    widths = [max(len(row[index]) for row in [list(head), *cells]) for index in range(len(head))]
-    head = [each.rjust(widths[at]) if at in numbers else each for at, each in enumerate(head)]
+    cells = [[escape_controls(cell) for cell in row] for row in rows]
+    widths = [
+        max(len(row[index]) for row in [list(header), *cells]) for index in range(len(header))
+    ]
+    header = [
+        each.rjust(widths[at]) if at in right_aligned else each for at, each in enumerate(header)
+    ]
     for row in cells:
-        for index in numbers:
+        for index in right_aligned:
             row[index] = row[index].rjust(widths[index])
-    spare = min(0, width() - 1 - sum(widths) - 2 * (len(widths) - 1))
-    if is_terminal() and widths[flexible] + spare >= min(_LEAST_WIDTH, widths[flexible]):
-        widths[flexible] += spare
-        _coloured(head, cells, widths, styles or {})
+    spare = min(0, terminal_width() - 1 - sum(widths) - 2 * (len(widths) - 1))
+    if is_terminal() and widths[flexible_column] + spare >= min(
+        _MIN_COLUMN_WIDTH, widths[flexible_column]
+    ):
+        widths[flexible_column] += spare
+        _print_rich_table(header, cells, widths, styles or {})
         return
-    for row in [list(head), *cells]:
+    for row in [list(header), *cells]:
         line = "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True))
         click.echo(line.rstrip())
 
 
-def _coloured(
+def _print_rich_table(
     head: Sequence[str], cells: list[list[str]], widths: list[int], styles: Mapping[str, str]
 ) -> None:
     from rich.console import Console
@@ -157,4 +163,4 @@ def _coloured(
         grid.add_column(name, width=columns, no_wrap=True, overflow="ellipsis")
     for row in cells:
         grid.add_row(Text(row[0], styles.get(row[0], "")), *(Text(cell) for cell in row[1:]))
-    Console(highlight=False, emoji=False, markup=False, width=width()).print(grid)
+    Console(highlight=False, emoji=False, markup=False, width=terminal_width()).print(grid)

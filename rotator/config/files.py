@@ -9,11 +9,11 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-SECRET = 64 * 1024
+MAX_SECRET_BYTES = 64 * 1024
 """The most bytes that a file with one secret may have."""
 
 
-def read_regular(path: Path, most: int) -> bytes:
+def read_regular_file(path: Path, most: int) -> bytes:
     """Return the content of a regular file.
 
     A pipe without a writer would block the program, and ``/dev/zero`` would fill its memory.
@@ -37,7 +37,7 @@ def read_regular(path: Path, most: int) -> bytes:
     return content
 
 
-def unreadable(path: Path, error: OSError) -> tuple[str, ...]:
+def describe_read_error(path: Path, error: OSError) -> tuple[str, ...]:
     """Say why a file cannot be read, and in a second line what to type if only a right is missing."""
     told = f"cannot be read: {error.strerror or type(error).__name__}"
     if not isinstance(error, PermissionError):
@@ -51,4 +51,4 @@ def unreadable(path: Path, error: OSError) -> tuple[str, ...]:
 
 
 def read_secret(path: Path) -> bytes:
-    return read_regular(path, SECRET)
+    return read_regular_file(path, MAX_SECRET_BYTES)

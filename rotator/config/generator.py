@@ -11,15 +11,15 @@ from textwrap import wrap
 
 from rotator.config import parsers
 from rotator.config.schema import SecretSource
-from rotator.core.keys.discovery import FirstTarget, Place
+from rotator.core.keys.discovery import KeyLocation, ProposedTarget
 from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
-from rotator.core.target import NEVER
-from rotator.redaction import printable
+from rotator.core.target import NEVER_RESETS
+from rotator.redaction import escape_control_characters
 
-USUAL_FIELD = "OPENROUTER_API_KEY"
+DEFAULT_FIELD = "OPENROUTER_API_KEY"
 
-_SERVICES = """\
+_HEADER_TEMPLATE = """\
 # Written by `rotator init`. Change what you like: docs/configuration.md explains every setting, and
 # `rotator check --offline` finds mistakes.
 
@@ -42,13 +42,13 @@ every = "30d"     # the age at which a key is replaced
 grace = "4d"      # how long the old key keeps working: longer than any application caches it or pauses
 """
 
-_WIDTH = 100
-_COMMAND = re.compile(r"`[^`]*`")
-_LIMIT = '# key = { limit = 50.0, limit_reset = "monthly" }    # in US dollars'
+_COMMENT_WIDTH = 100
+_INLINE_CODE_PATTERN = re.compile(r"`[^`]*`")
+_LIMIT_EXAMPLE = '# key = { limit = 50.0, limit_reset = "monthly" }    # in US dollars'
 
 
 @dataclass(frozen=True, slots=True)
-class First:
+class InitialConfig:
     """What the configuration says.
 
     Attributes:
@@ -72,7 +72,7 @@ class First:
     token: SecretSource
     state: str
     audit: Path
-    targets: tuple[FirstTarget, ...]
+    targets: tuple[ProposedTarget, ...]
     base_url: str | None = None
     namespace: str | None = None
     ca_cert: Path | None = None
@@ -83,7 +83,7 @@ class First:
     notes: tuple[str, ...] = ()
 
 
-def written(first: First) -> str:
+def render_config(first: InitialConfig) -> str:
     """Return the configuration as TOML."""
     more = {
         "namespace": first.namespace,
@@ -93,47 +93,51 @@ def written(first: First) -> str:
         "tls_server_name": first.tls_server_name,
         "proxy": first.proxy,
     }
-    head = _SERVICES.format(
-        instance=_quoted(first.instance),
-        base_url=f"base_url = {_quoted(first.base_url)}\n" if first.base_url is not None else "",
-        management_key=_reference(first.management_key),
-        address=_quoted(first.address),
-        vault_more="".join(f"{key} = {_value(it)}\n" for key, it in more.items() if it),
-        token=_reference(first.token),
-        state=_quoted(first.state),
-        audit=_quoted(first.audit),
+    head = _HEADER_TEMPLATE.format(
+        instance=_render_string(first.instance),
+        base_url=f"base_url = {_render_string(first.base_url)}\n"
+        if first.base_url is not None
+        else "",
+        management_key=_render_secret_source(first.management_key),
+        address=_render_string(first.address),
+        vault_more="".join(f"{key} = {_render_value(it)}\n" for key, it in more.items() if it),
+        token=_render_secret_source(first.token),
+        state=_render_string(first.state),
+        audit=_render_string(first.audit),
     )
-    notes = [line for note in first.notes for line in _comment(note)]
-    tables = ("\n".join(_target(each)) for each in first.targets)
+    notes = [line for note in first.notes for line in _render_comment(note)]
+    tables = ("\n".join(_render_target(each)) for each in first.targets)
     found = ["\n".join(["# What `rotator init` found:", *notes])] if notes else []
     return "\n\n".join([head.rstrip("\n"), *found, *tables]) + "\n"
 
 
-def fits(place: Place) -> bool:
+def is_configurable(place: KeyLocation) -> bool:
     """Tell whether a configuration can name a secret and its field."""
     try:
-        return parsers.vault_path(place.secret) == place.secret and bool(parsers.plain(place.field))
+        return parsers.parse_vault_path(place.secret) == place.secret and bool(
+            parsers.parse_single_line(place.field)
+        )
     except ValueError:
         return False
 
 
-def _target(target: FirstTarget) -> Iterator[str]:
+def _render_target(target: ProposedTarget) -> Iterator[str]:
     yield "[[group]]" if target.members else "[[target]]"
     for note in target.notes:
-        yield from _comment(note)
-    yield f"name = {_quoted(target.name)}"
+        yield from _render_comment(note)
+    yield f"name = {_render_string(target.name)}"
     if target.members:
         yield f"members = {json.dumps(target.members, ensure_ascii=False)}"
-    yield f"secret = {_quoted(target.secret)}"
-    if target.field != USUAL_FIELD:
-        yield f"field = {_quoted(target.field)}"
-    if target.unlimited:
-        yield _LIMIT
+    yield f"secret = {_render_string(target.secret)}"
+    if target.field != DEFAULT_FIELD:
+        yield f"field = {_render_string(target.field)}"
+    if target.is_unlimited:
+        yield _LIMIT_EXAMPLE
     elif target.key is not None and target.key.limit is not None:
-        yield from _found_limit(target.key, of_group=bool(target.members))
+        yield from _render_existing_limit(target.key, is_group=bool(target.members))
 
 
-def _found_limit(key: IssuedKey, *, of_group: bool) -> Iterator[str]:
+def _render_existing_limit(key: IssuedKey, *, is_group: bool) -> Iterator[str]:
     """Yield a key's limit as comments. As a setting, it would revert an emergency limit from the console.
 
     The periodic limit of a recovered group is the exception: it came from the lost configuration, and
@@ -143,13 +147,11 @@ def _found_limit(key: IssuedKey, *, of_group: bool) -> Iterator[str]:
     # A successor gets only what its predecessors have left, and the key does not show the total.
     amount = "TOTAL" if is_remainder else str(key.limit)
     byok = ", include_byok_in_limit = true" * key.include_byok_in_limit
-    setting = (
-        f"key = {{ limit = {amount}, limit_reset = {_quoted(key.limit_reset or NEVER)}{byok} }}"
-    )
-    if of_group and key.limit_reset is not None:
+    setting = f"key = {{ limit = {amount}, limit_reset = {_render_string(key.limit_reset or NEVER_RESETS)}{byok} }}"
+    if is_group and key.limit_reset is not None:
         yield setting
         return
-    whose = "One customer's key" if of_group else "Its key"
+    whose = "One customer's key" if is_group else "Its key"
     found = f"{whose} has this limit at OpenRouter."
     if is_remainder:
         found = (
@@ -157,18 +159,20 @@ def _found_limit(key: IssuedKey, *, of_group: bool) -> Iterator[str]:
             "Replace TOTAL with the full lifetime limit in US dollars."
         )
     effect = "A configured limit overrides the console and survives rotations."
-    if of_group:
+    if is_group:
         effect += " Without it, new customers have no limit."
-    yield from _comment(f"{found} {effect}")
+    yield from _render_comment(f"{found} {effect}")
     yield f"# {setting}"
 
 
-def _comment(sentence: str) -> list[str]:
+def _render_comment(sentence: str) -> list[str]:
     """Return a sentence as comments. Nothing in it ends a line, and a command stays in one."""
-    whole = _COMMAND.sub(lambda found: found[0].replace(" ", "\0"), printable(sentence))
+    whole = _INLINE_CODE_PATTERN.sub(
+        lambda found: found[0].replace(" ", "\0"), escape_control_characters(sentence)
+    )
     lines = wrap(
         whole,
-        _WIDTH,
+        _COMMENT_WIDTH,
         initial_indent="# ",
         subsequent_indent="#   ",
         break_long_words=False,
@@ -177,15 +181,17 @@ def _comment(sentence: str) -> list[str]:
     return [line.replace("\0", " ") for line in lines]
 
 
-def _value(value: object) -> str:
-    return _reference(value) if isinstance(value, SecretSource) else _quoted(value)
+def _render_value(value: object) -> str:
+    return (
+        _render_secret_source(value) if isinstance(value, SecretSource) else _render_string(value)
+    )
 
 
-def _reference(source: SecretSource) -> str:
+def _render_secret_source(source: SecretSource) -> str:
     pairs: Iterable[tuple[str, object]] = source.model_dump(exclude_none=True).items()
-    return "{ " + ", ".join(f"{kind} = {_quoted(value)}" for kind, value in pairs) + " }"
+    return "{ " + ", ".join(f"{kind} = {_render_string(value)}" for kind, value in pairs) + " }"
 
 
-def _quoted(value: object) -> str:
+def _render_string(value: object) -> str:
     """Return text as TOML. A JSON string is one if all of it can be printed."""
     return json.dumps(str(value), ensure_ascii=False)

@@ -14,38 +14,38 @@ from pathlib import Path
 from urllib.parse import urlsplit
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
-from rotator.core.customers.group import MEMBER
-from rotator.core.formatting import closest
-from rotator.core.target import Blackout, SecretRef, Window
+from rotator.core.customers.group import CUSTOMER_PLACEHOLDER
+from rotator.core.formatting import format_suggestion
+from rotator.core.target import Blackout, RotationWindow, SecretRef
 
-DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
+WEEKDAY_NAMES = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 
-_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
-_DAY = "|".join(DAYS)
-_WINDOW = re.compile(
-    rf"(daily|(?:{_DAY})(?:[-,](?:{_DAY}))*) +([0-9]{{2}}):([0-9]{{2}})-([0-9]{{2}}):([0-9]{{2}})"
+_NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
+_WEEKDAY_PATTERN = "|".join(WEEKDAY_NAMES)
+_WINDOW_PATTERN = re.compile(
+    rf"(daily|(?:{_WEEKDAY_PATTERN})(?:[-,](?:{_WEEKDAY_PATTERN}))*) +([0-9]{{2}}):([0-9]{{2}})-([0-9]{{2}}):([0-9]{{2}})"
 )
-_DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+_DATE_PATTERN = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _WINDOW_HELP = 'a window is "mon-fri 09:00-17:00", "sat,sun 00:00-24:00" or "daily 22:00-04:00"'
 _BLACKOUT_HELP = 'a blackout is two days, both included, as in "2026-12-20/2027-01-05", or one day'
-_ENVIRONMENT_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-_CREDENTIAL_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
+_ENVIRONMENT_NAME_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_CREDENTIAL_NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
 
 
-def plain(text: str) -> str:
+def parse_single_line(text: str) -> str:
     """Return the text if it is one line, not empty, and has no spaces around it."""
     if not text or not text.isprintable() or text != text.strip():
         raise ValueError("must be one line of text, not empty, without spaces around it")
     return text
 
 
-def without_quotes(text: str) -> str:
+def strip_quotes(text: str) -> str:
     """Return a value without one pair of quotes around it, which `docker run --env-file` keeps."""
     return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
 
 
-def name(text: str) -> str:
-    if not _NAME.fullmatch(text):
+def parse_name(text: str) -> str:
+    if not _NAME_PATTERN.fullmatch(text):
         raise ValueError(
             "must be 1 to 63 lower-case letters, digits, dots, underscores and hyphens, "
             "and start with a letter or digit"
@@ -53,8 +53,8 @@ def name(text: str) -> str:
     return text
 
 
-def environment_name(text: str) -> str:
-    if not _ENVIRONMENT_NAME.fullmatch(text):
+def parse_environment_name(text: str) -> str:
+    if not _ENVIRONMENT_NAME_PATTERN.fullmatch(text):
         raise ValueError(
             "must be the name of an environment variable (letters, digits and underscores), "
             "not its value"
@@ -62,22 +62,22 @@ def environment_name(text: str) -> str:
     return text
 
 
-def credential_name(text: str) -> str:
-    if not _CREDENTIAL_NAME.fullmatch(text):
+def parse_credential_name(text: str) -> str:
+    if not _CREDENTIAL_NAME_PATTERN.fullmatch(text):
         raise ValueError("must be a credential's name as in systemd's LoadCredential=, not a path")
     return text
 
 
-def absolute_path(text: str) -> Path:
-    plain(text)
+def parse_absolute_path(text: str) -> Path:
+    parse_single_line(text)
     if not text.startswith("/"):
         raise ValueError("must be an absolute path, which starts with /")
     return Path(text)
 
 
-def vault_path(text: str) -> str:
+def parse_vault_path(text: str) -> str:
     """Return ``mount/path`` in one spelling, if Vault takes several for the same secret."""
-    parts = [part for part in plain(text).split("/") if part not in {"", "."}]
+    parts = [part for part in parse_single_line(text).split("/") if part not in {"", "."}]
     if ".." in parts:
         raise ValueError('must not contain ".."')
     if len(parts) < 2:
@@ -87,26 +87,26 @@ def vault_path(text: str) -> str:
     return "/".join(parts)
 
 
-def member_path(text: str) -> str:
+def parse_customer_path_template(text: str) -> str:
     """Return a path in which one whole part is replaced by a member's id."""
     parts = text.split("/")
-    if parts.count(MEMBER) != 1 or text.count("{") != 1:
+    if parts.count(CUSTOMER_PLACEHOLDER) != 1 or text.count("{") != 1:
         raise ValueError(
-            f'must have {MEMBER} as one part of the path, as in "secret/customer-keys/{MEMBER}"'
+            f'must have {CUSTOMER_PLACEHOLDER} as one part of the path, as in "secret/customer-keys/{CUSTOMER_PLACEHOLDER}"'
         )
-    return vault_path(text)
+    return parse_vault_path(text)
 
 
-def vault_field(text: str) -> SecretRef:
+def parse_vault_field(text: str) -> SecretRef:
     path, mark, field = text.rpartition("#")
     if not mark or not field:
         raise ValueError('must be a path and a field, as in "rotator/root#management_key"')
-    return SecretRef(vault_path(path), plain(field))
+    return SecretRef(parse_vault_path(path), parse_single_line(field))
 
 
-def mount(text: str) -> str:
+def parse_auth_mount(text: str) -> str:
     """Return the path of a login method below ``auth/``, without slashes at its ends."""
-    parts = [part for part in plain(text).split("/") if part not in {"", "."}]
+    parts = [part for part in parse_single_line(text).split("/") if part not in {"", "."}]
     if not parts or ".." in parts:
         raise ValueError('must be the mount\'s path, as in "approle" or "team/approle"')
     if parts[0] == "auth" and len(parts) > 1:
@@ -116,9 +116,9 @@ def mount(text: str) -> str:
     return "/".join(parts)
 
 
-def url(text: str) -> str:
+def parse_url(text: str) -> str:
     try:
-        parts = urlsplit(plain(text))
+        parts = urlsplit(parse_single_line(text))
         usable = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
     except ValueError:
         usable = False
@@ -131,18 +131,18 @@ def url(text: str) -> str:
     return text.rstrip("/")
 
 
-def proxy(text: str) -> str:
+def parse_proxy_url(text: str) -> str:
     if "@" in text:
         raise ValueError(
             "must have no password in it: put the URL into a file or a variable, and write "
             '{ file = "/run/secrets/proxy" } or { env = "HTTPS_PROXY" }'
         )
-    return url(text)
+    return parse_url(text)
 
 
-def safe_url(text: str) -> str:
+def parse_secure_url(text: str) -> str:
     """Return an address that a secret may be sent to: over TLS, or on this machine."""
-    found = url(text)
+    found = parse_url(text)
     if is_unencrypted(found):
         raise ValueError("must begin with https://, since a secret is sent there")
     return found
@@ -161,7 +161,7 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def listen_address(text: str) -> tuple[str, int]:
+def parse_listen_address(text: str) -> tuple[str, int]:
     """Return host and port of ``127.0.0.1:9464`` or ``[::1]:9464``."""
     host, _, port = text.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
@@ -175,17 +175,17 @@ def listen_address(text: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def time_zone(text: str) -> ZoneInfo:
+def parse_time_zone(text: str) -> ZoneInfo:
     try:
         return ZoneInfo(text)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         pass
-    question = closest(text, available_timezones())
+    question = format_suggestion(text, available_timezones())
     raise ValueError(f'must be a time zone\'s name, as in "Europe/Berlin"; {question}'.rstrip("; "))
 
 
-def window(text: str) -> Window:
-    found = _WINDOW.fullmatch(text.strip().lower())
+def parse_window(text: str) -> RotationWindow:
+    found = _WINDOW_PATTERN.fullmatch(text.strip().lower())
     if not found:
         raise ValueError(_WINDOW_HELP)
     days, *numbers = found.groups()
@@ -195,15 +195,15 @@ def window(text: str) -> Window:
         raise ValueError(f"times are 00:00 to 24:00, and 24:00 only as an end; {_WINDOW_HELP}")
     if start == end:
         raise ValueError("begin and end are the same; for a whole day write 00:00-24:00")
-    return Window(_weekdays(days), start, end)
+    return RotationWindow(_parse_weekdays(days), start, end)
 
 
-def _weekdays(text: str) -> frozenset[int]:
+def _parse_weekdays(text: str) -> frozenset[int]:
     if text == "daily":
         return frozenset(range(7))
     days: set[int] = set()
     for part in text.split(","):
-        first, *last = (DAYS.index(day) for day in part.split("-"))
+        first, *last = (WEEKDAY_NAMES.index(day) for day in part.split("-"))
         if len(last) > 1:
             raise ValueError(_WINDOW_HELP)
         length = (last[0] - first) % 7 if last else 0
@@ -211,9 +211,9 @@ def _weekdays(text: str) -> frozenset[int]:
     return frozenset(days)
 
 
-def blackout(text: str) -> Blackout:
+def parse_blackout(text: str) -> Blackout:
     parts = text.split("/")
-    if len(parts) > 2 or not all(_DATE.fullmatch(p) for p in parts):
+    if len(parts) > 2 or not all(_DATE_PATTERN.fullmatch(p) for p in parts):
         raise ValueError(_BLACKOUT_HELP)
     try:
         days = [date.fromisoformat(part) for part in parts]
@@ -226,9 +226,9 @@ def blackout(text: str) -> Blackout:
     return Blackout(days[0], days[-1])
 
 
-def day(text: str) -> datetime:
+def parse_day(text: str) -> datetime:
     """Return when a day begins, in UTC."""
-    if not _DATE.fullmatch(text):
+    if not _DATE_PATTERN.fullmatch(text):
         raise ValueError('must be a day, as in "2027-02-01"')
     try:
         return datetime.fromisoformat(text).replace(tzinfo=UTC)
@@ -236,7 +236,7 @@ def day(text: str) -> datetime:
         raise ValueError("there is no such day") from None
 
 
-def identity(text: str, whose: str) -> str:
+def parse_uuid(text: str, whose: str) -> str:
     try:
         return str(uuid.UUID(text))
     except ValueError:

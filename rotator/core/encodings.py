@@ -15,7 +15,7 @@ _BYTE_ORDER_MARKS = (
 _SAMPLE_BYTES = 64
 
 
-def wide_encoding(head: bytes) -> str | None:
+def detect_wide_encoding(head: bytes) -> str | None:
     """Return the UTF-16 or UTF-32 codec of a file that begins with `head`, or None for other files.
 
     Windows PowerShell writes UTF-16 for `>`. Without a byte order mark, UTF-16 is recognized only
@@ -38,7 +38,7 @@ def decode_text(data: bytes) -> str:
     Text that is not Unicode is read as Windows-1252. Keys, names and numbers are ASCII, so the
     choice among the legacy encodings does not matter.
     """
-    if encoding := wide_encoding(data):
+    if encoding := detect_wide_encoding(data):
         return data.decode(encoding, "replace")
     data = data.removeprefix(codecs.BOM_UTF8)
     try:

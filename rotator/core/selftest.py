@@ -8,7 +8,7 @@ from datetime import datetime
 from enum import StrEnum
 
 
-class Check(StrEnum):
+class SelftestCheck(StrEnum):
     """An assumption, in the order of a run. The values are in `--json`, so they never change."""
 
     MANAGEMENT_KEY_LOOKUP = "management_key_lookup"
@@ -39,114 +39,114 @@ class Check(StrEnum):
         """What it means for the user if the assumption is false, and what to do then."""
         return _IMPACTS[self]
 
-    def passed(self, detail: str) -> Result:
+    def passed(self, detail: str) -> AssumptionResult:
         """Return the result for an assumption that was seen to hold."""
-        return Result(self, Verdict.PASS, detail)
+        return AssumptionResult(self, SelftestVerdict.PASS, detail)
 
-    def failed(self, detail: str) -> Result:
+    def failed(self, detail: str) -> AssumptionResult:
         """Return the result for an assumption that was seen to be false."""
-        return Result(self, Verdict.FAIL, detail)
+        return AssumptionResult(self, SelftestVerdict.FAIL, detail)
 
-    def skipped(self, reason: str, *, error: bool = False) -> Result:
+    def skipped(self, reason: str, *, error: bool = False) -> AssumptionResult:
         """Return the result for an assumption that could not be checked."""
-        return Result(self, Verdict.SKIPPED, reason, error)
+        return AssumptionResult(self, SelftestVerdict.SKIPPED, reason, error)
 
 
 _IMPACTS = {
-    Check.MANAGEMENT_KEY_LOOKUP: (
+    SelftestCheck.MANAGEMENT_KEY_LOOKUP: (
         "`rotator check` reports this management key as invalid although it works, and rotator "
         "cannot warn you before the key expires. Track its expiry yourself."
     ),
-    Check.ERROR_FORMAT: (
+    SelftestCheck.ERROR_FORMAT: (
         "rotator cannot tell OpenRouter's errors from a proxy's, so it never takes a key for "
         "deleted or rejected, and retries instead. Check whether a proxy rewrites error responses."
     ),
-    Check.CREATE_KEY: (
+    SelftestCheck.CREATE_KEY: (
         "rotator cannot rotate keys in this workspace. Check that the management key may create "
         "keys there."
     ),
-    Check.PERMISSION_PROBE: (
+    SelftestCheck.PERMISSION_PROBE: (
         "`rotator check` is wrong about whether this management key may change keys. Rely on the "
         "result of create_key instead."
     ),
-    Check.KEY_HASH: (
+    SelftestCheck.KEY_HASH: (
         "rotator cannot identify a key by its plaintext: it cannot adopt existing keys, and "
         "`rotator leaked` may not find a key. Disable leaked keys in OpenRouter's console."
     ),
-    Check.NEW_KEY_VISIBLE: (
+    SelftestCheck.NEW_KEY_VISIBLE: (
         "Rotations may need retries, and the daemon may briefly warn that a new key belongs to "
         "another account. Applications keep the old key meanwhile."
     ),
-    Check.KEY_LOOKUP: (
+    SelftestCheck.KEY_LOOKUP: (
         "rotator cannot verify a new key from this machine, so every rotation fails, even for a "
         "leaked key. If the account has an IP allowlist, add this machine's address."
     ),
-    Check.LONG_NAME: (
+    SelftestCheck.LONG_NAME: (
         "rotator finds its keys by name. A target or customer with a long name, or with @ or + in "
         "it, may fail to rotate and leave an enabled key behind at each attempt. Use short, plain "
         "names, and look for unknown keys with `rotator keys`."
     ),
-    Check.LIMIT_ROUNDING: (
+    SelftestCheck.LIMIT_ROUNDING: (
         "rotator discards a new key whose limit is higher than requested, so a target whose limit "
         "has fractions of a cent may fail to rotate. Use limits in whole cents."
     ),
-    Check.PARTIAL_UPDATE: (
+    SelftestCheck.PARTIAL_UPDATE: (
         "Disabling a key may remove its limit, or a new limit may enable a suspended key. Verify "
         "the key in OpenRouter's console after each rollback, suspension and change of a limit."
     ),
-    Check.ZERO_LIMIT: (
+    SelftestCheck.ZERO_LIMIT: (
         "A target that has spent its whole lifetime limit fails to rotate, or gets a key that is "
         'not limited. Set `key.over_limit = "disable"` for targets with such a limit.'
     ),
-    Check.ZERO_LIMIT_BLOCKS: (
+    SelftestCheck.ZERO_LIMIT_BLOCKS: (
         "A target that has spent its whole lifetime limit can spend again after a rotation. Set "
         '`key.over_limit = "disable"` for targets with such a limit.'
     ),
-    Check.KEY_CREATOR: (
+    SelftestCheck.KEY_CREATOR: (
         "A target whose key has such a creator fails to rotate, or its new key loses the policies "
         "of that member. If the creator is rejected, set `inherit_creator = false` in the target's "
         "`key`. If the creator is not shown, let the management key see creators."
     ),
-    Check.LISTING_ORDER: (
+    SelftestCheck.LISTING_ORDER: (
         "In a workspace with more than 100 keys, listings may fail or miss keys. Compare "
         "`rotator keys` with OpenRouter's console."
     ),
-    Check.LISTING_PAGE_SIZE: (
+    SelftestCheck.LISTING_PAGE_SIZE: (
         "rotator silently misses keys: `rotator keys` and `rotator spend` are incomplete, and a "
         "key that a crash left behind may stay enabled. Use OpenRouter's console for a full list."
     ),
-    Check.DISABLE_PROPAGATION: (
+    SelftestCheck.DISABLE_PROPAGATION: (
         "A leaked or suspended key works for longer than rotator reports. After a leak, watch the "
         "key's spending in OpenRouter's console."
     ),
-    Check.DELETE_PROPAGATION: (
+    SelftestCheck.DELETE_PROPAGATION: (
         "A leaked key that was deleted works for longer than rotator reports. After a leak, watch "
         "the account's spending in OpenRouter's console."
     ),
-    Check.ENABLE_PROPAGATION: (
+    SelftestCheck.ENABLE_PROPAGATION: (
         "After a rollback, or when a suspension ends, the key may be rejected for a while. Prefer "
         "`rotator rotate` to `rotator rollback`."
     ),
-    Check.DELETED_KEY_NOT_FOUND: (
+    SelftestCheck.DELETED_KEY_NOT_FOUND: (
         "rotator cannot confirm that a key is deleted, and does not notice that a served key was "
         "deleted in the console. Run `rotator check` if an application gets a 401."
     ),
-    Check.OTHER_WORKSPACE_KEY: (
+    SelftestCheck.OTHER_WORKSPACE_KEY: (
         "rotator takes a key that was moved to another workspace for deleted, and forgets it while "
         "it still works. Do not move managed keys, or use a management key for the whole account."
     ),
-    Check.LAST_USED_AT: (
+    SelftestCheck.LAST_USED_AT: (
         "An old key whose requests cost nothing may be disabled while it is in use. Set `grace` "
         "longer than any application caches its key, and `drain.quiet_for` well above 5 minutes."
     ),
-    Check.RATE_LIMITS: (
+    SelftestCheck.RATE_LIMITS: (
         "Rotations and listings take longer, because rotator waits and retries. Lower "
         "`openrouter.writes_per_minute`, or run the test again when the account is idle."
     ),
 }
 
 
-class Verdict(StrEnum):
+class SelftestVerdict(StrEnum):
     """How a check ended."""
 
     PASS = "pass"  # noqa: S105 - not a password
@@ -155,7 +155,7 @@ class Verdict(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class AssumptionResult:
     """The result of one check.
 
     Attributes:
@@ -163,14 +163,14 @@ class Result:
         error: an error or an interrupt prevented the check, so another run may complete it.
     """
 
-    check: Check
-    verdict: Verdict
+    check: SelftestCheck
+    verdict: SelftestVerdict
     detail: str
     error: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class SelftestOptions:
     """The inputs of the opt-in checks. A check whose input is None is skipped.
 
     Attributes:
@@ -200,19 +200,19 @@ class LeftoverKey:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class SelftestReport:
     """A whole run. It contains no secrets."""
 
     started_at: datetime
-    seconds: float
-    results: tuple[Result, ...]
+    duration_seconds: float
+    results: tuple[AssumptionResult, ...]
     writes: int
     keys_created: int
     leftover_keys: tuple[LeftoverKey, ...]
     interrupted: bool
     rate_limit_headers: Mapping[str, str]
 
-    def count(self, verdict: Verdict) -> int:
+    def count(self, verdict: SelftestVerdict) -> int:
         """Return how many checks have a verdict."""
         return sum(result.verdict is verdict for result in self.results)
 
@@ -224,4 +224,4 @@ class Report:
     @property
     def ok(self) -> bool:
         """Whether the run was complete, no check failed, and all test keys are deleted."""
-        return self.complete and not self.count(Verdict.FAIL) and not self.leftover_keys
+        return self.complete and not self.count(SelftestVerdict.FAIL) and not self.leftover_keys

@@ -10,27 +10,27 @@ import threading
 from typing import Self
 
 from rotator.daemon.loop import Daemon
-from rotator.daemon.systemd import Systemd
+from rotator.daemon.systemd import SystemdNotifier
 
 _log = logging.getLogger(__name__)
 
-STOP = (signal.SIGTERM, signal.SIGINT)
-RELOAD = signal.SIGHUP
-ROTATE = signal.SIGUSR1
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+RELOAD_SIGNAL = signal.SIGHUP
+ROTATE_SIGNAL = signal.SIGUSR1
 
-_CHECK_EVERY = 1.0
-_CHECK_WHILE_STOPPING = 0.05
+_HEALTH_POLL_SECONDS = 1.0
+_SHUTDOWN_POLL_SECONDS = 0.05
 """Seconds between two looks at the daemon."""
 
-_PATIENCE = 30
+_MAX_UNHEALTHY_POLLS = 30
 """How many looks in a row must find trouble before the process ends itself. A process that was
 paused needs a moment to catch up."""
 
-_LAST_WORD = 1.0
+_FINAL_LOG_WAIT_SECONDS = 1.0
 """Seconds that the log has for the reason."""
 
 
-class Signals:
+class SignalQueue:
     """Catches signals inside a ``with`` block, which must be in the main thread.
 
     Those that come before anybody waits are kept. After the block, only a stop still has an
@@ -38,83 +38,88 @@ class Signals:
     """
 
     def __init__(self) -> None:
-        self._came: queue.SimpleQueue[int] = queue.SimpleQueue()
+        self._received: queue.SimpleQueue[int] = queue.SimpleQueue()
 
     def __enter__(self) -> Self:
-        caught = (*STOP, RELOAD, ROTATE)
-        self._old = {
-            each: signal.signal(each, lambda number, _: self._came.put(number)) for each in caught
+        caught = (*STOP_SIGNALS, RELOAD_SIGNAL, ROTATE_SIGNAL)
+        self._previous_handlers = {
+            each: signal.signal(each, lambda number, _: self._received.put(number))
+            for each in caught
         }
         return self
 
     def __exit__(self, *_: object) -> None:
-        for number in STOP:
-            signal.signal(number, self._old[number])
-        for number in (RELOAD, ROTATE):
+        for number in STOP_SIGNALS:
+            signal.signal(number, self._previous_handlers[number])
+        for number in (RELOAD_SIGNAL, ROTATE_SIGNAL):
             signal.signal(number, signal.SIG_IGN)
 
     def wait(self, seconds: float) -> frozenset[int]:
         """Return the signals that came, or none after some seconds."""
         found: set[int] = set()
         try:
-            found.add(self._came.get(timeout=seconds))
+            found.add(self._received.get(timeout=seconds))
             while True:
-                found.add(self._came.get_nowait())
+                found.add(self._received.get_nowait())
         except queue.Empty:
             return frozenset(found)
 
 
-def supervise(daemon: Daemon, signals: Signals) -> None:
+def supervise(daemon: Daemon, signals: SignalQueue) -> None:
     """Run the daemon until a signal stops it. Must be called in the main thread."""
-    systemd = Systemd(os.environ, daemon.state.clock)
+    systemd = SystemdNotifier(os.environ, daemon.state.clock)
     daemon.start()
-    _run(daemon, signals, systemd)
+    _run_until_stop_signal(daemon, signals, systemd)
     grace = daemon.state.config.daemon.shutdown_grace.total_seconds()
-    late = threading.Timer(grace, _give_up, (f"still not stopped after {grace:.0f} s",))
+    late = threading.Timer(grace, _abort_process, (f"still not stopped after {grace:.0f} s",))
     late.daemon = True
     late.start()
-    systemd.stopping()
+    systemd.notify_stopping()
     daemon.stop()
     while daemon.is_changing():
-        if signals.wait(_CHECK_WHILE_STOPPING) & frozenset(STOP):
-            _give_up("asked to stop a second time")
+        if signals.wait(_SHUTDOWN_POLL_SECONDS) & frozenset(STOP_SIGNALS):
+            _abort_process("asked to stop a second time")
     daemon.close()
     late.cancel()
 
 
-def _run(daemon: Daemon, signals: Signals, systemd: Systemd) -> None:
+def _run_until_stop_signal(daemon: Daemon, signals: SignalQueue, systemd: SystemdNotifier) -> None:
     """Follow signals until one asks to stop."""
-    every = min(_CHECK_EVERY, systemd.watchdog / 4) if systemd.watchdog else _CHECK_EVERY
+    every = (
+        min(_HEALTH_POLL_SECONDS, systemd.watchdog_seconds / 4)
+        if systemd.watchdog_seconds
+        else _HEALTH_POLL_SECONDS
+    )
     ready, troubled, pause, heartbeat_at = False, 0, 0.0, None
     while True:
         came, pause = signals.wait(pause), every
-        if stop := came & frozenset(STOP):
+        if stop := came & frozenset(STOP_SIGNALS):
             _log.warning("%s: finishing the current step", signal.Signals(min(stop)).name)
             return
-        if RELOAD in came:
-            systemd.reloading()
+        if RELOAD_SIGNAL in came:
+            systemd.notify_reloading()
             daemon.reload()
             ready = False
-        if ROTATE in came:
+        if ROTATE_SIGNAL in came:
             daemon.rotate_all()
         daemon.keep_pace()
-        ready = ready or systemd.ready()
-        systemd.status(daemon.state.summary())
-        trouble = daemon.state.trouble()
+        ready = ready or systemd.notify_ready()
+        systemd.set_status(daemon.state.summary())
+        trouble = daemon.state.unhealthy_reason()
         troubled = troubled + 1 if trouble else 0
-        if trouble is not None and troubled > _PATIENCE:
-            _give_up(trouble)
+        if trouble is not None and troubled > _MAX_UNHEALTHY_POLLS:
+            _abort_process(trouble)
         if trouble is None and daemon.state.heartbeat_at != heartbeat_at:
             heartbeat_at = daemon.state.heartbeat_at
-            systemd.alive()
+            systemd.ping_watchdog()
 
 
-def _give_up(why: str) -> None:
+def _abort_process(why: str) -> None:
     """End the process at once, without waiting for threads. The next start settles what was in progress."""
     # Whatever blocks the log must not keep the process.
     saying = threading.Thread(
         target=_log.critical, args=("%s: ending the process", why), daemon=True
     )
     saying.start()
-    saying.join(_LAST_WORD)
+    saying.join(_FINAL_LOG_WAIT_SECONDS)
     os._exit(1)

@@ -15,14 +15,14 @@ from rotator.ports import Clock
 
 _log = logging.getLogger(__name__)
 
-_LONGEST_STATUS = 1000
+_MAX_STATUS_CHARS = 1000
 
 
-class Systemd:
+class SystemdNotifier:
     """Sends messages to systemd, or to nobody if the process was not started by it.
 
     Attributes:
-        watchdog: systemd restarts the process after so many seconds without `alive`; None for never.
+        watchdog_seconds: systemd restarts the process after so many seconds without `alive`; None for never.
     """
 
     def __init__(self, environment: Mapping[str, str], clock: Clock) -> None:
@@ -31,31 +31,31 @@ class Systemd:
         if name[:1] not in ("@", "/"):
             self._address = ""
         self._clock = clock
-        self._failed = False
-        self._status = ""
-        self.watchdog = _watchdog(environment) if self._address else None
+        self._failure_logged = False
+        self._last_status = ""
+        self.watchdog_seconds = _read_watchdog_seconds(environment) if self._address else None
 
-    def ready(self) -> bool:
+    def notify_ready(self) -> bool:
         """Say that the daemon runs, or that a reload is done. If it returns False, say it again."""
         return self._send("READY=1")
 
-    def reloading(self) -> None:
+    def notify_reloading(self) -> None:
         """Say that a reload has begun. `ready` ends it."""
         self._send(f"RELOADING=1\nMONOTONIC_USEC={int(self._clock.monotonic() * 1e6)}")
 
-    def stopping(self) -> None:
+    def notify_stopping(self) -> None:
         """Say that the process is stopping."""
         self._send("STOPPING=1")
 
-    def alive(self) -> None:
+    def ping_watchdog(self) -> None:
         """Say that the process makes progress."""
         self._send("WATCHDOG=1")
 
-    def status(self, line: str) -> None:
+    def set_status(self, line: str) -> None:
         """Show a line in ``systemctl status``."""
-        line = " ".join(line.split())[:_LONGEST_STATUS]
-        if line != self._status and self._send(f"STATUS={line}"):
-            self._status = line
+        line = " ".join(line.split())[:_MAX_STATUS_CHARS]
+        if line != self._last_status and self._send(f"STATUS={line}"):
+            self._last_status = line
 
     def _send(self, text: str) -> bool:
         if not self._address:
@@ -65,15 +65,15 @@ class Systemd:
                 sender.settimeout(1.0)
                 sender.sendto(text.encode(errors="backslashreplace"), self._address)
         except OSError as error:
-            if not self._failed:
+            if not self._failure_logged:
                 _log.error("cannot reach systemd: %s", error.strerror or error)
-            self._failed = True
+            self._failure_logged = True
             return False
-        self._failed = False
+        self._failure_logged = False
         return True
 
 
-def _watchdog(environment: Mapping[str, str]) -> float | None:
+def _read_watchdog_seconds(environment: Mapping[str, str]) -> float | None:
     """Return the watchdog's seconds if there is one, and it is meant for this process."""
     process, microseconds = environment.get("WATCHDOG_PID"), environment.get("WATCHDOG_USEC", "")
     if process not in (None, str(os.getpid())) or not microseconds.isdecimal():

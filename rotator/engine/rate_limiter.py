@@ -20,47 +20,50 @@ from datetime import date, datetime, time, timedelta
 from enum import IntEnum
 from itertools import count
 
-from rotator.core.model.backoff import Refusals
-from rotator.errors import Stopping, Transient
+from rotator.core.model.backoff import RejectionStreak
+from rotator.errors import ShutdownRequestedError, TransientError
 from rotator.ports import Clock
 
-LONGEST_WAIT = 20.0
+MAX_WAIT_SECONDS = 20.0
 """Seconds that a worker waits for its place; a longer wait goes back to the scheduler."""
 
-URGENT_WAIT = 3.0
+MAX_URGENT_WAIT_SECONDS = 3.0
 """Seconds that urgent work waits. After that it tries in spite of a pause."""
 
-_FIRST_PAUSE, _LONGEST_PAUSE = 2.0, 60.0
+_INITIAL_THROTTLE_SECONDS, _MAX_THROTTLE_SECONDS = 2.0, 60.0
 """Seconds of a pause if a 429 does not say how long. Each in a row is twice as long."""
 
-_NAP = 0.5
+_POLL_INTERVAL_SECONDS = 0.5
 
 
-class Rank(IntEnum):
+class WritePriority(IntEnum):
     """Whose turn is first."""
 
     URGENT = 0
     """A leaked or dead key, or one that must be switched off or on."""
-    NEW = 1
+    LIMIT_CHANGE = 1
     """A new limit, which somebody is waiting for."""
     SIGN_UP = 2
     """A first key. Somebody waits for it, too, or it is one of thousands for a bot."""
-    ENDED = 3
+    ACCESS_ENDED = 3
     """The key of a customer who has left. It may not work, but thousands may end at one midnight."""
     SCHEDULED = 4
 
 
-_SHARE_OF_DAY = dict.fromkeys(Rank, 0.98) | {Rank.URGENT: 1.0, Rank.SCHEDULED: 0.9}
-_SHARE_OF_SIGN_UPS = 0.8
+_DAILY_QUOTA_FRACTION = dict.fromkeys(WritePriority, 0.98) | {
+    WritePriority.URGENT: 1.0,
+    WritePriority.SCHEDULED: 0.9,
+}
+_SIGN_UP_QUOTA_FRACTION = 0.8
 
 
-def _turn(place: tuple[Rank, int]) -> tuple[Rank, int]:
+def _queue_order(place: tuple[WritePriority, int]) -> tuple[WritePriority, int]:
     """Return whose turn is first: neither thousands of sign-ups nor of new limits hold up the others."""
     rank, number = place
-    return (Rank.NEW if rank is Rank.SIGN_UP else rank), number
+    return (WritePriority.LIMIT_CHANGE if rank is WritePriority.SIGN_UP else rank), number
 
 
-class Gate:
+class RateLimiter:
     """Spaces the writes of a process, and stops them when OpenRouter says so."""
 
     def __init__(
@@ -79,51 +82,57 @@ class Gate:
             writes_per_day: how many the account may make in a day (UTC), or None for any number.
         """
         self._clock = clock
-        self._gap = 60.0 / writes_per_minute
-        self._per_day = writes_per_day
-        self._stopping = stopping
+        self._write_interval_seconds = 60.0 / writes_per_minute
+        self._writes_per_day = writes_per_day
+        self._is_stopping = stopping
         self._lock = threading.Lock()
-        self._next = clock.monotonic()
-        self._paused_until = float("-inf")
-        self._unsaid = _FIRST_PAUSE
-        self._pause_ends = clock.now()
-        self._queue: list[tuple[Rank, int]] = []
-        self._numbers = count()
+        self._next_permit_at = clock.monotonic()
+        self._throttled_until_monotonic = float("-inf")
+        self._throttle_backoff_seconds = _INITIAL_THROTTLE_SECONDS
+        self._throttled_until_utc = clock.now()
+        self._queue: list[tuple[WritePriority, int]] = []
+        self._ticket_numbers = count()
         self._day = clock.now().date()
-        self._own = self._shared = self._no_sign_ups = 0
-        self._refused: str | None = None
-        self._refusals: dict[str, Refusals] = {}
+        self._unsynced_writes = self._synced_writes = self._non_sign_up_writes = 0
+        self._blocked_reason: str | None = None
+        self._create_rejections: dict[str, RejectionStreak] = {}
 
-    def refuse(self, why: str) -> None:
+    def block_writes(self, reason: str) -> None:
         """Stop all changes, because our own credential is refused."""
         with self._lock:
-            self._refused = why
+            self._blocked_reason = reason
 
-    def accept(self) -> None:
+    def unblock_writes(self) -> None:
         """Allow changes again."""
         with self._lock:
-            self._refused = None
+            self._blocked_reason = None
 
-    def refused(self) -> str | None:
+    def blocked_reason(self) -> str | None:
         """Return why all changes are stopped, or None."""
         with self._lock:
-            return self._refused
+            return self._blocked_reason
 
-    def refuse_key(self, words: str) -> None:
+    def record_create_rejection(self, error_message: str) -> None:
         """Note in which words OpenRouter refused to create a key."""
         now = self._clock.now()
         with self._lock:
-            found = self._refusals.get(words, Refusals(now, now)).and_at(now)
-            lasting = {each: at for each, at in self._refusals.items() if not at.is_over(now)}
-            self._refusals = {**lasting, words: found}
+            found = self._create_rejections.get(
+                error_message, RejectionStreak(now, now)
+            ).with_rejection(now)
+            lasting = {
+                each: at for each, at in self._create_rejections.items() if not at.is_expired(now)
+            }
+            self._create_rejections = {**lasting, error_message: found}
 
-    def refused_until(self, words: str, target: str, now: datetime) -> datetime | None:
+    def create_backoff_until(
+        self, error_message: str, target: str, now: datetime
+    ) -> datetime | None:
         """Return until when a target waits whose last key was refused in some words, or None."""
         with self._lock:
-            found = self._refusals.get(words)
-        return found.next_try(target, now) if found is not None else None
+            found = self._create_rejections.get(error_message)
+        return found.compute_retry_time(target, now) if found is not None else None
 
-    def obtain(self, rank: Rank = Rank.SCHEDULED) -> None:
+    def acquire(self, priority: WritePriority = WritePriority.SCHEDULED) -> None:
         """Wait for a place for one write.
 
         Urgent work does not queue, and is tried even during a long pause or after the day's last
@@ -134,116 +143,141 @@ class Gate:
             Transient: the wait would be too long; try again after `retry_after`.
             Stopping: the process was asked to stop.
         """
-        place = rank, next(self._numbers)
+        place = priority, next(self._ticket_numbers)
         with self._lock:
-            insort(self._queue, place, key=_turn)
-            wait = self._wait(place)
-            if wait > LONGEST_WAIT:
+            insort(self._queue, place, key=_queue_order)
+            wait = self._compute_wait_seconds(place)
+            if wait > MAX_WAIT_SECONDS:
                 self._queue.remove(place)
-                raise self._too_long(rank, wait)
+                raise self._build_wait_error(priority, wait)
         try:
-            while (left := self._take(place)) > 0:
-                if self._stopping():
-                    raise Stopping("asked to stop")
-                self._clock.sleep(min(left, _NAP))
+            while (left := self._try_acquire(place)) > 0:
+                if self._is_stopping():
+                    raise ShutdownRequestedError("asked to stop")
+                self._clock.sleep(min(left, _POLL_INTERVAL_SECONDS))
         finally:
             with self._lock:
                 if place in self._queue:
                     self._queue.remove(place)
 
-    def _take(self, place: tuple[Rank, int]) -> float:
+    def _try_acquire(self, ticket: tuple[WritePriority, int]) -> float:
         """Take the place if its time has come, and return how long that will be otherwise."""
         with self._lock:
-            if (wait := self._wait(place)) > 0:
+            if (wait := self._compute_wait_seconds(ticket)) > 0:
                 return wait
-            self._queue.remove(place)
-            self._next = max(self._next, self._clock.monotonic()) + self._gap
-            self._begin_day()
-            self._own += 1
-            self._no_sign_ups += place[0] is not Rank.SIGN_UP
+            self._queue.remove(ticket)
+            self._next_permit_at = (
+                max(self._next_permit_at, self._clock.monotonic()) + self._write_interval_seconds
+            )
+            self._reset_quota_if_new_day()
+            self._unsynced_writes += 1
+            self._non_sign_up_writes += ticket[0] is not WritePriority.SIGN_UP
             return 0.0
 
-    def _wait(self, place: tuple[Rank, int]) -> float:
+    def _compute_wait_seconds(self, ticket: tuple[WritePriority, int]) -> float:
         """Return for how many seconds a place in the queue has to wait, as things are."""
         now = self._clock.monotonic()
-        pause = self._paused_until - now
-        if place[0] in (Rank.URGENT, Rank.ENDED) and pause > URGENT_WAIT:
+        pause = self._throttled_until_monotonic - now
+        if (
+            ticket[0] in (WritePriority.URGENT, WritePriority.ACCESS_ENDED)
+            and pause > MAX_URGENT_WAIT_SECONDS
+        ):
             pause = 0.0
-        if place[0] is Rank.URGENT:
+        if ticket[0] is WritePriority.URGENT:
             return max(pause, 0.0)
-        if self._is_spent(place[0]):
-            return self._until_midnight()
-        return max(pause, self._next - now, 0.0) + self._queue.index(place) * self._gap
+        if self._is_quota_exhausted(ticket[0]):
+            return self._seconds_until_midnight()
+        return (
+            max(pause, self._next_permit_at - now, 0.0)
+            + self._queue.index(ticket) * self._write_interval_seconds
+        )
 
-    def _is_spent(self, rank: Rank) -> bool:
+    def _is_quota_exhausted(self, priority: WritePriority) -> bool:
         """Tell whether the day has no more writes for work of a rank."""
-        self._begin_day()
-        if self._per_day is None:
+        self._reset_quota_if_new_day()
+        if self._writes_per_day is None:
             return False
-        made = self._own + self._shared  # what other processes made may all be sign-ups
-        many = made - self._no_sign_ups >= _SHARE_OF_SIGN_UPS * self._per_day
-        return made >= _SHARE_OF_DAY[rank] * self._per_day or (rank is Rank.SIGN_UP and many)
+        made = (
+            self._unsynced_writes + self._synced_writes
+        )  # what other processes made may all be sign-ups
+        many = made - self._non_sign_up_writes >= _SIGN_UP_QUOTA_FRACTION * self._writes_per_day
+        return made >= _DAILY_QUOTA_FRACTION[priority] * self._writes_per_day or (
+            priority is WritePriority.SIGN_UP and many
+        )
 
-    def _begin_day(self) -> None:
+    def _reset_quota_if_new_day(self) -> None:
         today = self._clock.now().date()
         if today != self._day:
-            self._day, self._own, self._shared, self._no_sign_ups = today, 0, 0, 0
+            self._day, self._unsynced_writes, self._synced_writes, self._non_sign_up_writes = (
+                today,
+                0,
+                0,
+                0,
+            )
 
-    def _until_midnight(self) -> float:
+    def _seconds_until_midnight(self) -> float:
         now = self._clock.now()
         midnight = datetime.combine(now.date() + timedelta(days=1), time(), now.tzinfo)
         return (midnight - now).total_seconds()
 
-    def _too_long(self, rank: Rank, wait: float) -> Transient:
-        paused = self._clock.monotonic() + wait <= self._paused_until
+    def _build_wait_error(self, priority: WritePriority, wait: float) -> TransientError:
+        paused = self._clock.monotonic() + wait <= self._throttled_until_monotonic
         why = f"Writes are queued for {wait:.0f} s"
         if paused:
-            why = f"The pause ends at {self._pause_ends:%H:%M:%S} UTC"
-        elif self._is_spent(rank):
+            why = f"The pause ends at {self._throttled_until_utc:%H:%M:%S} UTC"
+        elif self._is_quota_exhausted(priority):
             why = (
-                f"{self._own + self._shared} of the account's {self._per_day} changes a day are made, and the "
+                f"{self._unsynced_writes + self._synced_writes} of the account's {self._writes_per_day} changes a day are made, and the "
                 "rest is kept for other work (openrouter.writes_per_day)"
             )
-        return Transient(
+        return TransientError(
             "openrouter", "wait for a place", why, retry_after=wait, pauses_writes=paused
         )
 
-    def share_of_day(self) -> float:
+    def quota_used_fraction(self) -> float:
         """Return how much of the account's changes of this day is used, as far as known; 1 is all."""
         with self._lock:
-            self._begin_day()
-            return (self._own + self._shared) / self._per_day if self._per_day else 0.0
+            self._reset_quota_if_new_day()
+            return (
+                (self._unsynced_writes + self._synced_writes) / self._writes_per_day
+                if self._writes_per_day
+                else 0.0
+            )
 
-    def unshared(self) -> tuple[date, int]:
+    def unsynced_writes(self) -> tuple[date, int]:
         """Return the day (UTC), and how many writes of it no other process knows of."""
         with self._lock:
-            self._begin_day()
-            return self._day, self._own
+            self._reset_quota_if_new_day()
+            return self._day, self._unsynced_writes
 
-    def share(self, day: date, own: int, others: int) -> None:
+    def mark_writes_synced(self, day: date, own: int, others: int) -> None:
         """Note that others know of some writes, and how many they made themselves."""
         with self._lock:
             if day == self._day:
-                self._own -= own
-                self._shared = others + own
+                self._unsynced_writes -= own
+                self._synced_writes = others + own
 
-    def pause(self, seconds: float | None) -> None:
+    def throttle(self, seconds: float | None) -> None:
         """Send no write for a while (a 429 said so). If it did not say how long, try after longer waits."""
         with self._lock:
             now = self._clock.monotonic()
             if seconds is None:
-                if now < self._paused_until:
+                if now < self._throttled_until_monotonic:
                     return
-                again = now - self._paused_until < _LONGEST_PAUSE
-                self._unsaid = min(2 * self._unsaid, _LONGEST_PAUSE) if again else _FIRST_PAUSE
-                seconds = self._unsaid
+                again = now - self._throttled_until_monotonic < _MAX_THROTTLE_SECONDS
+                self._throttle_backoff_seconds = (
+                    min(2 * self._throttle_backoff_seconds, _MAX_THROTTLE_SECONDS)
+                    if again
+                    else _INITIAL_THROTTLE_SECONDS
+                )
+                seconds = self._throttle_backoff_seconds
             until = now + seconds
-            if until > self._paused_until:
-                self._paused_until = until
-                self._pause_ends = self._clock.now() + timedelta(seconds=seconds)
+            if until > self._throttled_until_monotonic:
+                self._throttled_until_monotonic = until
+                self._throttled_until_utc = self._clock.now() + timedelta(seconds=seconds)
 
-    def paused_until(self) -> datetime | None:
+    def throttled_until(self) -> datetime | None:
         """Return until when writes are paused by the local clock, or None."""
         with self._lock:
-            paused = self._clock.monotonic() < self._paused_until
-            return self._pause_ends if paused else None
+            paused = self._clock.monotonic() < self._throttled_until_monotonic
+            return self._throttled_until_utc if paused else None

@@ -12,78 +12,88 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from rotator.core.keys.model import SETTLING, IssuedKey, window_start
-from rotator.core.ledger.model import Ledger, Spending
-from rotator.core.ledger.unknown_fields import merged
+from rotator.core.keys.model import RESET_LAG, IssuedKey, get_limit_period_start
+from rotator.core.ledger.model import Ledger, SpendingReading
+from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
 from rotator.core.model.actions import Finding
-from rotator.core.model.snapshot import MAX_CLOCK_DIFFERENCE, Snapshot
+from rotator.core.model.snapshot import MAX_CLOCK_SKEW, Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.spending.thresholds import Use
+from rotator.core.spending.thresholds import BudgetUsage
 from rotator.core.spending.usage import (
-    OTHERS,
+    UNMANAGED_KEYS_TARGET,
     Allowance,
-    Books,
-    is_unsure,
-    last,
-    looked_at,
-    name_of,
+    UsageSnapshot,
+    advance_usage,
+    compute_last_period,
+    format_period_name,
+    is_near_daily_reset,
 )
 from rotator.core.target import Target
-from rotator.engine.context import Context, ledger_name, log
-from rotator.engine.observation.key_listing import Account, list_account
-from rotator.engine.observation.key_watch import uses
-from rotator.engine.observation.observe import ledger_seen, without_secret
-from rotator.engine.storage.chunking import read_whole, write_whole
+from rotator.engine.context import Context, ledger_document_name, log
+from rotator.engine.observation.key_listing import AccountListing, list_account_keys
+from rotator.engine.observation.key_watch import compute_budget_usages
+from rotator.engine.observation.observe import build_ledger_only_snapshot, parse_ledger_record
+from rotator.engine.storage.chunking import read_chunked_document, write_chunked_document
 from rotator.engine.storage.usage_reports import (
-    KEYS,
-    LENGTHS,
-    SO_FAR,
-    books_in,
-    document_name,
-    open_books,
-    read_books,
+    CURRENT_REPORT_NAME,
+    KEY_USAGE_NAME,
+    PERIOD_LENGTHS,
+    decode_usage,
+    load_usage,
+    read_stored_usage,
+    spend_document_name,
 )
-from rotator.errors import AuditUnavailable, ServiceError
+from rotator.errors import AuditUnavailableError, ServiceError
 
-_RECENT = timedelta(minutes=10)
+_WORKSPACE_USAGE_MAX_AGE = timedelta(minutes=10)
 """For so long a listing tells what was spent: one of thousands of keys takes many calls."""
 
 
-def take_stock(
-    context: Context, snapshots: Iterable[Snapshot], account: Account
-) -> Mapping[str, Use]:
+def update_usage(
+    context: Context, snapshots: Iterable[Snapshot], account: AccountListing
+) -> Mapping[str, BudgetUsage]:
     """Remember what a listing shows of spending, and return what each target spends of its limit.
 
     Without snapshots, nothing is written.
     """
     seen, before = tuple(snapshots), context.fleet.usage.latest
-    now = _looked_at(before, _ledgers(seen), account)
-    if before is not None and before.at >= window_start("daily", now.at) and not is_unsure(now.at):
+    now = _advance_usage_with_listing(before, _index_ledgers_by_target(seen), account)
+    if (
+        before is not None
+        and before.observed_at >= get_limit_period_start("daily", now.observed_at)
+        and not is_near_daily_reset(now.observed_at)
+    ):
         # The first look of a day is the next resync's matter.
         if seen and any(
-            key.spent.seen_at == before.at and now.keys.get(name) is key
+            key.spent.seen_at == before.observed_at and now.keys.get(name) is key
             for name, key in before.keys.items()
         ):
-            keep_books(context, seen, account)  # only we know what the key that is gone had spent
+            save_usage(context, seen, account)  # only we know what the key that is gone had spent
         else:
             context.fleet.usage.store(now)
-    found = uses(seen, account, context.clock.now())
+    found = compute_budget_usages(seen, account, context.clock.now())
     return {
-        name: replace(each, month=now.of(name).credits.monthly or 0.0)
+        name: replace(each, spent_this_month=now.get_target_spending(name).credits.monthly or 0.0)
         for name, each in found.items()
     }
 
 
-def _looked_at(before: Books | None, ledgers: Mapping[str, Ledger], account: Account) -> Books:
-    return looked_at(before, account.at, account.keys, ledgers, account.marked)
+def _advance_usage_with_listing(
+    before: UsageSnapshot | None, ledgers: Mapping[str, Ledger], account: AccountListing
+) -> UsageSnapshot:
+    return advance_usage(before, account.started_at, account.keys, ledgers, account.keys_by_target)
 
 
-def _ledgers(snapshots: Iterable[Snapshot]) -> Mapping[str, Ledger]:
-    return {each.target.name: each.ledger for each in snapshots if each.stored.ledger is not None}
+def _index_ledgers_by_target(snapshots: Iterable[Snapshot]) -> Mapping[str, Ledger]:
+    return {
+        each.target.name: each.ledger
+        for each in snapshots
+        if each.observed_ledger.ledger is not None
+    }
 
 
-def keep_books(
-    context: Context, snapshots: Iterable[Snapshot] = (), account: Account | None = None
+def save_usage(
+    context: Context, snapshots: Iterable[Snapshot] = (), account: AccountListing | None = None
 ) -> None:
     """Write down what every key has spent, and each week and month that is over.
 
@@ -91,65 +101,90 @@ def keep_books(
         snapshots: of all targets that could be read.
         account: all keys; None to write down only what this process has seen before.
     """
-    if account is not None and is_unsure(account.at):
+    if account is not None and is_near_daily_reset(account.started_at):
         return
-    seen = [each for each in snapshots if each.stored.ledger is not None]
+    seen = [each for each in snapshots if each.observed_ledger.ledger is not None]
     try:
-        record, saved = read_books(context.ledgers)
-        if abs(context.clock.now() - record.vault_time) > MAX_CLOCK_DIFFERENCE:
+        record, saved = read_stored_usage(context.ledgers)
+        if abs(context.clock.now() - record.vault_time) > MAX_CLOCK_SKEW:
             return  # by a wrong clock, a month would end early
         before = context.fleet.usage.latest or saved
         if before is not None and saved is not None:
-            before = before.with_seen(saved)
+            before = before.merge(saved)
         now = before
         if account is not None:
-            if before is not None and before.at > account.at:
+            if before is not None and before.observed_at > account.started_at:
                 return  # also since this listing was made
-            now = _looked_at(before, _ledgers(seen), account)
+            now = _advance_usage_with_listing(before, _index_ledgers_by_target(seen), account)
             if before is not None:
-                _end_periods(context, before, now)
-            if before is None or before.at < window_start("daily", now.at):
-                _publish(context, replace(now, allowances=_allowances(seen, account)))
-        if now and (saved is None or saved.worth_keeping() != now.worth_keeping()):
-            write_whole(context, document_name(KEYS), now.to_json(), record.version, "spending")
-    except (ServiceError, AuditUnavailable) as error:
+                _save_closed_periods(context, before, now)
+            if before is None or before.observed_at < get_limit_period_start(
+                "daily", now.observed_at
+            ):
+                _publish_daily_report(
+                    context, replace(now, allowances=_compute_allowances(seen, account))
+                )
+        if now and (
+            saved is None or saved.get_change_fingerprint() != now.get_change_fingerprint()
+        ):
+            write_chunked_document(
+                context,
+                spend_document_name(KEY_USAGE_NAME),
+                now.to_json(),
+                record.version,
+                "spending",
+            )
+    except (ServiceError, AuditUnavailableError) as error:
         log.warning("what the targets spent could not be saved, and will be later: %s", error)
         return
     context.fleet.usage.store(now)
 
 
-def _end_periods(context: Context, before: Books, now: Books) -> None:
+def _save_closed_periods(context: Context, before: UsageSnapshot, now: UsageSnapshot) -> None:
     """Write down the week and the month that ended between two looks."""
-    for length in LENGTHS:
-        if before.at < window_start(length, now.at):
-            period = last(length, before, now)
-            ended = period.ended - SETTLING
-            if period.began == window_start(length, ended):  # else nobody looked for a whole one
-                name = document_name(name_of(length, ended))
-                write_whole(context, name, period.to_json(), 0, "spending")  # if there is none
+    for length in PERIOD_LENGTHS:
+        if before.observed_at < get_limit_period_start(length, now.observed_at):
+            period = compute_last_period(length, before, now)
+            ended = period.ended_at - RESET_LAG
+            if period.started_at == get_limit_period_start(
+                length, ended
+            ):  # else nobody looked for a whole one
+                name = spend_document_name(format_period_name(length, ended))
+                write_chunked_document(
+                    context, name, period.to_json(), 0, "spending"
+                )  # if there is none
 
 
-def _publish(context: Context, now: Books) -> None:
+def _publish_daily_report(context: Context, now: UsageSnapshot) -> None:
     """Write what others may read, unless another process did so today."""
-    name = document_name(SO_FAR)
-    record = read_whole(context.ledgers, name)
-    saved = books_in(record)
-    if saved is not None and saved.at >= window_start("daily", now.at):
+    name = spend_document_name(CURRENT_REPORT_NAME)
+    record = read_chunked_document(context.ledgers, name)
+    saved = decode_usage(record)
+    if saved is not None and saved.observed_at >= get_limit_period_start("daily", now.observed_at):
         return
-    targets = {each: now.of(each) for each in now.targets if each != OTHERS}
-    document = replace(now, targets=targets, keys={}, sharing={}).to_json()
+    targets = {
+        each: now.get_target_spending(each) for each in now.targets if each != UNMANAGED_KEYS_TARGET
+    }
+    document = replace(now, targets=targets, keys={}, attributed_to={}).to_json()
     if saved is not None:
-        document = merged(record.document, saved.to_json(), document)
-    write_whole(context, name, document, record.version, "spending")
+        document = merge_preserving_unknown_fields(record.document, saved.to_json(), document)
+    write_chunked_document(context, name, document, record.version, "spending")
 
 
-def _allowances(snapshots: Iterable[Snapshot], account: Account) -> dict[str, Allowance]:
+def _compute_allowances(
+    snapshots: Iterable[Snapshot], account: AccountListing
+) -> dict[str, Allowance]:
     """Return by target what there is to see of its limit, if it has one."""
-    found = {name: use.allowance for name, use in uses(snapshots, account, account.at).items()}
+    found = {
+        name: use.allowance
+        for name, use in compute_budget_usages(snapshots, account, account.started_at).items()
+    }
     return {name: each for name, each in found.items() if each is not None}
 
 
-def spent_by_now(context: Context, workspace: str | None) -> Mapping[str, Spending]:
+def fetch_workspace_spending(
+    context: Context, workspace: str | None
+) -> Mapping[str, SpendingReading]:
     """Return what targets have spent, as their keys show it now or showed it minutes ago.
 
     Args:
@@ -159,12 +194,12 @@ def spent_by_now(context: Context, workspace: str | None) -> Mapping[str, Spendi
         ServiceError: Vault did not answer, or OpenRouter never did.
     """
     seen, now = context.fleet.usage.get_workspace_usage(workspace), context.clock.now()
-    if seen is None or not timedelta() <= now - seen.at < _RECENT:
+    if seen is None or not timedelta() <= now - seen.observed_at < _WORKSPACE_USAGE_MAX_AGE:
         try:
             named = frozenset() if workspace is None else frozenset({workspace})
-            account = list_account(context, named)
-            before = open_books(context)
-            seen = _looked_at(before, {}, account)
+            account = list_account_keys(context, named)
+            before = load_usage(context)
+            seen = _advance_usage_with_listing(before, {}, account)
         except ServiceError:
             if seen is None:
                 raise
@@ -172,26 +207,26 @@ def spent_by_now(context: Context, workspace: str | None) -> Mapping[str, Spendi
     return seen.targets
 
 
-def spent_so_far(
+def collect_current_usage(
     context: Context,
     targets: Iterable[Target],
     keys: Mapping[str, IssuedKey],
-    seen_at: datetime,
+    listed_at: datetime,
     *,
     threads: int,
-    asked: Callable[[str], bool] = lambda _: True,
-) -> tuple[Books, Mapping[str, Finding]]:
+    is_requested: Callable[[str], bool] = lambda _: True,
+) -> tuple[UsageSnapshot, Mapping[str, Finding]]:
     """Return what targets have spent, and why some are missing, because their ledgers cannot be read.
 
     Args:
         targets: the configured ones. Others are found by the names of their keys.
         keys: the account's keys by hash.
-        seen_at: when they were listed.
+        listed_at: when they were listed.
         threads: how many ledgers to read at once.
-        asked: tells by its name if a target is of interest.
+        is_requested: tells by its name if a target is of interest.
     """
-    before = open_books(context)
-    account = Account.of(seen_at, keys, frozenset(), context.identity.installation)
+    before = load_usage(context)
+    account = AccountListing.from_keys(listed_at, keys, frozenset(), context.identity.installation)
     configured = {target.name: target for target in targets}
     found: dict[str, Ledger] = {}
     seen: list[Snapshot] = []
@@ -199,21 +234,21 @@ def spent_so_far(
 
     def look(name: str) -> None:
         try:
-            record = context.ledgers.read(ledger_name(name))
+            record = context.ledgers.read(ledger_document_name(name))
         except ServiceError as error:
             missing[name] = Finding(Reason(error.reason), str(error))
             return
-        stored = ledger_seen(record)
-        if stored.trouble is not None:
-            missing[name] = Finding(stored.trouble, stored.detail)
+        stored = parse_ledger_record(record)
+        if stored.error is not None:
+            missing[name] = Finding(stored.error, stored.error_detail)
         elif stored.ledger is not None:
             found[name] = stored.ledger
             if name in configured:
                 target = configured[name]
-                seen.append(without_secret(context, target, stored, record.vault_time))
+                seen.append(build_ledger_only_snapshot(context, target, stored, record.vault_time))
 
     with ThreadPoolExecutor(threads) as pool:
-        list(pool.map(look, filter(asked, sorted({*configured, *account.marked}))))
-    books = _looked_at(before, found, account).with_unseen(found)
-    spent = {name: books.of(name) for name in (*found, OTHERS)}
-    return replace(books, targets=spent, allowances=_allowances(seen, account)), missing
+        list(pool.map(look, filter(is_requested, sorted({*configured, *account.keys_by_target}))))
+    books = _advance_usage_with_listing(before, found, account).with_unobserved_keys(found)
+    spent = {name: books.get_target_spending(name) for name in (*found, UNMANAGED_KEYS_TARGET)}
+    return replace(books, targets=spent, allowances=_compute_allowances(seen, account)), missing

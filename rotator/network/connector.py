@@ -26,7 +26,7 @@ FALLBACK_DELAY_SECONDS = 0.3
 TCP_NODELAY = (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 """The socket option that HTTP libraries set, so that a request's body does not wait for an ACK."""
 
-TRY_LAST: ContextVar[tuple[str, ...]] = ContextVar("try_last", default=())
+DEPRIORITIZED_ADDRESSES: ContextVar[tuple[str, ...]] = ContextVar("try_last", default=())
 """IP addresses that `connect` tries after all others of a name, in this order.
 
 A cluster's name can have an address for each node, and a sealed node still accepts connections.
@@ -56,8 +56,8 @@ def connect(
     """
     seconds = timeout if isinstance(timeout, int | float) else socket.getdefaulttimeout()
     deadline = socket_time() + (inf if seconds is None else seconds)
-    untried = _resolve(address[0].strip("[]"), address[1], seconds)
-    rank = {host: position for position, host in enumerate(TRY_LAST.get())}
+    untried = _resolve_host(address[0].strip("[]"), address[1], seconds)
+    rank = {host: position for position, host in enumerate(DEPRIORITIZED_ADDRESSES.get())}
     untried.sort(key=lambda entry: rank.get(str(entry[4][0]), -1))
     pending: list[socket.socket] = []
     failures: list[OSError] = []
@@ -91,7 +91,7 @@ def connect(
             sock.close()
 
 
-def _resolve(host: str, port: int, seconds: float | None) -> list[Any]:
+def _resolve_host(host: str, port: int, seconds: float | None) -> list[Any]:
     """Resolve a host name within a timeout, which `getaddrinfo` itself does not offer."""
     addresses: Future[list[Any]] = Future()
 

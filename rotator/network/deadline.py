@@ -37,7 +37,7 @@ class _DeadlineReader(io.RawIOBase):
         super().close()
 
 
-class TimedResponse(HTTPResponse):
+class DeadlineResponse(HTTPResponse):
     """A response that must arrive completely within the socket's timeout.
 
     With a plain `HTTPResponse`, the timeout starts again with each byte.

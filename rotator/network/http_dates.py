@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
 
-def http_date(text: str | None) -> datetime | None:
+def parse_http_date(text: str | None) -> datetime | None:
     """Return the instant in a header of HTTP, or None if there is none."""
     try:
         found = parsedate_to_datetime(text or "")

@@ -7,11 +7,11 @@ import ssl
 from contextlib import suppress
 from pathlib import Path
 
-_HASHED_NAME = re.compile(r"[0-9a-f]{8}\.\d+")
+_HASHED_CERT_FILENAME = re.compile(r"[0-9a-f]{8}\.\d+")
 """The name under which OpenSSL looks for a certificate in a directory."""
 
 
-def tls_context(authorities: Path | None) -> ssl.SSLContext:
+def create_tls_context(authorities: Path | None) -> ssl.SSLContext:
     """Return TLS rules that trust this machine's certificate authorities, or only the given ones.
 
     Made by hand: the libraries' helpers would write the keys of every connection to the file
@@ -28,7 +28,7 @@ def tls_context(authorities: Path | None) -> ssl.SSLContext:
         context.load_default_certs()
     elif authorities.is_dir():
         context.load_verify_locations(capath=authorities)
-        if not any(_HASHED_NAME.fullmatch(file.name) for file in authorities.iterdir()):
+        if not any(_HASHED_CERT_FILENAME.fullmatch(file.name) for file in authorities.iterdir()):
             # As for VAULT_CAPATH, whose files can have any name.
             for file in filter(Path.is_file, authorities.rglob("*")):
                 with suppress(ssl.SSLError):  # not a certificate

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from urllib.parse import urlsplit
 
-from rotator.network.sanitize import clean
+from rotator.network.sanitize import sanitize_message
 
 
-def is_http(url: str) -> bool:
+def is_http_url(url: str) -> bool:
     try:
         parts = urlsplit(url)
         return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
@@ -15,7 +15,7 @@ def is_http(url: str) -> bool:
         return False
 
 
-def host_and_port(url: str) -> tuple[str, int]:
+def parse_host_and_port(url: str) -> tuple[str, int]:
     """Return the host of an HTTP or HTTPS URL, and its port or the scheme's default port.
 
     Without a port, `http.client` would take the last group of an IPv6 address for it.
@@ -24,11 +24,13 @@ def host_and_port(url: str) -> tuple[str, int]:
     return parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
 
 
-def origin(url: str | None) -> str:
+def format_origin(url: str | None) -> str:
     """Return scheme, host and port of an address, and never its user, path or query."""
     try:
         parts = urlsplit(url or "")
     except ValueError:
         return "another place"
     host = parts.netloc.rpartition("@")[2]
-    return clean(f"{parts.scheme}://{host}") if parts.scheme and host else "another place"
+    return (
+        sanitize_message(f"{parts.scheme}://{host}") if parts.scheme and host else "another place"
+    )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from rotator.core.keys.model import IssuedKey
-from rotator.errors import Refused, ServiceError
+from rotator.errors import RejectedError, ServiceError
 from rotator.ports import KeyIssuer
 
 
@@ -29,6 +29,6 @@ def list_account_keys(
     for workspace_id, workspace in workspaces.items():
         try:
             by_hash |= {key.hash: (key, workspace.name) for key in issuer.list_keys(workspace_id)}
-        except Refused as error:
+        except RejectedError as error:
             warn(f"workspace {workspace.name} is left out: {error}")
     return list(by_hash.values())

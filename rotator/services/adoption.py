@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from rotator.config import Config
-from rotator.engine.observation.installation import adopt_all
+from rotator.engine.installation import adopt_all_keys
 from rotator.engine.operations.adopt import adopt_key
-from rotator.engine.storage.audit import note
-from rotator.services.connection import Caller, open_runtime, operator
+from rotator.engine.storage.audit import audit_command
+from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.operation_runner import OperationResults, run_operations
 
 
@@ -51,5 +51,5 @@ def adopt_instance_keys(config: Config, caller: Caller) -> str:
             asks=False
         )  # the ownership check would reject this very situation
         runtime.audit_start(context)
-        note(context, "adopt", None, operator(), "--all")
-        return adopt_all(context, runtime.wanted()).id
+        audit_command(context, "adopt", None, current_operator(), "--all")
+        return adopt_all_keys(context, runtime.installation_config()).id

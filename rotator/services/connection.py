@@ -14,14 +14,14 @@ from typing import BinaryIO, TypeVar
 
 from rotator.config import Config
 from rotator.engine.context import Context
-from rotator.errors import AuditUnavailable, ServiceError
+from rotator.errors import AuditUnavailableError, ServiceError
 from rotator.services.errors import CancelledError, InvalidRequestError
-from rotator.wiring import READ_ONLY, Services, connect
+from rotator.wiring import READ_ONLY_COMMANDS, Runtime, create_runtime
 
 A = TypeVar("A")
 T = TypeVar("T")
 
-_SOON = timedelta(seconds=2)
+_SHORT_VAULT_TIMEOUT = timedelta(seconds=2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class Caller:
 
     Attributes:
         warn: receives warnings and progress messages for the operator.
-        stopping: returns whether the operator has asked the service to stop.
+        should_stop: returns whether the operator has asked the service to stop.
         open_audit_stream: takes the configuration and the command's name, and opens the stream for
             audit events if no audit file is configured. A stream of None means standard output.
         on_audit_fallback: called when an emergency cannot write the audit file, and starts to
@@ -38,17 +38,17 @@ class Caller:
     """
 
     warn: Callable[[str], None]
-    stopping: Callable[[], bool] = lambda: False
+    should_stop: Callable[[], bool] = lambda: False
     open_audit_stream: Callable[[Config, str], AbstractContextManager[BinaryIO | None]] = (
         lambda *_: nullcontext()
     )
-    on_audit_fallback: Callable[[AuditUnavailable], None] = lambda _: None
+    on_audit_fallback: Callable[[AuditUnavailableError], None] = lambda _: None
 
 
 @contextmanager
 def open_runtime(
     config: Config, mode: str, caller: Caller, *, emergency: bool = False
-) -> Iterator[Services]:
+) -> Iterator[Runtime]:
     """Connect for the duration of the block. If the start was audited, audit the stop too.
 
     Args:
@@ -57,16 +57,16 @@ def open_runtime(
             audit file.
 
     Raises:
-        ConfigurationError, AuditUnavailable: as `rotator.wiring.connect`.
+        ConfigurationError, AuditUnavailable: as `rotator.wiring.create_runtime`.
     """
-    needs_stream = config.audit.path is None and mode not in READ_ONLY
+    needs_stream = config.audit.path is None and mode not in READ_ONLY_COMMANDS
     with (
         caller.open_audit_stream(config, mode) if needs_stream else nullcontext() as output,
         closing(
-            connect(
-                impatient(config) if emergency else config,
+            create_runtime(
+                with_short_vault_timeout(config) if emergency else config,
                 mode=mode,
-                stopping=caller.stopping,
+                stopping=caller.should_stop,
                 output=output,
                 emergency=caller.on_audit_fallback if emergency else None,
             )
@@ -80,21 +80,21 @@ def open_runtime(
         _audit_stop(runtime, caller)
 
 
-def _audit_stop(runtime: Services, caller: Caller) -> None:
+def _audit_stop(runtime: Runtime, caller: Caller) -> None:
     """Audit an orderly stop. A failure is only a warning, because all changes are audited already."""
     try:
-        for context in tuple(runtime.begun):
-            runtime.say_goodbye(context)
-    except AuditUnavailable as error:
+        for context in tuple(runtime.started_contexts):
+            runtime.audit_stop(context)
+    except AuditUnavailableError as error:
         caller.warn(
             f"only the end of this command could not be recorded (run `rotator check`): {error}"
         )
 
 
-def context_in_emergency(runtime: Services, caller: Caller) -> tuple[Context, bool]:
+def open_emergency_context(runtime: Runtime, caller: Caller) -> tuple[Context, bool]:
     """Return the engine's context, and whether Vault responds. An emergency continues without it."""
     try:
-        return replace(runtime.context(), reads_newer=True), True
+        return replace(runtime.context(), allow_newer_ledgers=True), True
     except ServiceError as error:
         if error.service != "vault":
             raise
@@ -102,19 +102,19 @@ def context_in_emergency(runtime: Services, caller: Caller) -> tuple[Context, bo
         return runtime.context(asks=False), False
 
 
-def impatient(config: Config) -> Config:
+def with_short_vault_timeout(config: Config) -> Config:
     """Return the configuration for a command that does without a Vault that does not answer soon."""
-    timeout = min(config.vault.timeout, _SOON)
+    timeout = min(config.vault.timeout, _SHORT_VAULT_TIMEOUT)
     return replace(config, vault=config.vault.model_copy(update={"timeout": timeout}))
 
 
-def in_threads(threads: int, work: Callable[[A], T], each: Iterable[A]) -> list[T]:
+def map_in_threads(threads: int, function: Callable[[A], T], items: Iterable[A]) -> list[T]:
     """Run a function on several things in threads, and return the results in the same order."""
     with ThreadPoolExecutor(threads) as pool:
-        return list(pool.map(work, each))
+        return list(pool.map(function, items))
 
 
-def operator() -> str:
+def current_operator() -> str:
     """Return who gives the command, as ``account@host``.
 
     This goes into the audit trail, so it does not come from ``LOGNAME``, which anybody can set.

@@ -8,20 +8,20 @@ from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 from rotator.config import Config
-from rotator.core.customers.group import MEMBER, Group
+from rotator.core.customers.group import CUSTOMER_PLACEHOLDER, Group
 from rotator.core.customers.roster import Roster
-from rotator.core.customers.settings import Raise
-from rotator.core.formatting import few, moment, similar
-from rotator.core.target import Access, CustomerRef, SecretRef, parse_customer_ref
+from rotator.core.customers.settings import LimitIncrease
+from rotator.core.formatting import find_closest_match, format_names, format_timestamp
+from rotator.core.target import AccessState, CustomerRef, SecretRef, parse_customer_ref
 from rotator.engine.context import Context
-from rotator.engine.customers.registry import WrongSettings
-from rotator.engine.customers.store import follow_now
-from rotator.engine.storage.audit import note
-from rotator.errors import AuditUnavailable, ServiceError
-from rotator.services.connection import Caller, operator
+from rotator.engine.customers.registry import CustomerValidationError
+from rotator.engine.customers.store import sync_roster_with_usage
+from rotator.engine.storage.audit import audit_command
+from rotator.errors import AuditUnavailableError, ServiceError
+from rotator.services.connection import Caller, current_operator
 from rotator.services.errors import CancelledError, InvalidRequestError
-from rotator.services.selection import chosen_list, without_key
-from rotator.wiring import Services
+from rotator.services.selection import describe_invalid_customers, resolve_linked_groups
+from rotator.wiring import Runtime
 
 T = TypeVar("T")
 
@@ -53,7 +53,7 @@ class CustomerSelection:
         """Return, by target name, the Vault field that serves each key of these customers."""
         return {
             f"{group.name}/{customer}": SecretRef(
-                group.secret.replace(MEMBER, customer), group.field
+                group.secret.replace(CUSTOMER_PLACEHOLDER, customer), group.field
             )
             for customer in self.ids
             for group in self.groups
@@ -68,7 +68,7 @@ def select_customers(
     Raises:
         InvalidRequestError: the group is unknown or ambiguous, or is not a primary group.
     """
-    groups = chosen_list(config, group_name, names)
+    groups = resolve_linked_groups(config, group_name, names)
     return CustomerSelection(groups, tuple(dict.fromkeys(_strip_group(groups, n) for n in names)))
 
 
@@ -85,7 +85,7 @@ def require_customer_ref(target_name: str) -> CustomerRef:
 
 
 def validate_customer_ids(
-    runtime: Services, customers: CustomerSelection, caller: Caller, *, must_be_new: bool
+    runtime: Runtime, customers: CustomerSelection, caller: Caller, *, must_be_new: bool
 ) -> None:
     """Check that all customers exist or, with `must_be_new`, that none does.
 
@@ -95,22 +95,24 @@ def validate_customer_ids(
         InvalidRequestError: lists every id that fails the check.
     """
     group, ids = customers.primary_group, customers.ids
-    roster = runtime.groups.roster(group)
+    roster = runtime.customers.roster(group)
     if must_be_new:
         errors = _describe_existing(group, roster, ids)
     else:
-        errors = _describe_missing(group, roster, ids, without_key(runtime))
+        errors = _describe_missing(group, roster, ids, describe_invalid_customers(runtime))
     if errors:
         heading = ["nothing was changed:"] if len(ids) > 1 else []
         raise InvalidRequestError("\n".join([*heading, *errors]))
-    for new_id, existing_id in roster.alike(ids).items():
+    for new_id, existing_id in roster.find_lookalike_ids(ids).items():
         caller.warn(f"{group.name}/{existing_id} is another customer than {group.name}/{new_id}")
 
 
 def _describe_existing(group: Group, roster: Roster, ids: Collection[str]) -> list[str]:
     """Return error messages for the ids that cannot be added, because the roster has them."""
-    existing = [customer for customer in ids if customer in roster.members]
-    ended = [customer for customer in existing if roster.members[customer].access is Access.ENDED]
+    existing = [customer for customer in ids if customer in roster.customers]
+    ended = [
+        customer for customer in existing if roster.customers[customer].access is AccessState.ENDED
+    ]
     current = [customer for customer in existing if customer not in ended]
     errors = []
     if ended:
@@ -141,7 +143,7 @@ def _describe_missing(
     for customer in ids:
         if (error := invalid_targets.get(f"{group.name}/{customer}")) is not None:
             errors.append(error)
-        elif customer not in roster.members:
+        elif customer not in roster.customers:
             unknown.append(customer)
     if unknown:
         suggestions = ", ".join(_suggest_ids(unknown[:_MAX_IDS_IN_MESSAGE], roster))
@@ -155,13 +157,13 @@ def _describe_missing(
 
 def _suggest_ids(unknown_ids: Collection[str], roster: Roster) -> tuple[str, ...]:
     """Return existing ids that resemble the unknown ids, ignoring case."""
-    by_lowercase = {customer.lower(): customer for customer in roster.members}
-    matches = (similar(customer.lower(), by_lowercase, 0.8) for customer in unknown_ids)
+    by_lowercase = {customer.lower(): customer for customer in roster.customers}
+    matches = (find_closest_match(customer.lower(), by_lowercase, 0.8) for customer in unknown_ids)
     return tuple(dict.fromkeys(by_lowercase[match] for match in matches if match is not None))
 
 
 def _format_targets(group: Group, ids: Collection[str]) -> str:
-    return few([f"{group.name}/{customer}" for customer in ids], _MAX_IDS_IN_MESSAGE)
+    return format_names([f"{group.name}/{customer}" for customer in ids], _MAX_IDS_IN_MESSAGE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,27 +195,27 @@ def check_mass_stop(
     group: Group,
     roster: Roster,
     settings: SettingsByCustomer,
-    limit_increases: Mapping[str, Raise | None],
+    limit_increases: Mapping[str, LimitIncrease | None],
 ) -> None:
     """Interrupt an attempt of `run_with_confirmation` if it would stop more than ``max_ended``.
 
     Only this request counts: customers who were stopped earlier today do not.
     """
     baseline = Roster(
-        {customer: replace(state, stopped_at=None) for customer, state in roster.members.items()}
+        {customer: replace(state, stopped_at=None) for customer, state in roster.customers.items()}
     )
-    after = follow_now(
+    after = sync_roster_with_usage(
         context,
         group,
         baseline,
         settings,
         context.clock.now(),
-        release=True,
-        raises=limit_increases,
-    ).roster.members
+        release_deferred=True,
+        limit_increases=limit_increases,
+    ).roster.customers
     stopped = tuple(customer for customer in settings if after[customer].stopped_at is not None)
-    if len(stopped) > group.max_ended.of(len(roster.members)):
-        raise _UnconfirmedMassStopError(MassStop(stopped, len(roster.members)))
+    if len(stopped) > group.max_ended.get_max_affected(len(roster.customers)):
+        raise _UnconfirmedMassStopError(MassStop(stopped, len(roster.customers)))
 
 
 def run_with_confirmation(
@@ -241,13 +243,13 @@ def run_with_confirmation(
 
 
 def save_settings(
-    runtime: Services,
+    runtime: Runtime,
     context: Context,
     groups: Sequence[Group],
     settings: SettingsByCustomer,
     caller: Caller,
     *,
-    limit_increases: Mapping[str, Raise | None] | None = None,
+    limit_increases: Mapping[str, LimitIncrease | None] | None = None,
     reason: str | None = None,
     bypass_stop_limit: bool = False,
 ) -> Mapping[str, ServiceError]:
@@ -266,17 +268,17 @@ def save_settings(
         InvalidRequestError: a setting is invalid, and nothing was written.
     """
     try:
-        errors = runtime.groups.change(
-            context, groups[0], settings, limit_increases, named=bypass_stop_limit
+        errors = runtime.customers.write_settings(
+            context, groups[0], settings, limit_increases, bypass_stop_limit=bypass_stop_limit
         )
-    except WrongSettings as error:
-        raise invalid_settings_error(error.mistakes) from None
+    except CustomerValidationError as error:
+        raise invalid_settings_error(error.errors) from None
     for customer, changed in settings.items():
         if customer in errors:
             continue
         audited = dict(changed)
         if (increase := (limit_increases or {}).get(customer)) is not None:
-            audited |= {"limit": increase.limit, "until": moment(increase.until)}
+            audited |= {"limit": increase.limit, "until": format_timestamp(increase.until)}
         audit_customer_change(context, groups, customer, audited, reason, caller)
     return errors
 
@@ -298,8 +300,8 @@ def audit_customer_change(
         detail = f"{detail} ({reason})"
     try:
         for group in groups:
-            note(context, "member", f"{group.name}/{customer}", operator(), detail)
-    except AuditUnavailable as error:
+            audit_command(context, "member", f"{group.name}/{customer}", current_operator(), detail)
+    except AuditUnavailableError as error:
         caller.warn(f"it is done, but the audit trail does not say who did it: {error}")
 
 
@@ -309,7 +311,7 @@ def invalid_settings_error(errors: Mapping[str, str]) -> InvalidRequestError:
     for customer, message in errors.items():
         customers_by_message.setdefault(message, []).append(customer)
     details = "; ".join(
-        f"{few(customers, _MAX_IDS_IN_MESSAGE)}: {message}"
+        f"{format_names(customers, _MAX_IDS_IN_MESSAGE)}: {message}"
         for message, customers in customers_by_message.items()
     )
     return InvalidRequestError(f"nothing was changed: {details}")

@@ -8,19 +8,19 @@ from datetime import datetime
 
 from rotator.config import Config
 from rotator.core.customers.group import Group
-from rotator.core.customers.settings import Member
+from rotator.core.customers.settings import Customer
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.spending.limits import plan_limits
-from rotator.core.spending.thresholds import Use, use_of
-from rotator.core.target import Access, Target
+from rotator.core.spending.thresholds import BudgetUsage, compute_budget_usage
+from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
-from rotator.engine.observation.key_watch import look_at
+from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.customer_changes import require_customer_ref
 from rotator.services.errors import InvalidRequestError
-from rotator.services.group_summary import FEW_CUSTOMERS
-from rotator.services.selection import chosen_group
+from rotator.services.group_summary import MAX_CUSTOMER_LOOKUPS
+from rotator.services.selection import resolve_group
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,9 +49,9 @@ class ListedCustomer:
     """
 
     id: str
-    settings: Member
+    settings: Customer
     target: Target
-    usage: Use | None
+    usage: BudgetUsage | None
     served_by: str | None
     may_differ_from_list: bool
 
@@ -74,7 +74,7 @@ class CustomerListing:
 
     @property
     def is_too_large_for_usage(self) -> bool:
-        return len(self.customers) > FEW_CUSTOMERS
+        return len(self.customers) > MAX_CUSTOMER_LOOKUPS
 
 
 def list_customers(
@@ -86,36 +86,42 @@ def list_customers(
         InvalidRequestError: the group is unknown, or has too many customers to filter by spending.
         ServiceError: the customer list could not be read.
     """
-    group, min_percent = chosen_group(config, request.group_name), request.min_spent_percent
+    group, min_percent = resolve_group(config, request.group_name), request.min_spent_percent
     with open_runtime(config, "status", caller) as runtime:
         context = runtime.context()
-        runtime.groups.follow(context)
-        roster = runtime.groups.roster(group)
-        targets = dict(zip(roster.members, group.targets(roster), strict=True))
-        served_by = runtime.groups.elsewhere()
+        runtime.customers.sync(context)
+        roster = runtime.customers.roster(group)
+        targets = dict(zip(roster.customers, group.build_targets(roster), strict=True))
+        served_by = runtime.customers.served_by_siblings()
         served_here = [target for target in targets.values() if target.name not in served_by]
-        if min_percent is not None and len(served_here) > FEW_CUSTOMERS:
+        if min_percent is not None and len(served_here) > MAX_CUSTOMER_LOOKUPS:
             raise InvalidRequestError(
                 "too many customers to ask what each has spent: "
                 f"`rotator spend {group.name} --over {min_percent}` shows them"
             )
-        syncs = [source.followed for source in runtime.groups.members() if source.group == group]
+        syncs = [
+            source.sync_result
+            for source in runtime.customers.customer_lists()
+            if source.group == group
+        ]
         now = context.clock.now()
         snapshots = _observe_customers(context, served_here, caller)
 
-    deferred = {customer for sync in syncs for customer in sync.waiting}
-    invalid = {customer for sync in syncs for customer in sync.mistakes}
+    deferred = {customer for sync in syncs for customer in sync.deferred_stops}
+    invalid = {customer for sync in syncs for customer in sync.errors}
     customers = []
-    for customer in sorted(roster.members):
-        settings, snapshot = roster.members[customer], snapshots.get(customer)
-        usage = use_of(snapshot) if snapshot is not None else None
-        if min_percent is not None and 100 * (usage.share if usage else 0.0) < min_percent:
+    for customer in sorted(roster.customers):
+        settings, snapshot = roster.customers[customer], snapshots.get(customer)
+        usage = compute_budget_usage(snapshot) if snapshot is not None else None
+        if min_percent is not None and 100 * (usage.spent_fraction if usage else 0.0) < min_percent:
             continue
         is_suspended = snapshot is not None and _is_suspended_by_operator(snapshot)
         customers.append(
             ListedCustomer(
                 id=customer,
-                settings=replace(settings, access=Access.SUSPENDED) if is_suspended else settings,
+                settings=replace(settings, access=AccessState.SUSPENDED)
+                if is_suspended
+                else settings,
                 target=targets[customer],
                 usage=usage,
                 served_by=served_by.get(targets[customer].name),
@@ -134,10 +140,10 @@ def _observe_customers(
     context: Context, targets: Collection[Target], caller: Caller
 ) -> dict[str, Snapshot]:
     """Return a snapshot by customer id. Return none for a large group: it takes thousands of calls."""
-    if len(targets) > FEW_CUSTOMERS:
+    if len(targets) > MAX_CUSTOMER_LOOKUPS:
         return {}
     try:
-        snapshots = look_at(context, targets)
+        snapshots = observe_targets_with_listing(context, targets)
     except ServiceError as error:
         caller.warn(f"cannot tell what customers can still spend: {error}")
         return {}

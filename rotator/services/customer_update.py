@@ -14,21 +14,27 @@ from functools import partial
 from typing import Any
 
 from rotator.config import Config
-from rotator.core.customers.group import in_one_field, targets_beside
+from rotator.core.customers.group import groups_sharing_field, sibling_target_names
 from rotator.core.customers.roster import Roster
-from rotator.core.customers.scheduled_settings import changing, from_day, instead, to_come, value_at
+from rotator.core.customers.scheduled_settings import (
+    append_schedule_step,
+    evaluate_schedule,
+    replace_current_value,
+    schedule_value,
+    upcoming_changes,
+)
 from rotator.core.customers.settings import (
     DEFAULT,
-    Member,
-    Raise,
-    change_meant,
-    read_setting,
-    written,
+    Customer,
+    LimitIncrease,
+    encode_setting,
+    parse_relative_limit,
+    parse_setting,
 )
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.target import Access, SecretRef
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.target import AccessState, SecretRef
 from rotator.engine.context import Context
-from rotator.engine.customers.registry import WrongSettings
+from rotator.engine.customers.registry import CustomerValidationError
 from rotator.engine.operations.customers import apply_customer_settings, resume_customer
 from rotator.engine.operations.operation import Operation
 from rotator.errors import ServiceError
@@ -46,8 +52,8 @@ from rotator.services.customer_changes import (
 )
 from rotator.services.errors import InvalidRequestError
 from rotator.services.operation_runner import operate_on_targets
-from rotator.services.selection import named_targets, not_served
-from rotator.wiring import Services
+from rotator.services.selection import describe_unserved_customers, resolve_targets
+from rotator.wiring import Runtime
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +83,7 @@ class CustomerUpdateRequest:
 
     @property
     def is_resume(self) -> bool:
-        return self.settings.get("state") == Access.ACTIVE and not self.add
+        return self.settings.get("state") == AccessState.ACTIVE and not self.add
 
     @property
     def is_limit_increase(self) -> bool:
@@ -103,8 +109,8 @@ class CustomerChange:
 
     customer: str
     settings: Mapping[str, Any]
-    before: Member | None
-    after: Member
+    before: Customer | None
+    after: Customer
     at: datetime
     error: ServiceError | None
 
@@ -190,13 +196,13 @@ def _attempt_update(
         ]
         for outcome in skipped:
             on_outcome(outcome)
-        context, targets = runtime.with_members(context, caller.warn)
+        context, targets = runtime.load_targets(context, caller.warn)
         names = [name for name in locations if name not in served_by]
         results = operate_on_targets(
             config,
             context,
             caller,
-            named_targets(config, targets, names, not_served(runtime)),
+            resolve_targets(config, targets, names, describe_unserved_customers(runtime)),
             partial(_reconcile_target, config, request, changes),
             timeout=request.timeout,
             on_outcome=lambda outcome: on_outcome(with_change(outcome)),
@@ -218,17 +224,17 @@ def _reconcile_target(
     if (error := changes[require_customer_ref(operation.name).customer_id].error) is not None:
         raise error
     if request.is_resume:
-        return resume_customer(operation, targets_beside(config.groups, operation.name))
+        return resume_customer(operation, sibling_target_names(config.groups, operation.name))
     return apply_customer_settings(operation)
 
 
 def _served_by_sibling(name: str, sibling: str) -> Outcome:
     detail = f"this is saved, but the customer's key is served as {sibling}, and stays as it is"
-    return Outcome(name, Verdict.UNCHANGED, detail=detail)
+    return Outcome(name, ResultCode.UNCHANGED, detail=detail)
 
 
 def _save_changes(
-    runtime: Services,
+    runtime: Runtime,
     context: Context,
     request: CustomerUpdateRequest,
     caller: Caller,
@@ -237,15 +243,15 @@ def _save_changes(
 ) -> dict[str, CustomerChange]:
     """Validate the request for all customers, and then write it. Return the changes by customer."""
     customers, group = request.customers, request.customers.primary_group
-    runtime.groups.follow(context)
-    roster, now = runtime.groups.roster(group), context.clock.now()
+    runtime.customers.sync(context)
+    roster, now = runtime.customers.roster(group), context.clock.now()
     validate_customer_ids(runtime, customers, caller, must_be_new=request.add)
     settings = _settings_to_write(request, roster, now)
     increases = _limit_increases(request, roster)
     try:
-        predicted = runtime.groups.foresee(context, group, settings, increases).roster
-    except WrongSettings as error:
-        raise invalid_settings_error(error.mistakes) from None
+        predicted = runtime.customers.preview_changes(context, group, settings, increases).roster
+    except CustomerValidationError as error:
+        raise invalid_settings_error(error.errors) from None
     if not confirmed:
         check_mass_stop(context, group, roster, settings, increases)
     errors = save_settings(
@@ -264,8 +270,8 @@ def _save_changes(
         customer: CustomerChange(
             customer,
             settings[customer],
-            before=roster.members.get(customer),
-            after=predicted.members[customer],
+            before=roster.customers.get(customer),
+            after=predicted.customers[customer],
             at=now,
             error=errors.get(customer),
         )
@@ -274,17 +280,17 @@ def _save_changes(
 
 
 def _locate_keys(
-    runtime: Services, context: Context, request: CustomerUpdateRequest
+    runtime: Runtime, context: Context, request: CustomerUpdateRequest
 ) -> tuple[dict[str, SecretRef], Mapping[str, str]]:
     """Return the key location of each target to report on, and the targets that others serve.
 
     The second value maps a target name to the sibling group's target that serves its key.
     """
     locations, groups = request.customers.key_locations(), runtime.config.groups
-    if all(len(in_one_field(groups, group)) == 1 for group in request.customers.groups):
+    if all(len(groups_sharing_field(groups, group)) == 1 for group in request.customers.groups):
         return locations, {}
-    runtime.groups.follow(context)  # The new state may have moved a customer to another group.
-    served_by = runtime.groups.elsewhere()
+    runtime.customers.sync(context)  # The new state may have moved a customer to another group.
+    served_by = runtime.customers.served_by_siblings()
     if request.is_resume:  # The suspension is recorded in the ledger of the serving target.
         for name in [name for name in locations if name in served_by]:
             locations[served_by[name]] = locations.pop(name)
@@ -298,13 +304,15 @@ def _settings_to_write(
     if request.is_limit_increase:
         return {customer: {} for customer in ids}
     if request.is_scheduled:
-        return {customer: _schedule(request, roster.members[customer], now) for customer in ids}
+        return {customer: _schedule(request, roster.customers[customer], now) for customer in ids}
     if request.keep_scheduled_end:
-        return {customer: _resumed_state(roster.members[customer], now) for customer in ids}
+        return {customer: _resumed_state(roster.customers[customer], now) for customer in ids}
     return dict.fromkeys(ids, request.settings)
 
 
-def _limit_increases(request: CustomerUpdateRequest, roster: Roster) -> dict[str, Raise | None]:
+def _limit_increases(
+    request: CustomerUpdateRequest, roster: Roster
+) -> dict[str, LimitIncrease | None]:
     """Return, by customer, the temporary limit increase to set, or None to end the current one.
 
     Raises:
@@ -316,44 +324,57 @@ def _limit_increases(request: CustomerUpdateRequest, roster: Roster) -> dict[str
     if request.until is None:  # A new permanent limit replaces a temporary increase.
         return dict.fromkeys(ids)
     limit = request.settings["limit"]
-    if (difference := change_meant(limit)) is not None:
+    if (difference := parse_relative_limit(limit)) is not None:
         raise invalid_settings_error(
-            {customer: group.sum_for(roster.members[customer], difference) for customer in ids}
+            {
+                customer: group.describe_relative_limit_error(
+                    roster.customers[customer], difference
+                )
+                for customer in ids
+            }
         )
-    return dict.fromkeys(ids, Raise(read_setting("limit", limit), request.until))
+    return dict.fromkeys(ids, LimitIncrease(parse_setting("limit", limit), request.until))
 
 
-def _schedule(request: CustomerUpdateRequest, customer: Member, now: datetime) -> dict[str, Any]:
+def _schedule(request: CustomerUpdateRequest, customer: Customer, now: datetime) -> dict[str, Any]:
     """Merge a setting that starts or ends on a day into the customer's current schedule.
 
     Raises:
         InvalidRequestError: the setting is to end on a day on which it would apply anyway.
     """
-    settings, schedules = request.settings, customer.dated
-    values = {"state": customer.access, "plan": customer.plan, "limit": written(customer.limit)}
+    settings, schedules = request.settings, customer.schedules
+    values = {
+        "state": customer.access,
+        "plan": customer.plan,
+        "limit": encode_setting(customer.limit),
+    }
     # Only one setting is scheduled. A limit that comes with a plan is prepaid credit for that plan.
     name = next(name for name in values if name in settings)
     requested, current = settings[name], DEFAULT if values[name] is None else values[name]
     day = request.starts or request.until
     assert day is not None  # `is_scheduled`
-    value_on_day = value_at(name, schedules.get(name, str(current)), day)
+    value_on_day = evaluate_schedule(name, schedules.get(name, str(current)), day)
     if requested == "suspended" and value_on_day == "ended":  # Keep the earlier end.
-        return {name: instead(name, current, schedules, now)}
+        return {name: replace_current_value(name, current, schedules, now)}
     if request.starts is not None:
-        schedule = from_day(name, current, day, requested, schedules, now)
+        schedule = schedule_value(name, current, day, requested, schedules, now)
         if requested == "suspended":  # A suspended customer still ends on the scheduled day.
-            schedule = instead(name, schedule, schedules, day)
+            schedule = replace_current_value(name, schedule, schedules, day)
         return {**settings, name: schedule}
     if value_on_day == requested:
         raise InvalidRequestError(
             f"{name} {requested} counts then, too: `--{name} NAME --from DAY` says what comes after it"
         )
-    return {name: changing(requested, day, instead(name, value_on_day, schedules, day))}
+    return {
+        name: append_schedule_step(
+            requested, day, replace_current_value(name, value_on_day, schedules, day)
+        )
+    }
 
 
-def _resumed_state(customer: Member, now: datetime) -> dict[str, str]:
+def _resumed_state(customer: Customer, now: datetime) -> dict[str, str]:
     """Return a state that is active until the customer's scheduled end, if there is one."""
-    for day, name, value in to_come(customer.dated, now):
+    for day, name, value in upcoming_changes(customer.schedules, now):
         if name == "state" and value == "ended":
-            return {"state": changing("active", day, "ended")}
+            return {"state": append_schedule_step("active", day, "ended")}
     return {"state": "active"}

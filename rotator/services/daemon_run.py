@@ -10,13 +10,13 @@ from functools import cache, partial
 
 from rotator.config import Config
 from rotator.daemon.loop import Daemon
-from rotator.daemon.notifications import Notifications
-from rotator.daemon.supervisor import Signals, supervise
+from rotator.daemon.notifications import NotificationLoop
+from rotator.daemon.supervisor import SignalQueue, supervise
 from rotator.secret import Secret
 from rotator.services.connection import Caller, open_runtime
 from rotator.web.audit_recorder import AuditRecorder
 from rotator.web.server import serve
-from rotator.wiring import Services
+from rotator.wiring import Runtime
 
 _log = logging.getLogger(__name__)
 
@@ -44,11 +44,11 @@ def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
     """
     stop = threading.Event()
     # Catch signals before anything else, because an uncaught SIGHUP or SIGUSR1 ends the process.
-    with Signals() as signals:
+    with SignalQueue() as signals:
         config = loader.load_at_start()
         for warning in config.warnings:
             _log.warning("%s", warning)
-        with open_runtime(config, "run", replace(caller, stopping=stop.is_set)) as runtime:
+        with open_runtime(config, "run", replace(caller, should_stop=stop.is_set)) as runtime:
             recorder = AuditRecorder(runtime.audit, runtime.clock)
             daemon = Daemon(
                 runtime, stop, load=loader.reload, loaded=loader.on_reload, audit=recorder
@@ -60,23 +60,23 @@ def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
                 notifications.finish()
 
 
-def _start_notifications(runtime: Services, daemon: Daemon) -> Notifications | None:
+def _start_notifications(runtime: Runtime, daemon: Daemon) -> NotificationLoop | None:
     """Start to send notifications in the background, if any are configured."""
     settings = runtime.config.notify
     if runtime.notifier is None or settings is None:
         return None
-    notifications = Notifications(
+    notifications = NotificationLoop(
         daemon.state, runtime.notifier, settings.every, lambda: runtime.context(asks=False)
     )
     notifications.start()
     return notifications
 
 
-def _allowances_token_reader(runtime: Services) -> Callable[[], Secret] | None:
+def _allowances_token_reader(runtime: Runtime) -> Callable[[], Secret] | None:
     """Return a function that reads the token in `http.allowances`, or None if that is not set."""
     http = runtime.config.http
     if http is None or http.allowances is None:
         return None
-    read = partial(runtime.references.read, http.allowances, "http.allowances")
+    read = partial(runtime.secret_resolver.read, http.allowances, "http.allowances")
     # A token in Vault is cached, so that HTTP requests do not wait for Vault.
     return read if http.allowances.vault is None else cache(read)

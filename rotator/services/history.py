@@ -10,14 +10,23 @@ from itertools import islice
 from pathlib import Path
 
 from rotator.config import Config
-from rotator.core.ledger.codec import Undecodable, decode_ledger
-from rotator.core.ledger.history import Entry, remembered
+from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
+from rotator.core.ledger.history import HistoryEntry, build_ledger_history
 from rotator.core.ledger.model import Ledger
-from rotator.engine.context import ledger_versions
+from rotator.engine.context import iter_ledger_versions
 from rotator.errors import ServiceError
-from rotator.services.connection import Caller, impatient, in_threads, open_runtime
-from rotator.services.selection import named_targets, refuse_unknown, without_key
-from rotator.wiring import Services
+from rotator.services.connection import (
+    Caller,
+    map_in_threads,
+    open_runtime,
+    with_short_vault_timeout,
+)
+from rotator.services.selection import (
+    describe_invalid_customers,
+    resolve_targets,
+    validate_target_names,
+)
+from rotator.wiring import Runtime
 
 _MAX_LEDGERS = 200
 """With more targets than this, no ledger is read, to limit the load on Vault."""
@@ -67,7 +76,7 @@ class HistoryResult:
             audit trail was unreadable.
     """
 
-    entries: list[Entry]
+    entries: list[HistoryEntry]
     gap: HistoryGap | None
     vault_error: ServiceError | None
     inconclusive: bool
@@ -79,57 +88,76 @@ def read_history(config: Config, request: HistoryRequest, caller: Caller) -> His
     Raises:
         InvalidRequestError: a name is neither in the audit trail nor that of a target or a customer.
     """
-    with open_runtime(impatient(config), "status", caller) as runtime:
+    with open_runtime(with_short_vault_timeout(config), "status", caller) as runtime:
         return _collect_history(runtime, request.names, request.since)
 
 
 def read_recent_entries(
     config: Config, ledgers: Mapping[str, Ledger], now: datetime
-) -> dict[str, list[Entry]]:
+) -> dict[str, list[HistoryEntry]]:
     """Return the last few entries of each target in `ledgers`, from the end of the audit trail."""
-    from rotator.adapters.audit.history import LEDGER_CHANGES, joined, tell
-    from rotator.adapters.audit.reader import past
+    from rotator.adapters.audit.history import (
+        REPORTED_LEDGER_CHANGES,
+        build_history_entries,
+        merge_related_entries,
+    )
+    from rotator.adapters.audit.reader import open_audit_history
 
-    entries: list[Entry] = []
+    entries: list[HistoryEntry] = []
     if config.audit.path is not None and ledgers:
         with suppress(OSError):  # log rotation may remove a file, and these entries are optional
-            trail = past(config.audit.path, now - _RECENT_PERIOD)
-            events = trail.outcomes(ledgers, LEDGER_CHANGES, most=_MAX_RECENT_BYTES)
-            entries = joined(tell(events), ledgers)
+            trail = open_audit_history(config.audit.path, now - _RECENT_PERIOD)
+            events = trail.read_outcomes(
+                ledgers, REPORTED_LEDGER_CHANGES, max_bytes=_MAX_RECENT_BYTES
+            )
+            entries = merge_related_entries(build_history_entries(events), ledgers)
     return {
         name: [entry for entry in entries if entry.target == name][-_MAX_RECENT_ENTRIES:]
         for name in ledgers
     }
 
 
-def _collect_history(runtime: Services, names: Collection[str], since: datetime) -> HistoryResult:
+def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) -> HistoryResult:
     """Merge the entries of the audit trail with the older ones that the ledger versions imply."""
-    from rotator.adapters.audit.history import LEDGER_CHANGES, joined, tell
-    from rotator.adapters.audit.reader import past
+    from rotator.adapters.audit.history import (
+        REPORTED_LEDGER_CHANGES,
+        build_history_entries,
+        merge_related_entries,
+    )
+    from rotator.adapters.audit.reader import open_audit_history
 
     config = runtime.config
-    trail = past(config.audit.path, since) if config.audit.path is not None else None
-    audit_entries = tell(trail.outcomes(names, LEDGER_CHANGES)) if trail is not None else []
-    unreadable_files = trail.unread if trail is not None else {}
-    trail_start = trail.begins if trail is not None else None
+    trail = open_audit_history(config.audit.path, since) if config.audit.path is not None else None
+    audit_entries = (
+        build_history_entries(trail.read_outcomes(names, REPORTED_LEDGER_CHANGES))
+        if trail is not None
+        else []
+    )
+    unreadable_files = trail.unreadable_files if trail is not None else {}
+    trail_start = trail.oldest_event_at if trail is not None else None
     covers_period = trail_start is not None and trail_start <= since
-    is_complete = covers_period or (trail is not None and trail.whole)
+    is_complete = covers_period or (trail is not None and trail.is_complete)
 
     audited = {entry.target for entry in audit_entries if entry.target is not None}
-    _refuse_unknown(runtime, [name for name in names if name not in audited])
+    _validate_names(runtime, [name for name in names if name not in audited])
     configured = {target.name for target in config.targets}
     targets = set(names) or (audited if covers_period else audited | configured)
     too_many = len(targets) > _MAX_LEDGERS
-    ledgers, vault_error = _ledgers(runtime, () if too_many else targets, older=not is_complete)
+    ledgers, vault_error = _read_ledgers(
+        runtime, () if too_many else targets, all_versions=not is_complete
+    )
 
     older_entries = [
         entry
         for name, versions in ({} if covers_period else ledgers).items()
-        for entry in remembered(name, versions)
+        for entry in build_ledger_history(name, versions)
         if since <= entry.at and (trail_start is None or entry.at < trail_start)
     ]
     latest = {name: versions[-1] for name, versions in ledgers.items() if versions}
-    entries = [*sorted(older_entries, key=lambda entry: entry.at), *joined(audit_entries, latest)]
+    entries = [
+        *sorted(older_entries, key=lambda entry: entry.at),
+        *merge_related_entries(audit_entries, latest),
+    ]
 
     gap = None
     if older_entries or not is_complete or unreadable_files:
@@ -146,17 +174,17 @@ def _collect_history(runtime: Services, names: Collection[str], since: datetime)
     return HistoryResult(entries, gap, vault_error, inconclusive)
 
 
-def _refuse_unknown(services: Services, names: Collection[str]) -> None:
+def _validate_names(services: Runtime, names: Collection[str]) -> None:
     """Refuse names that neither the trail nor the configuration has. Of customers, Vault knows."""
-    refuse_unknown(services.config, names)
+    validate_target_names(services.config, names)
     own = {each.name for each in services.config.targets}
     if not own.issuperset(names):
-        _, targets = services.with_members(services.context())
-        named_targets(services.config, targets, names, without_key(services))
+        _, targets = services.load_targets(services.context())
+        resolve_targets(services.config, targets, names, describe_invalid_customers(services))
 
 
-def _ledgers(
-    services: Services, targets: Iterable[str], *, older: bool
+def _read_ledgers(
+    services: Runtime, targets: Iterable[str], *, all_versions: bool
 ) -> tuple[dict[str, list[Ledger]], ServiceError | None]:
     """Return ledgers by target, the oldest version first, and the error that ended the reading."""
     error: ServiceError | None = None
@@ -167,14 +195,16 @@ def _ledgers(
         if error is not None:
             return found
         try:
-            for record in islice(ledger_versions(services.ledgers, target), None if older else 1):
+            for record in islice(
+                iter_ledger_versions(services.ledgers, target), None if all_versions else 1
+            ):
                 assert record.document is not None
-                with suppress(Undecodable):
+                with suppress(LedgerDecodeError):
                     found.append(decode_ledger(record.document, lenient=True))
         except ServiceError as failed:
             error = failed
         return found[::-1]
 
     names = sorted(targets)
-    versions = in_threads(services.config.daemon.workers, read, names)
+    versions = map_in_threads(services.config.daemon.workers, read, names)
     return dict(zip(names, versions, strict=True)), error

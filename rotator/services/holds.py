@@ -9,14 +9,14 @@ from functools import partial
 
 from rotator.config import Config
 from rotator.core.customers.group import Group
-from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.engine.context import Context
 from rotator.engine.operations.hold import is_backing_off, place_hold, release_hold
 from rotator.engine.operations.operation import Operation
-from rotator.engine.storage.audit import note
-from rotator.services.connection import Caller, operator
+from rotator.engine.storage.audit import audit_command
+from rotator.services.connection import Caller, current_operator
 from rotator.services.operation_runner import OperationResults, run_operations
-from rotator.wiring import Services
+from rotator.wiring import Runtime
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,12 +92,12 @@ def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> O
     """
     approved: list[str] = []
 
-    def approve_waiting_change(runtime: Services, context: Context) -> None:
+    def approve_waiting_change(runtime: Runtime, context: Context) -> None:
         for group in config.groups:
             if request.name.startswith(f"{group.name}/"):
-                runtime.groups.follow(context)
+                runtime.customers.sync(context)
                 customer = request.name.partition("/")[2]
-                approved.extend(runtime.groups.release(context, group, customer))
+                approved.extend(runtime.customers.release_deferred_stops(context, group, customer))
 
     return run_operations(
         config,
@@ -128,16 +128,16 @@ def release_group(
     group = request.group
     released: tuple[str, ...] = ()
 
-    def approve_waiting_changes(runtime: Services, context: Context) -> None:
+    def approve_waiting_changes(runtime: Runtime, context: Context) -> None:
         nonlocal released
-        note(context, "release", group.name, operator())
-        if released := runtime.groups.release(context, group):
+        audit_command(context, "release", group.name, current_operator())
+        if released := runtime.customers.release_deferred_stops(context, group):
             on_released(released)
 
     def retry_if_failed(operation: Operation) -> Outcome:
         if operation.name.startswith(f"{group.name}/") and is_backing_off(operation):
             return release_hold(operation)
-        return Outcome(operation.name, Verdict.UNCHANGED)
+        return Outcome(operation.name, ResultCode.UNCHANGED)
 
     outcomes = run_operations(
         config,
@@ -149,7 +149,7 @@ def release_group(
         notify_daemons=True,
         prepare=approve_waiting_changes,
     ).outcomes
-    retried = (outcome for outcome in outcomes if outcome.verdict is Verdict.DONE)
+    retried = (outcome for outcome in outcomes if outcome.verdict is ResultCode.DONE)
     return GroupReleaseResult(
         released,
         tuple(outcome.name.partition("/")[2] for outcome in retried),

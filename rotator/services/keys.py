@@ -9,17 +9,17 @@ from datetime import datetime, timedelta
 from rotator.config import Config
 from rotator.core.formatting import pluralize
 from rotator.core.keys.model import IssuedKey
-from rotator.core.keys.owner import Owner, Owners, Role
+from rotator.core.keys.owner import KeyOwner, KeyOwners, KeyRole
 from rotator.engine.actions.direct import set_key_disabled
 from rotator.engine.observation.key_owners import find_owners
 from rotator.errors import RotatorError, ServiceError
 from rotator.ports import KeyIssuer
 from rotator.services.account_keys import list_account_keys
 from rotator.services.clock import current_time
-from rotator.services.connection import Caller, open_runtime, operator
+from rotator.services.connection import Caller, current_operator, open_runtime
 from rotator.services.errors import CancelledError, InvalidRequestError
 from rotator.services.standalone import StandaloneAccess
-from rotator.wiring import Services
+from rotator.wiring import Runtime
 
 _MAX_TARGETS_IN_MESSAGE = 3
 
@@ -39,7 +39,7 @@ class KeyListEntry:
 
     key: IssuedKey
     workspace: str
-    owner: Owner | None
+    owner: KeyOwner | None
     listed_at: datetime
 
     @property
@@ -129,34 +129,36 @@ def change_key_state(
         _ensure_unused(_find_all_owners(runtime), entry.key, disabling=request.disabled)
         context = runtime.context()
         runtime.audit_start(context)
-        set_key_disabled(context, entry.key, disabled=request.disabled, by=operator())
-    seconds = context.propagation.remaining(context.clock.monotonic())
+        set_key_disabled(context, entry.key, disabled=request.disabled, by=current_operator())
+    seconds = context.propagation.remaining_seconds(context.clock.monotonic())
     return KeyStateResult(entry.key, changed=True, propagation_seconds=seconds)
 
 
-def _find_all_owners(runtime: Services) -> Owners:
-    return find_owners(*runtime.with_members(runtime.context()))
+def _find_all_owners(runtime: Runtime) -> KeyOwners:
+    return find_owners(*runtime.load_targets(runtime.context()))
 
 
-def _try_find_owners(runtime: Services, caller: Caller) -> Owners | None:
+def _try_find_owners(runtime: Runtime, caller: Caller) -> KeyOwners | None:
     """Return the owners, or None with a warning: the listing is useful without them."""
     try:
         owners = _find_all_owners(runtime)
     except ServiceError as error:
         caller.warn(f"cannot tell whose keys they are: {error}")
         return None
-    if owners.unread:
-        count = pluralize(len(owners.unread), "target")
-        names = ", ".join(owners.unread[:_MAX_TARGETS_IN_MESSAGE])
-        next_step = f"`rotator status {owners.unread[0]}` says why"
+    if owners.unreadable_targets:
+        count = pluralize(len(owners.unreadable_targets), "target")
+        names = ", ".join(owners.unreadable_targets[:_MAX_TARGETS_IN_MESSAGE])
+        next_step = f"`rotator status {owners.unreadable_targets[0]}` says why"
         caller.warn(f"{count} could not be read, such as {names}: {next_step}")
     return owners
 
 
-def _list_entries(issuer: KeyIssuer, owners: Owners | None, caller: Caller) -> list[KeyListEntry]:
+def _list_entries(
+    issuer: KeyIssuer, owners: KeyOwners | None, caller: Caller
+) -> list[KeyListEntry]:
     now = current_time()
     entries = [
-        KeyListEntry(key, workspace, owners.of(key) if owners is not None else None, now)
+        KeyListEntry(key, workspace, owners.find_owner(key) if owners is not None else None, now)
         for key, workspace in list_account_keys(issuer, caller.warn)
     ]
     return sorted(entries, key=lambda entry: (-(entry.key.credits.monthly or 0), entry.key.name))
@@ -172,26 +174,26 @@ def _select_entry(entries: Iterable[KeyListEntry], prefix: str) -> KeyListEntry:
     )
 
 
-def _ensure_unused(owners: Owners, key: IssuedKey, *, disabling: bool) -> None:
+def _ensure_unused(owners: KeyOwners, key: IssuedKey, *, disabling: bool) -> None:
     """Raise `KeyInUseError` if a target serves or remembers the key, or if that is unknown."""
-    owner, short_hash = owners.of(key), key.hash[:12]
-    if owner.role is Role.SERVED:
+    owner, short_hash = owners.find_owner(key), key.hash[:12]
+    if owner.role is KeyRole.SERVED:
         next_step = (
             f"`rotator rotate {owner.target}` replaces it. To stop the target: docs/runbook.md#a-key-has-leaked"
             if disabling
             else f"`rotator status {owner.target}` says why it is off"
         )
         cause = f"{owner.target} serves it: {next_step}"
-    elif owner.role is Role.OLD:
+    elif owner.role is KeyRole.OLD:
         command = f"{'retire' if disabling else 'rollback'} {owner.target} {short_hash}"
         cause = f"it is an old key of {owner.target}: use `rotator {command}`"
-    elif owner.role is Role.OF_ANOTHER:
+    elif owner.role is KeyRole.OF_ANOTHER:
         cause = (
             f"another installation of rotator made it, for {owner.target}: use that one, or "
             "OpenRouter's console if it is gone"
         )
-    elif owners.unread:
-        names = ", ".join(owners.unread[:_MAX_TARGETS_IN_MESSAGE])
+    elif owners.unreadable_targets:
+        names = ", ".join(owners.unreadable_targets[:_MAX_TARGETS_IN_MESSAGE])
         cause = f"{names} could not be read, and may use it"
     else:
         return

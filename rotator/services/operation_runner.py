@@ -8,18 +8,22 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from rotator.config import Config
-from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.context import Context
-from rotator.engine.operations.key_prefix import UnknownKey
+from rotator.engine.operations.key_prefix import UnknownKeyError
 from rotator.engine.operations.operation import Operation
 from rotator.engine.storage.ledger_changes import record_ledger_changes
-from rotator.errors import AuditUnavailable, ServiceError
-from rotator.services.connection import Caller, in_threads, open_runtime, operator
+from rotator.errors import AuditUnavailableError, ServiceError
+from rotator.services.connection import Caller, current_operator, map_in_threads, open_runtime
 from rotator.services.errors import InvalidRequestError
-from rotator.services.selection import named_targets, not_served, refuse_unknown
-from rotator.wiring import Services
+from rotator.services.selection import (
+    describe_unserved_customers,
+    resolve_targets,
+    validate_target_names,
+)
+from rotator.wiring import Runtime
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +50,7 @@ def run_operations(
     timeout: timedelta | None,
     emergency: bool = False,
     notify_daemons: bool = False,
-    prepare: Callable[[Services, Context], None] = lambda *_: None,
+    prepare: Callable[[Runtime, Context], None] = lambda *_: None,
     confirm: Callable[[Context, Sequence[Target]], None] = lambda *_: None,
     on_outcome: Callable[[Outcome], None] = lambda _: None,
 ) -> OperationResults:
@@ -67,14 +71,14 @@ def run_operations(
         ServiceError, AuditUnavailable: the connection or the audit trail could not be opened.
         InvalidRequestError: a target does not exist, or does not have the key that was named.
     """
-    refuse_unknown(config, names or ())
+    validate_target_names(config, names or ())
     with open_runtime(config, command, caller, emergency=emergency) as runtime:
         context = runtime.context()
         runtime.audit_start(context)
         prepare(runtime, context)
-        context, targets = runtime.with_members(context, caller.warn)
+        context, targets = runtime.load_targets(context, caller.warn)
         if names is not None:
-            targets = named_targets(config, targets, names, not_served(runtime))
+            targets = resolve_targets(config, targets, names, describe_unserved_customers(runtime))
         confirm(context, targets)
         results = operate_on_targets(
             config, context, caller, targets, operate, timeout=timeout, on_outcome=on_outcome
@@ -99,23 +103,23 @@ def operate_on_targets(
 
     def run_one(target: Target) -> Outcome:
         operation = Operation.start(
-            context, target, operator=operator(), timeout=seconds, on_progress=caller.warn
+            context, target, operator=current_operator(), timeout=seconds, on_progress=caller.warn
         )
         try:
             outcome = operate(operation)
-        except (ServiceError, AuditUnavailable) as error:
+        except (ServiceError, AuditUnavailableError) as error:
             reason = Reason(error.reason)
-            outcome = Outcome(target.name, Verdict.FAILED, reason=reason, detail=str(error))
+            outcome = Outcome(target.name, ResultCode.FAILED, reason=reason, detail=str(error))
         on_outcome(outcome)
         return outcome
 
     try:
-        outcomes = in_threads(config.daemon.workers, run_one, targets)
-    except UnknownKey as error:
+        outcomes = map_in_threads(config.daemon.workers, run_one, targets)
+    except UnknownKeyError as error:
         raise InvalidRequestError(str(error)) from None
     outcomes = [_add_propagation_delay(context, outcome) for outcome in outcomes]
     warn_about_propagation(context, caller)
-    return OperationResults(tuple(outcomes), context.gate.refused() is not None)
+    return OperationResults(tuple(outcomes), context.rate_limiter.blocked_reason() is not None)
 
 
 def operation_timeout(config: Config, requested: timedelta | None) -> float:
@@ -125,7 +129,7 @@ def operation_timeout(config: Config, requested: timedelta | None) -> float:
 
 def warn_about_propagation(context: Context, caller: Caller) -> None:
     """Warn if OpenRouter may still accept keys that this process has disabled."""
-    if seconds := context.propagation.remaining(context.clock.monotonic()):
+    if seconds := context.propagation.remaining_seconds(context.clock.monotonic()):
         caller.warn(format_propagation_warning(seconds))
 
 
@@ -139,16 +143,16 @@ def describe_propagation(seconds: float) -> str:
 
 
 def _add_propagation_delay(context: Context, outcome: Outcome) -> Outcome:
-    seconds = context.propagation.remaining(context.clock.monotonic(), outcome.keys)
+    seconds = context.propagation.remaining_seconds(context.clock.monotonic(), outcome.keys)
     return replace(outcome, propagation_seconds=math.ceil(seconds))
 
 
 def _notify_daemons(context: Context, caller: Caller, outcomes: Iterable[Outcome]) -> None:
     """Let running daemons show the change. A failed operation may have changed the ledger too."""
-    names = [outcome.name for outcome in outcomes if outcome.verdict is not Verdict.UNCHANGED]
+    names = [outcome.name for outcome in outcomes if outcome.verdict is not ResultCode.UNCHANGED]
     try:
         record_ledger_changes(context, names)
-    except (ServiceError, AuditUnavailable) as error:
+    except (ServiceError, AuditUnavailableError) as error:
         caller.warn(
             f"the status page and the metrics may be outdated until the next resync: {error}"
         )

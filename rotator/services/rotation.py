@@ -10,7 +10,7 @@ from functools import partial
 
 from rotator.config import Config
 from rotator.core.model.outcome import Outcome
-from rotator.core.model.request import Before, Demand
+from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.context import Context
@@ -133,7 +133,9 @@ def retry_blocked_targets(
     names = tuple(outcome.name for outcome in result.blocked)
     # With its original baseline, a target that already has its new key is not rotated again.
     baselines = {
-        outcome.name: Before(outcome.old) for outcome in result.blocked if outcome.new is not None
+        outcome.name: RequestBaseline(outcome.old)
+        for outcome in result.blocked
+        if outcome.new is not None
     }
     request = replace(request, allow_newer_ledgers=True)
     return replace(
@@ -148,16 +150,16 @@ def _rotate(
     confirm: Callable[[TextOverwrite], bool],
     on_outcome: Callable[[Outcome], None],
     names: tuple[str, ...] | None,
-    baselines: Mapping[str, Before],
+    baselines: Mapping[str, RequestBaseline],
 ) -> OperationResults:
     def rotate_one(operation: Operation) -> Outcome:
-        demand = Demand(
-            named=request.names is not None,
+        demand = OperatorRequest(
+            names_target=request.names is not None,
             compromised=request.compromised,
             overwrite_foreign=request.overwrite_foreign,
-            before=baselines.get(operation.name),
+            baseline=baselines.get(operation.name),
         )
-        return rotate_key(operation, demand, reads_newer=request.allow_newer_ledgers)
+        return rotate_key(operation, demand, allow_newer_ledgers=request.allow_newer_ledgers)
 
     confirm_texts = partial(_confirm_text_overwrites, confirm)
     return run_operations(
@@ -186,11 +188,13 @@ def _confirm_text_overwrites(
     def read_field(target: Target) -> None:
         with suppress(ServiceError):  # the rotation reports the error
             secret = context.secrets.read(target.secret.path)
-            text = secret.fields.text(target.secret.field) if secret.fields is not None else None
-            if text is not None and len(text.keys()) != 1:
+            text = (
+                secret.fields.get_secret(target.secret.field) if secret.fields is not None else None
+            )
+            if text is not None and len(text.extract_keys()) != 1:
                 overwrites.append(TextOverwrite(target, secret.version, len(text.reveal())))
 
-    context.in_parallel(read_field, targets, None)
+    context.run_in_parallel(read_field, targets, None)
     if not all(confirm(overwrite) for overwrite in overwrites):
         raise CancelledError
 

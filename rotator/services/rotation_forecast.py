@@ -8,15 +8,15 @@ from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 
 from rotator.config import Config
-from rotator.core.scheduling.schedule import rotation_due_at
-from rotator.core.target import Access, Target
+from rotator.core.scheduling.schedule import compute_scheduled_rotation
+from rotator.core.target import AccessState, Target
 from rotator.services.connection import Caller, open_runtime
-from rotator.services.status_query import look_at_all
+from rotator.services.status_query import observe_targets
 
-CHANGES = 3
+WRITES_PER_ROTATION = 3
 """A rotation creates a key, disables the old one, and deletes it."""
 
-FOR_SCHEDULED = 0.9
+SCHEDULED_QUOTA_SHARE = 0.9
 """The share of the day's changes that scheduled rotations may use."""
 
 
@@ -36,35 +36,37 @@ class RotationForecast:
 def forecast_rotations(config: Config, horizon: timedelta, caller: Caller) -> RotationForecast:
     """Count the scheduled rotations from now until the end of the horizon. Changes nothing."""
     with open_runtime(config, "plan", caller) as runtime:
-        context, _ = runtime.with_members(runtime.context(), caller.warn)
-        status = look_at_all(context, config, config.targets)
-        customers = runtime.groups.targets()
+        context, _ = runtime.load_targets(runtime.context(), caller.warn)
+        status = observe_targets(context, config, config.targets)
+        customers = runtime.customers.targets()
     now, end = status.now, status.now + horizon
     counts: Counter[date] = Counter()
     for row in status.rows:
-        if row.seen.next_due is not None:
-            counts.update(rotations(row.target, row.seen.next_due, now, end))
+        if row.view.next_due is not None:
+            counts.update(iter_rotation_days(row.target, row.view.next_due, now, end))
     for customer in customers:
-        if customer.access is Access.ACTIVE:
-            counts.update(rotations(customer, None, now, end))
+        if customer.access is AccessState.ACTIVE:
+            counts.update(iter_rotation_days(customer, None, now, end))
     by_day = dict(sorted(counts.items()))
-    max_writes = FOR_SCHEDULED * config.openrouter.writes_per_day
-    over_quota = tuple(day for day, count in by_day.items() if count * CHANGES > max_writes)
+    max_writes = SCHEDULED_QUOTA_SHARE * config.openrouter.writes_per_day
+    over_quota = tuple(
+        day for day, count in by_day.items() if count * WRITES_PER_ROTATION > max_writes
+    )
     return RotationForecast(by_day, over_quota)
 
 
-def rotations(
-    target: Target, first: datetime | None, now: datetime, end: datetime
+def iter_rotation_days(
+    target: Target, next_due: datetime | None, now: datetime, end: datetime
 ) -> Iterator[date]:
     """Yield the day of each scheduled rotation.
 
     Args:
-        first: when the next one is due; None for a customer, whose time comes from its name.
+        next_due: when the next one is due; None for a customer, whose time comes from its name.
         end: no later ones.
     """
 
     def after(due_from: datetime) -> datetime:
-        due = rotation_due_at(
+        due = compute_scheduled_rotation(
             target.policy,
             target.name,
             due_from,
@@ -75,7 +77,7 @@ def rotations(
         return due.at
 
     end = min(end, target.key.ends or end)
-    at = max(first, now) if first is not None else after(now - target.policy.min_age)
+    at = max(next_due, now) if next_due is not None else after(now - target.policy.min_age)
     while at < end:
         yield at.date()
         at = after(at)

@@ -7,17 +7,17 @@ import shlex
 from collections.abc import Iterable, Mapping
 
 from rotator.config import Config
-from rotator.core.customers.group import Group, on_one_list
-from rotator.core.customers.settings import NAMES, SETTINGS
-from rotator.core.formatting import closest
+from rotator.core.customers.group import Group, groups_sharing_list
+from rotator.core.customers.settings import SETTING_NAMES, SETTING_PARSERS
+from rotator.core.formatting import format_suggestion
 from rotator.core.target import Target, parse_customer_ref
 from rotator.services.errors import InvalidRequestError
-from rotator.wiring import Services
+from rotator.wiring import Runtime
 
-_FEW = 10
+_MAX_LISTED_TARGETS = 10
 """At most this many names of targets fit into a message."""
 
-_OPTIONS = {
+_ADD_OPTION_BY_SETTING = {
     "limit": " --limit USD",
     "limit_reset": " --limit USD/month",
     "policy": " --policy NAME",
@@ -25,7 +25,7 @@ _OPTIONS = {
 """Of `member add`, by what they set in a group without plans."""
 
 
-def refuse_unknown(config: Config, names: Iterable[str]) -> None:
+def validate_target_names(config: Config, names: Iterable[str]) -> None:
     """Refuse names that the configuration lacks, before anything is connected.
 
     If a customer's group exists, only Vault can tell if the customer does.
@@ -36,52 +36,54 @@ def refuse_unknown(config: Config, names: Iterable[str]) -> None:
         for name in names
         if (customer := parse_customer_ref(name)) is None or customer.group not in groups
     ]
-    named_targets(config, config.targets, outside_groups)
+    resolve_targets(config, config.targets, outside_groups)
 
 
-def without_key(services: Services) -> dict[str, str]:
+def describe_invalid_customers(services: Runtime) -> dict[str, str]:
     """Return by target why customers have none: nothing of their settings could be accepted yet."""
     return {
         f"{each.group.name}/{name}": (
             f"{each.group.name}/{name} gets no key, because its settings in {each.path} have a mistake: "
-            f"{mistake}. Correct it there{_or_add(each.group, name, mistake)}"
+            f"{mistake}. Correct it there{_suggest_add_command(each.group, name, mistake)}"
         )
-        for each in services.groups.members()
-        for name, mistake in each.followed.mistakes.items()
-        if name not in each.followed.roster.members
+        for each in services.customers.customer_lists()
+        for name, mistake in each.sync_result.errors.items()
+        if name not in each.sync_result.roster.customers
     }
 
 
-def _or_add(group: Group, name: str, mistake: str) -> str:
+def _suggest_add_command(group: Group, name: str, validation_error: str) -> str:
     """Return the command that replaces the setting with the mistake, if there is one."""
-    about = re.search(rf'(?:^|")({"|".join(NAMES)})\b', mistake)
-    options = dict.fromkeys(SETTINGS, " --plan NAME") if group.plans else _OPTIONS
+    about = re.search(rf'(?:^|")({"|".join(SETTING_NAMES)})\b', validation_error)
+    options = (
+        dict.fromkeys(SETTING_PARSERS, " --plan NAME") if group.plans else _ADD_OPTION_BY_SETTING
+    )
     option = {"state": "", **options}.get(about[1]) if about else None
     return (
         f", or type `rotator member add {shlex.quote(name)}{option}`" if option is not None else ""
     )
 
 
-def not_served(services: Services) -> dict[str, str]:
+def describe_unserved_customers(services: Runtime) -> dict[str, str]:
     """Return by name why customers have no key there: for a mistake, or since they have it elsewhere."""
-    return without_key(services) | {
+    return describe_invalid_customers(services) | {
         name: f"the customer's key is served as {other}: name that"
-        for name, other in services.groups.elsewhere().items()
+        for name, other in services.customers.served_by_siblings().items()
     }
 
 
-def named_targets(
+def resolve_targets(
     config: Config,
     targets: Iterable[Target],
     names: Iterable[str],
-    mistakes: Mapping[str, str] | None = None,
+    unserved_reasons: Mapping[str, str] | None = None,
 ) -> tuple[Target, ...]:
     """Return the targets with these names.
 
     Args:
         targets: all that there are.
         names: what a person typed.
-        mistakes: what `not_served` returns, if Vault was asked.
+        unserved_reasons: what `describe_unserved_customers` returns, if Vault was asked.
 
     Raises:
         InvalidRequestError: there is no such target.
@@ -89,12 +91,12 @@ def named_targets(
     known = {target.name: target for target in targets}
     found: dict[str, Target] = {}
     for name in names:
-        if mistakes and name in mistakes:
-            raise InvalidRequestError(mistakes[name])
+        if unserved_reasons and name in unserved_reasons:
+            raise InvalidRequestError(unserved_reasons[name])
         if name not in known:
-            hint = similar = closest(name, known)
+            hint = similar = format_suggestion(name, known)
             if not similar and known:
-                few = ", ".join(known) if len(known) <= _FEW else ""
+                few = ", ".join(known) if len(known) <= _MAX_LISTED_TARGETS else ""
                 hint = f"it has {few}" if few else f"`rotator status` lists all {len(known)}"
             if config.groups and not similar and parse_customer_ref(name) is None:
                 group = config.groups[0].name
@@ -109,11 +111,11 @@ def named_targets(
     return tuple(found.values())
 
 
-def chosen_group(config: Config, name: str | None) -> Group:
+def resolve_group(config: Config, name: str | None) -> Group:
     groups = {group.name: group for group in config.groups}
     if not groups:
         raise InvalidRequestError(f"{config.source} has no [[group]]: see docs/customers.md")
-    first = [group.name for group in groups.values() if group.leads]
+    first = [group.name for group in groups.values() if group.is_primary]
     if name is None and len(first) > 1:
         raise InvalidRequestError(f"name one with --group: {', '.join(first)}")
     if name is not None and name not in groups:
@@ -121,7 +123,7 @@ def chosen_group(config: Config, name: str | None) -> Group:
     return groups[name or first[0]]
 
 
-def chosen_list(
+def resolve_linked_groups(
     config: Config, name: str | None, customers: Iterable[str] = ()
 ) -> tuple[Group, ...]:
     """Return the groups whose customers a command changes, first the one whose settings they have.
@@ -130,14 +132,14 @@ def chosen_list(
     """
     named_groups = {ref.group for ref in map(parse_customer_ref, customers) if ref is not None}
     said = {
-        on_one_list(config.groups, group)[0].name
+        groups_sharing_list(config.groups, group)[0].name
         for group in config.groups
         if group.name in named_groups
     }
     if name is None and len(said) == 1:
         (name,) = said
-    found = on_one_list(config.groups, group := chosen_group(config, name))
-    if not group.leads:
+    found = groups_sharing_list(config.groups, group := resolve_group(config, name))
+    if not group.is_primary:
         told = f"{group.name} follows the customers of {found[0].name}, so this changes both"
         raise InvalidRequestError(f"{told}: leave out --group, or name {found[0].name}")
     return found

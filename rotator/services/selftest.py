@@ -8,17 +8,17 @@ from dataclasses import dataclass
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter import OpenRouterSettings
-from rotator.adapters.openrouter.keys import is_hash
+from rotator.adapters.openrouter.keys import is_key_hash
 from rotator.adapters.openrouter.probe import OpenRouterProbe
 from rotator.config import Config
-from rotator.core.selftest import Options, Report
-from rotator.engine.selftest.calls import MAX_WRITES, MAX_WRITES_PER_MINUTE, Calls
-from rotator.engine.selftest.run import Observer, run_selftest
-from rotator.engine.selftest.throwaway import MAX_LIMIT, name_prefix
+from rotator.core.selftest import SelftestOptions, SelftestReport
+from rotator.engine.selftest.calls import MAX_WRITES, MAX_WRITES_PER_MINUTE, ProbeCallRunner
+from rotator.engine.selftest.run import SelftestObserver, run_selftest
+from rotator.engine.selftest.throwaway import MAX_LIMIT_DOLLARS, name_prefix
 from rotator.services.errors import CancelledError
 from rotator.services.standalone import StandaloneAccess
-from rotator.wiring import draw
-from rotator.wiring.selftest import configured_access
+from rotator.wiring import new_id
+from rotator.wiring.selftest import load_openrouter_access
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class SelftestRequest:
     """
 
     workspace_id: str | None
-    options: Options
+    options: SelftestOptions
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,13 +54,13 @@ class SelftestPreview:
 class SelftestResult:
     """The report of a self-test, and the address of the API that it tested."""
 
-    report: Report
+    report: SelftestReport
     base_url: str
 
 
 def parse_key_hash(text: str) -> str | None:
     """Return a key's hash in lower case, or None if the text is not a hash."""
-    return text.lower() if is_hash(text.lower()) else None
+    return text.lower() if is_key_hash(text.lower()) else None
 
 
 def run_account_selftest(
@@ -68,7 +68,7 @@ def run_account_selftest(
     request: SelftestRequest,
     *,
     confirm: Callable[[SelftestPreview], bool],
-    observer: Observer,
+    observer: SelftestObserver,
     catch_interrupts: Callable[[], AbstractContextManager[Callable[[], bool]]],
 ) -> SelftestResult:
     """Run the checks once the operator has confirmed, and delete the test keys afterwards.
@@ -82,18 +82,18 @@ def run_account_selftest(
         ConfigurationError, ServiceError: the management key cannot be read or cannot list keys.
     """
     if isinstance(account, Config):
-        settings, management_key = configured_access(account)
+        settings, management_key = load_openrouter_access(account)
         writes_per_minute = account.openrouter.writes_per_minute
     else:
         settings, management_key = OpenRouterSettings(account.base_url), account.management_key
         writes_per_minute = MAX_WRITES_PER_MINUTE
-    clock, run_id = SystemClock(), draw()
+    clock, run_id = SystemClock(), new_id()
     with closing(OpenRouterProbe(settings, management_key, request.workspace_id, clock)) as probe:
         if not confirm(
-            SelftestPreview(settings.base_url, name_prefix(run_id), MAX_LIMIT, MAX_WRITES)
+            SelftestPreview(settings.base_url, name_prefix(run_id), MAX_LIMIT_DOLLARS, MAX_WRITES)
         ):
             raise CancelledError
         with catch_interrupts() as stopping:
-            calls = Calls(clock, stopping, writes_per_minute)
+            calls = ProbeCallRunner(clock, stopping, writes_per_minute)
             report = run_selftest(probe, calls, run_id, request.options, observer)
     return SelftestResult(report, settings.base_url)

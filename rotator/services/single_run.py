@@ -6,20 +6,25 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from rotator.config import Config
-from rotator.core.ledger.model import Failure
-from rotator.core.model.actions import Change, summarize_actions
-from rotator.core.planner.status import TargetView
-from rotator.daemon.notifications import ask_people, tell_people
+from rotator.core.ledger.model import FailureRecord
+from rotator.core.model.actions import Action, summarize_actions
+from rotator.core.planner.status import TargetStatus
+from rotator.daemon.notifications import notify_operator_action_required, notify_run_result
 from rotator.daemon.once import run_once
-from rotator.daemon.secret_watch import keep_documents
+from rotator.daemon.secret_watch import refresh_shared_documents
 from rotator.engine.context import Context
-from rotator.engine.operations.outcome import why_of
-from rotator.engine.reconcile import Report
-from rotator.engine.storage.credit import look_at_credit, look_for_runaways
-from rotator.engine.storage.liveness import give_sign
-from rotator.errors import AuditUnavailable, ServiceError, Transient, Undecided
+from rotator.engine.operations.outcome import describe_blocker
+from rotator.engine.reconcile import ReconcileReport
+from rotator.engine.spend_monitor import poll_credit, poll_spend_anomalies
+from rotator.engine.storage.liveness import write_liveness
+from rotator.errors import (
+    AuditUnavailableError,
+    OperatorActionRequiredError,
+    ServiceError,
+    TransientError,
+)
 from rotator.services.connection import Caller, open_runtime
-from rotator.wiring import Services
+from rotator.wiring import Runtime
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,9 +40,9 @@ class ReconciledTarget:
     """
 
     name: str
-    status: TargetView
-    actions: tuple[type[Change], ...]
-    failure: Failure | None
+    status: TargetStatus
+    actions: tuple[type[Action], ...]
+    failure: FailureRecord | None
     failure_message: str
     overdue_keys: tuple[str, ...]
 
@@ -67,7 +72,7 @@ class SingleRunResult:
 class RunNotStarted:
     """A temporary error kept the run from opening the installation, so nothing was changed."""
 
-    error: Transient
+    error: TransientError
 
 
 def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunNotStarted:
@@ -80,35 +85,41 @@ def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunN
     with open_runtime(config, "run --once", caller) as runtime:
         try:
             context = runtime.context()
-        except Undecided as undecided:
+        except OperatorActionRequiredError as undecided:
             if runtime.notifier is not None:
-                ask_people(runtime.notifier, runtime.context(asks=False), str(undecided))
+                notify_operator_action_required(
+                    runtime.notifier, runtime.context(asks=False), str(undecided)
+                )
             raise
-        except Transient as error:
+        except TransientError as error:
             return RunNotStarted(error)
         try:
             runtime.audit_start(context)
-        except AuditUnavailable:
-            give_sign(context, rules=config.rules, comes_again=False)
+        except AuditUnavailableError:
+            write_liveness(context, rules_digest=config.rules, is_daemon=False)
             raise
         return _reconcile_and_notify(runtime, context, caller)
 
 
-def _reconcile_and_notify(runtime: Services, context: Context, caller: Caller) -> SingleRunResult:
+def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) -> SingleRunResult:
     config = runtime.config
-    context, targets = runtime.with_members(context, caller.warn)
-    roster_warnings = runtime.groups.notes()
+    context, targets = runtime.load_targets(context, caller.warn)
+    roster_warnings = runtime.customers.warnings()
     run = run_once(context, targets, config.daemon.workers)
     credit, anomalies = None, dict[str, str]()
     with suppress(ServiceError):
-        credit = look_at_credit(context)
+        credit = poll_credit(context)
     with suppress(ServiceError):
-        anomalies = look_for_runaways(context)
+        anomalies = poll_spend_anomalies(context)
     if runtime.notifier is not None:
-        tell_people(runtime.notifier, context, run.reports, roster_warnings, credit, anomalies)
-    keep_documents(context, config.groups)
-    give_sign(context, rules=config.rules, comes_again=False)
-    credit_warnings = credit.trouble().values() if credit is not None and credit.has_ended else ()
+        notify_run_result(
+            runtime.notifier, context, run.reports, roster_warnings, credit, anomalies
+        )
+    refresh_shared_documents(context, config.groups)
+    write_liveness(context, rules_digest=config.rules, is_daemon=False)
+    credit_warnings = (
+        credit.build_alerts().values() if credit is not None and credit.is_exhausted else ()
+    )
     return SingleRunResult(
         targets=tuple(
             _summarize(run.reports[target.name]) for target in targets if target.name in run.reports
@@ -116,25 +127,25 @@ def _reconcile_and_notify(runtime: Services, context: Context, caller: Caller) -
         unconfigured_targets=tuple(
             _summarize(report)
             for _, report in sorted(run.others.items())
-            if summarize_actions(report.changed)
+            if summarize_actions(report.executed_actions)
         ),
         warnings=(*roster_warnings, *credit_warnings),
         listing_error=run.listing_failed,
         interrupted=run.stopped,
-        management_key_rejected=context.gate.refused() is not None,
+        management_key_rejected=context.rate_limiter.blocked_reason() is not None,
     )
 
 
-def _summarize(report: Report) -> ReconciledTarget:
+def _summarize(report: ReconcileReport) -> ReconciledTarget:
     return ReconciledTarget(
         name=report.target.name,
-        status=report.seen,
-        actions=report.changed,
+        status=report.status,
+        actions=report.executed_actions,
         failure=report.failure,
-        failure_message=why_of(report) if report.failure is not None else "",
+        failure_message=describe_blocker(report) if report.failure is not None else "",
         overdue_keys=tuple(
             retiring.key.hash
-            for retiring in report.seen.retiring
-            if retiring.key.disabled_at is None and retiring.place.is_due(report.at)
+            for retiring in report.status.retiring
+            if retiring.key.disabled_at is None and retiring.progress.is_due(report.finished_at)
         ),
     )

@@ -8,19 +8,24 @@ from datetime import datetime, timedelta
 from typing import Literal
 
 from rotator.config import Config
-from rotator.core.customers.group import with_same_customers
-from rotator.core.keys.model import window_start
-from rotator.core.ledger.model import Spending
+from rotator.core.customers.group import first_related_groups
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.ledger.model import SpendingReading
 from rotator.core.model.actions import Finding
-from rotator.core.spending.usage import OTHERS, Allowance, Amount, name_of
+from rotator.core.spending.usage import (
+    UNMANAGED_KEYS_TARGET,
+    Allowance,
+    SpendAmount,
+    format_period_name,
+)
 from rotator.core.target import parse_customer_ref
-from rotator.engine.storage.usage_reports import read_period
-from rotator.engine.usage import spent_so_far
+from rotator.engine.storage.usage_reports import read_period_usage
+from rotator.engine.usage import collect_current_usage
 from rotator.services.account_keys import list_account_keys
 from rotator.services.clock import current_time
 from rotator.services.connection import Caller, open_runtime
-from rotator.services.selection import refuse_unknown
-from rotator.wiring import Services
+from rotator.services.selection import validate_target_names
+from rotator.wiring import Runtime
 
 Grouping = Literal["target", "customer", "group"]
 
@@ -49,66 +54,66 @@ class SpendRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class SpendRow:
     """What one target, customer or group spent.
 
     Attributes:
         name: of the target or group. A customer's is that of the first target.
         spent: in the whole period.
         today: and of that today; None if the period is over.
-        week: and since Monday, which may be longer than the month.
+        this_week: and since Monday, which may be longer than the month.
         allowance: what its customer may see of its limit; None if it has none, or the period is over.
             Of several, the one of which most is spent.
-        at_least: whether it may have been more: a key was gone before all that it spent was seen.
-        counted_for: the target for which its key counts, if it shares that one's; else None.
+        is_lower_bound: whether it may have been more: a key was gone before all that it spent was seen.
+        key_owner: the target for which its key counts, if it shares that one's; else None.
     """
 
     name: str
-    spent: Amount
+    spent: SpendAmount
     today: float | None = None
-    week: float | None = None
+    this_week: float | None = None
     allowance: Allowance | None = None
-    at_least: bool = False
-    counted_for: str | None = None
+    is_lower_bound: bool = False
+    key_owner: str | None = None
 
     @property
-    def share(self) -> float | None:
-        return self.allowance.share if self.allowance is not None else None
+    def limit_share(self) -> float | None:
+        return self.allowance.spent_fraction if self.allowance is not None else None
 
-    def __add__(self, other: Row) -> Row:
+    def __add__(self, other: SpendRow) -> SpendRow:
         limits = [each for each in (self.allowance, other.allowance) if each is not None]
         return replace(
             self,
             spent=self.spent + other.spent,
             today=None if self.today is None else self.today + (other.today or 0.0),
-            week=None if self.week is None else self.week + (other.week or 0.0),
-            allowance=max(limits, key=lambda x: (x.share or 0.0, x.limit), default=None),
-            at_least=self.at_least or other.at_least,
-            counted_for=None,
+            this_week=None if self.this_week is None else self.this_week + (other.this_week or 0.0),
+            allowance=max(limits, key=lambda x: (x.spent_fraction or 0.0, x.limit), default=None),
+            is_lower_bound=self.is_lower_bound or other.is_lower_bound,
+            key_owner=None,
         )
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class SpendReport:
     """What was spent in one week or month.
 
     Attributes:
         period: its name, such as ``2026-12`` or ``2026-W51``.
-        began: its first instant.
-        ended: the first instant after it; None if it is not over.
+        start: its first instant.
+        end: the first instant after it; None if it is not over.
         missing: by name, why a target is not among them.
-        others: what the account's other keys spent.
+        other_keys: what the account's other keys spent.
     """
 
     period: str
-    began: datetime
-    ended: datetime | None
-    rows: list[Row] = field(default_factory=list)
+    start: datetime
+    end: datetime | None
+    rows: list[SpendRow] = field(default_factory=list)
     missing: Mapping[str, Finding] = field(default_factory=dict)
-    others: Amount = field(default_factory=Amount)
+    other_keys: SpendAmount = field(default_factory=SpendAmount)
 
 
-def query_spend(config: Config, request: SpendRequest, caller: Caller) -> Report:
+def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendReport:
     """Return the spending in the requested period, the highest first. Changes nothing.
 
     Raises:
@@ -116,9 +121,13 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> Report
         InvalidRequestError: a name has no spending, and the configuration does not know it.
     """
     now = current_time()
-    period = name_of("weekly", now - timedelta(days=7)) if request.last_week else request.month
+    period = (
+        format_period_name("weekly", now - timedelta(days=7))
+        if request.last_week
+        else request.month
+    )
     by_customer = request.grouping == "customer"
-    primary_groups = with_same_customers(config.groups) if by_customer else {}
+    primary_groups = first_related_groups(config.groups) if by_customer else {}
 
     def row_name(target: str) -> str:
         """Return the target's name or, when grouping by customer, that of its primary target."""
@@ -130,96 +139,105 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> Report
 
     def is_requested(target: str) -> bool:
         name = row_name(target)
-        is_named = not requested or name in requested or _group(name) in requested
+        is_named = not requested or name in requested or _group_name(name) in requested
         return is_named and (not by_customer or parse_customer_ref(target) is not None)
 
     with open_runtime(config, "spend", caller) as runtime:
-        if period is None or period == name_of("monthly", now):
-            report = _so_far(runtime, now, is_requested, caller.warn)
+        if period is None or period == format_period_name("monthly", now):
+            report = _compute_current_month(runtime, now, is_requested, caller.warn)
         else:
-            report = _over(runtime, period, is_requested)
-    rows = _added_up(replace(row, name=row_name(row.name)) for row in report.rows)
+            report = _read_closed_period(runtime, period, is_requested)
+    rows = _merge_rows_by_name(replace(row, name=row_name(row.name)) for row in report.rows)
     reported = {row.name for row in rows} | {row_name(name) for name in report.missing}
-    if unreported := requested - reported - {_group(name) for name in reported}:
-        refuse_unknown(config, unreported - {group.name for group in config.groups})
+    if unreported := requested - reported - {_group_name(name) for name in reported}:
+        validate_target_names(config, unreported - {group.name for group in config.groups})
         caller.warn(f"spent nothing, or does not exist: {', '.join(sorted(unreported))}")
     return replace(report, rows=_arrange_rows(rows, request))
 
 
-def _arrange_rows(rows: list[Row], request: SpendRequest) -> list[Row]:
+def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]:
     """Filter the rows by their share of the limit, merge them by group if requested, and sort them."""
     if (percent := request.min_limit_percent) is not None:
-        rows = [row for row in rows if row.share is not None and 100 * row.share >= percent]
+        rows = [
+            row for row in rows if row.limit_share is not None and 100 * row.limit_share >= percent
+        ]
     if request.grouping == "group":
-        rows = _added_up(
+        rows = _merge_rows_by_name(
             row
-            if _group(row.name) == row.name
-            else replace(row, name=_group(row.name), allowance=None, counted_for=None)
+            if _group_name(row.name) == row.name
+            else replace(row, name=_group_name(row.name), allowance=None, key_owner=None)
             for row in rows
         )
     return sorted(rows, key=lambda row: (-row.spent.credits, -row.spent.byok, row.name))
 
 
-def _so_far(
-    services: Services, now: datetime, asked: Callable[[str], bool], warn: Callable[[str], None]
-) -> Report:
+def _compute_current_month(
+    services: Runtime,
+    now: datetime,
+    is_requested: Callable[[str], bool],
+    warn: Callable[[str], None],
+) -> SpendReport:
     """Add up what the keys of targets spent in the current month."""
     keys = {key.hash: key for key, _ in list_account_keys(services.issuer, warn)}
-    context, targets = services.with_members(services.context())
-    books, missing = spent_so_far(
+    context, targets = services.load_targets(services.context())
+    books, missing = collect_current_usage(
         context,
         targets,
         keys,
         now,
         threads=services.config.daemon.workers,
-        asked=asked,
+        is_requested=is_requested,
     )
-    began = window_start("monthly", now)
-    at_least = books.at_least(began)
+    began = get_limit_period_start("monthly", now)
+    at_least = books.find_undercounted_targets(began)
     rows = [
-        Row(
+        SpendRow(
             name,
-            _month(each),
+            _monthly_amount(each),
             each.credits.daily or 0.0,
             each.credits.weekly or 0.0,
             books.allowances.get(name),
             name in at_least,
-            books.sharing.get(name),
+            books.attributed_to.get(name),
         )
         for name, each in books.targets.items()
-        if name != OTHERS
+        if name != UNMANAGED_KEYS_TARGET
     ]
-    others = _month(books.of(OTHERS))
-    return Report(name_of("monthly", now), began, None, rows, missing, others)
+    others = _monthly_amount(books.get_target_spending(UNMANAGED_KEYS_TARGET))
+    return SpendReport(format_period_name("monthly", now), began, None, rows, missing, others)
 
 
-def _month(spending: Spending) -> Amount:
-    return Amount(spending.credits.monthly or 0.0, spending.byok.monthly or 0.0)
+def _monthly_amount(spending: SpendingReading) -> SpendAmount:
+    return SpendAmount(spending.credits.monthly or 0.0, spending.byok.monthly or 0.0)
 
 
-def _over(services: Services, name: str, asked: Callable[[str], bool]) -> Report:
+def _read_closed_period(
+    services: Runtime, name: str, is_requested: Callable[[str], bool]
+) -> SpendReport:
     """Read what was written down when a week or month was over."""
-    found = read_period(services.ledgers, name)
+    found = read_period_usage(services.ledgers, name)
     if found is None:
         raise NoSpendReportError(
             f"there are no figures for {name}: rotator did not run when it ended, or it is not over"
         )
     rows = [
-        Row(target, amount, at_least=target in found.at_least)
+        SpendRow(target, amount, is_lower_bound=target in found.undercounted_targets)
         for target, amount in found.targets.items()
-        if asked(target)
+        if is_requested(target)
     ]
-    return Report(name, found.began, found.ended, rows, others=found.others)
+    return SpendReport(
+        name, found.started_at, found.ended_at, rows, other_keys=found.unmanaged_keys
+    )
 
 
-def _group(target: str) -> str:
+def _group_name(target: str) -> str:
     """Return the group of a target, which is the target itself if it has none."""
     return customer.group if (customer := parse_customer_ref(target)) else target
 
 
-def _added_up(rows: Iterable[Row]) -> list[Row]:
+def _merge_rows_by_name(rows: Iterable[SpendRow]) -> list[SpendRow]:
     """Return one row for each name."""
-    found: dict[str, Row] = {}
+    found: dict[str, SpendRow] = {}
     for row in rows:
         found[row.name] = found[row.name] + row if row.name in found else row
     return list(found.values())

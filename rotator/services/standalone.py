@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from rotator.adapters.openrouter import OpenRouterIssuer
 from rotator.config import SecretSource
 from rotator.secret import Secret
-from rotator.wiring.standalone import issuer_with
+from rotator.wiring.standalone import create_standalone_issuer
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,4 +24,4 @@ class StandaloneAccess:
     source: SecretSource
 
     def open_issuer(self) -> closing[OpenRouterIssuer]:
-        return closing(issuer_with(self.management_key, self.base_url))
+        return closing(create_standalone_issuer(self.management_key, self.base_url))

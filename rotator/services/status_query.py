@@ -8,50 +8,64 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from rotator.config import Config
-from rotator.core.customers.settings import Member
-from rotator.core.formatting import few
+from rotator.core.customers.settings import Customer
+from rotator.core.formatting import format_names
 from rotator.core.keys.attachments import Attachment
-from rotator.core.keys.model import cause_of_death
-from rotator.core.model.actions import NeedLook, NeedValue, Plan, Record
+from rotator.core.keys.model import find_invalid_reason
+from rotator.core.model.actions import NeedKeyLookup, NeedSecretValue, Plan, UpdateLedger
 from rotator.core.model.liveness import LastRun
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.drift import has_moved
-from rotator.core.planner.plan import after
-from rotator.core.planner.plan import plan as plan_for
-from rotator.core.planner.status import TargetView, view
-from rotator.core.reasons import Reason, State
-from rotator.core.rules.guardrails import next_has
-from rotator.core.spending.credit import Credit
-from rotator.core.target import Access, Target, parse_customer_ref
+from rotator.core.planner.drift import has_secret_drifted
+from rotator.core.planner.plan import plan_target as plan_for
+from rotator.core.planner.plan import preview_ledger_update
+from rotator.core.planner.status import TargetStatus, build_target_status
+from rotator.core.reasons import Reason, TargetState
+from rotator.core.rules.attachment_inheritance import compute_next_key_attachments
+from rotator.core.spending.credit import CreditBalance
+from rotator.core.target import AccessState, Target, parse_customer_ref
 from rotator.engine.context import Context
-from rotator.engine.observation.attachments import missing_rights, with_attached
-from rotator.engine.observation.key_listing import Account, list_account
-from rotator.engine.observation.key_watch import count_dead
+from rotator.engine.observation.attachments import (
+    describe_missing_permissions,
+    with_current_attachments,
+)
+from rotator.engine.observation.key_listing import AccountListing, list_account_keys
+from rotator.engine.observation.key_watch import update_dead_keys
 from rotator.engine.observation.observe import (
     Observation,
     observe,
-    read_value,
-    satisfy,
-    with_others,
+    read_secret_value,
+    satisfy_needs,
+    sync_with_fleet,
 )
-from rotator.engine.observation.resolve_plan import settled_plan
-from rotator.engine.storage.credit import read_credit, runaways_now
-from rotator.engine.storage.liveness import last_run
-from rotator.engine.storage.quota import warning
-from rotator.engine.storage.usage_reports import open_books
-from rotator.engine.usage import take_stock
+from rotator.engine.observation.resolve_plan import resolve_plan
+from rotator.engine.spend_monitor import find_current_spend_anomalies, read_credit
+from rotator.engine.storage.liveness import read_last_run
+from rotator.engine.storage.usage_reports import load_usage
+from rotator.engine.storage.write_quota import check_write_quota
+from rotator.engine.usage import update_usage
 from rotator.errors import ServiceError
-from rotator.services.connection import Caller, in_threads, open_runtime
-from rotator.services.group_summary import FEW_CUSTOMERS, GroupSum, summed_up, with_working_key
-from rotator.services.selection import named_targets, not_served, refuse_unknown
-from rotator.wiring import Services
+from rotator.services.connection import Caller, map_in_threads, open_runtime
+from rotator.services.group_summary import (
+    MAX_CUSTOMER_LOOKUPS,
+    GroupSummary,
+    find_targets_with_working_key,
+    summarize_group,
+)
+from rotator.services.selection import (
+    describe_unserved_customers,
+    resolve_targets,
+    validate_target_names,
+)
+from rotator.wiring import Runtime
 
-_AS_IT_SHOULD_BE = frozenset({State.OK, State.NEW, State.SUSPENDED, State.ENDED})
+_ROUTINE_STATES = frozenset(
+    {TargetState.OK, TargetState.NEW, TargetState.SUSPENDED, TargetState.ENDED}
+)
 """Customers in these states are only counted."""
-_LOST = "if its table was lost, `rotator --config new.toml init` writes it"
-_WEIGHT = {state: index for index, state in enumerate(State)}
+_LOST_GROUP_HINT = "if its table was lost, `rotator --config new.toml init` writes it"
+_STATE_SORT_ORDER = {state: index for index, state in enumerate(TargetState)}
 
-MOST_POLICY_LOOKUPS = 200
+MAX_POLICY_LOOKUPS = 200
 """With more targets, guardrail policies are looked up only for named targets: each takes calls."""
 
 
@@ -72,105 +86,107 @@ class StatusRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class StatusRow:
     """One target as it was observed, or why it could not be.
 
     Attributes:
-        seen: how it is.
+        view: how it is.
         plan: what is done about it next.
         error: why it could not be observed, or None.
         is_new: whether rotator has not seen it yet.
         has_secret: whether its secret has a version that can be read.
-        ends_at: when Vault deletes the secret's version by itself, or None.
+        secret_deletion_time: when Vault deletes the secret's version by itself, or None.
         was_foreign: whether an earlier version of rotator took the field's key for somebody else's value.
-        next_has: what its next key is attached to from the start, if that was asked for.
-        works: whether its field holds a working key, whatever the ledger says. None if it was not read,
+        next_attachments: what its next key is attached to from the start, if that was asked for.
+        has_working_key: whether its field holds a working key, whatever the ledger says. None if it was not read,
             or if no key of the account explains its value.
     """
 
-    seen: TargetView
+    view: TargetStatus
     plan: Plan
     error: ServiceError | None = None
     is_new: bool = False
-    next_has: tuple[Attachment, ...] = ()
-    works: bool | None = None
-    ends_at: datetime | None = None
+    next_attachments: tuple[Attachment, ...] = ()
+    has_working_key: bool | None = None
+    secret_deletion_time: datetime | None = None
     was_foreign: bool = False
     has_secret: bool = False
 
     @property
     def target(self) -> Target:
-        return self.seen.target
+        return self.view.target
 
     @property
-    def state(self) -> State:
-        return self.seen.state
+    def state(self) -> TargetState:
+        return self.view.state
 
 
 @dataclass(frozen=True, slots=True)
-class Overview:
+class StatusReport:
     """All targets, the most serious state first.
 
     Attributes:
         now: when they were looked at.
-        unasked: why OpenRouter could not be asked which keys work, or None.
-        incomplete: the configuration has mistakes, so targets may be missing.
-        account: the listing that was made, or None.
+        openrouter_error: why OpenRouter could not be asked which keys work, or None.
+        is_incomplete: the configuration has mistakes, so targets may be missing.
+        listing: the listing that was made, or None.
         groups: customers, who have no rows of their own unless they are named.
-        groupless: which customers have a key that works, but no group, and what to do, or None.
-        members: the settings of those that are named, by target.
+        missing_group_warning: which customers have a key that works, but no group, and what to do, or None.
+        customer_settings: the settings of those that are named, by target.
         question: what only a person can answer before any key is changed, or None.
-        quota: that few of the day's key changes are left, or None.
+        quota_warning: that few of the day's key changes are left, or None.
         last_run: the last sign of life, and what it means, or None.
         credit: what is left of the account's credit, or None if it bought none or could not be asked.
-        guardrails: why it is not known what keys are attached to, or None.
-        runaways: by target, that it spends far more than before.
-        at_limit: customers without a row whose keys have nothing left to spend.
+        attachment_error: why it is not known what keys are attached to, or None.
+        spend_anomalies: by target, that it spends far more than before.
+        customers_at_limit: customers without a row whose keys have nothing left to spend.
     """
 
-    rows: list[Row]
+    rows: list[StatusRow]
     now: datetime
-    unasked: ServiceError | None
-    incomplete: bool
-    account: Account | None
-    groups: tuple[GroupSum, ...] = ()
-    groupless: str | None = None
-    members: Mapping[str, Member] = field(default_factory=dict)
+    openrouter_error: ServiceError | None
+    is_incomplete: bool
+    listing: AccountListing | None
+    groups: tuple[GroupSummary, ...] = ()
+    missing_group_warning: str | None = None
+    customer_settings: Mapping[str, Customer] = field(default_factory=dict)
     question: str | None = None
-    quota: str | None = None
+    quota_warning: str | None = None
     last_run: tuple[LastRun | None, str] | None = None
-    credit: Credit | None = None
-    guardrails: str | None = None
-    runaways: Mapping[str, str] = field(default_factory=dict)
-    at_limit: tuple[str, ...] = ()
+    credit: CreditBalance | None = None
+    attachment_error: str | None = None
+    spend_anomalies: Mapping[str, str] = field(default_factory=dict)
+    customers_at_limit: tuple[str, ...] = ()
 
-    def pause_ends(self) -> datetime | None:
+    def throttled_until(self) -> datetime | None:
         """Return when targets go on that OpenRouter asked to wait (HTTP 429), or None."""
-        failures = (row.seen.failure for row in self.rows)
+        failures = (row.view.failure for row in self.rows)
         limited = [each for each in failures if each and each.reason is Reason.RATE_LIMITED]
         ends = max((each.next_try for each in limited), default=self.now)
         return ends if ends > self.now else None
 
-    def credit_has_ended(self) -> bool:
-        return self.credit is not None and self.credit.has_ended
+    def is_credit_exhausted(self) -> bool:
+        return self.credit is not None and self.credit.is_exhausted
 
 
-def query_status(config: Config, request: StatusRequest, caller: Caller) -> Overview:
+def query_status(config: Config, request: StatusRequest, caller: Caller) -> StatusReport:
     """Return the current state of the requested targets and of the account. Changes nothing.
 
     Raises:
         InvalidRequestError: a name is not that of a target or a customer.
     """
     names = request.names
-    refuse_unknown(config, names)
+    validate_target_names(config, names)
     with open_runtime(config, "plan" if request.preview else "status", caller) as runtime:
-        quota = warning(runtime.ledgers, config.openrouter.writes_per_day)
-        liveness = last_run(runtime.ledgers, config.rules)
-        status = overview(runtime, caller.warn, names, everything=request.all_customers)
-        status = replace(status, quota=quota, last_run=liveness)
+        quota = check_write_quota(runtime.ledgers, config.openrouter.writes_per_day)
+        liveness = read_last_run(runtime.ledgers, config.rules)
+        status = build_status_report(
+            runtime, caller.warn, names, all_customers=request.all_customers
+        )
+        status = replace(status, quota_warning=quota, last_run=liveness)
         if not names:
             status = _add_account_warnings(runtime.context(), status)
-        if status.unasked is None:
+        if status.openrouter_error is None:
             with suppress(ServiceError):  # the management key may lack this permission
                 status = replace(status, credit=read_credit(runtime.issuer, runtime.clock))
     if names or request.all_customers:
@@ -180,33 +196,35 @@ def query_status(config: Config, request: StatusRequest, caller: Caller) -> Over
     return replace(status, rows=rows)
 
 
-def _add_account_warnings(context: Context, status: Overview) -> Overview:
+def _add_account_warnings(context: Context, status: StatusReport) -> StatusReport:
     """Add missing guardrail permissions and spend anomalies to the status of all targets."""
-    status = replace(status, guardrails=status.guardrails or missing_rights(context))
+    status = replace(
+        status, attachment_error=status.attachment_error or describe_missing_permissions(context)
+    )
     with suppress(ServiceError):
-        if status.account is not None and open_books(context) is not None:
-            take_stock(context, (), status.account)
-            status = replace(status, runaways=runaways_now(context))
+        if status.listing is not None and load_usage(context) is not None:
+            update_usage(context, (), status.listing)
+            status = replace(status, spend_anomalies=find_current_spend_anomalies(context))
     return status
 
 
-def look_at_all(
+def observe_targets(
     context: Context,
     config: Config,
     targets: tuple[Target, ...],
     names: Collection[str] = (),
     *,
-    foresee: bool = False,
-    reads: bool = False,
-) -> Overview:
+    preview: bool = False,
+    read_changed_secrets: bool = False,
+) -> StatusReport:
     """Observe every target, and change nothing.
 
     Args:
         names: the targets to return; OpenRouter is asked for their working keys only. Without
             names it is asked for a list of all keys.
-        foresee: find out what rotator will do with targets that it has not seen yet, by their
+        preview: find out what rotator will do with targets that it has not seen yet, by their
             values.
-        reads: find out what applications get from secrets that have changed, by their values.
+        read_changed_secrets: find out what applications get from secrets that have changed, by their values.
     """
     unasked: list[ServiceError] = []
     unattached: list[str] = []
@@ -216,85 +234,105 @@ def look_at_all(
             observation = observe(context, target, may_read_values=False)
         except ServiceError as error:
             return error
-        if foresee and observation.snapshot.stored.ledger is None:
+        if preview and observation.snapshot.observed_ledger.ledger is None:
             with suppress(ServiceError):  # whoever judges it asks again
-                read_value(context, observation)  # others may have the same key
+                read_secret_value(context, observation)  # others may have the same key
         return observation
 
-    def judge(target: Target, observation: Observation | ServiceError) -> Row:
+    def judge(target: Target, observation: Observation | ServiceError) -> StatusRow:
         if isinstance(observation, ServiceError):
-            return Row(TargetView(target, State.UNREACHABLE), Plan(Reason.UNAVAILABLE), observation)
+            return StatusRow(
+                TargetStatus(target, TargetState.UNREACHABLE), Plan(Reason.UNAVAILABLE), observation
+            )
         if account is not None:
-            observation.take_listing(account, fresh=True)
-        observation.snapshot = replace(with_others(context, observation.snapshot), unread=unread)
-        ledger, live = observation.snapshot.stored.ledger, observation.snapshot.secret.live
+            observation.apply_listing(account, fresh=True)
+        observation.snapshot = replace(
+            sync_with_fleet(context, observation.snapshot), unreadable_peers=unread
+        )
+        ledger, live = observation.snapshot.observed_ledger.ledger, observation.snapshot.secret.live
         served = ledger.served if ledger is not None else None
         foreign = ledger is not None and ledger.foreign is not None
         try:
             if target.name in names and ledger is not None:
                 old = (each for each in ledger.retiring if each.disabled_at is None)
                 keys = (each for each in (served, *old) if each is not None)
-                satisfy(context, observation, tuple(NeedLook(each.hash) for each in keys))
-            changed = ledger is not None and live and (foreign or has_moved(observation.snapshot))
-            if not unasked and ((foresee and ledger is None) or (reads and changed)):
+                satisfy_needs(
+                    context, observation, tuple(NeedKeyLookup(each.hash) for each in keys)
+                )
+            changed = (
+                ledger is not None
+                and live
+                and (foreign or has_secret_drifted(observation.snapshot))
+            )
+            if not unasked and ((preview and ledger is None) or (read_changed_secrets and changed)):
                 observation.snapshot = replace(observation.snapshot, may_read_values=True)
-                while isinstance((chosen := settled_plan(context, observation)).change, Record):
-                    observation.snapshot = after(observation.snapshot, chosen.change)
+                while isinstance(
+                    (chosen := resolve_plan(context, observation)).action, UpdateLedger
+                ):
+                    observation.snapshot = preview_ledger_update(
+                        observation.snapshot, chosen.action
+                    )
             elif not unasked:
-                if reads and observation.snapshot.stored.trouble is not None:
-                    satisfy(context, observation, (NeedValue(),))
-                while looks := _looks(plan_for(observation.snapshot)):
-                    satisfy(context, observation, looks)
-                if served and account is not None and not observation.snapshot.look(served.hash):
+                if read_changed_secrets and observation.snapshot.observed_ledger.error is not None:
+                    satisfy_needs(context, observation, (NeedSecretValue(),))
+                while looks := _needed_lookups(plan_for(observation.snapshot)):
+                    satisfy_needs(context, observation, looks)
+                if (
+                    served
+                    and account is not None
+                    and not observation.snapshot.find_lookup(served.hash)
+                ):
                     # A change that was interrupted is planned for first, but applications may be refused.
-                    satisfy(context, observation, (NeedLook(served.hash),))
+                    satisfy_needs(context, observation, (NeedKeyLookup(served.hash),))
         except ServiceError as error:
             unasked.append(error)
-        if (foresee or reads) and not unasked and not unattached:
+        if (preview or read_changed_secrets) and not unasked and not unattached:
             try:
-                ask = target.name in names or (not names and len(targets) <= MOST_POLICY_LOOKUPS)
-                observation.snapshot = with_attached(
-                    context, observation.snapshot, ask_for_policies=ask
+                ask = target.name in names or (not names and len(targets) <= MAX_POLICY_LOOKUPS)
+                observation.snapshot = with_current_attachments(
+                    context, observation.snapshot, include_policies=ask
                 )
             except ServiceError as error:
                 unattached.append(f"It is not known what keys are attached to: {error}")
         chosen = plan_for(observation.snapshot)
-        seen = view(observation.snapshot, chosen)
-        replaced = foresee and seen.next_due is not None and not unattached
-        return Row(
+        seen = build_target_status(observation.snapshot, chosen)
+        replaced = preview and seen.next_due is not None and not unattached
+        return StatusRow(
             seen,
             chosen,
             is_new=ledger is None,
             has_secret=live,
-            next_has=next_has(observation.snapshot) if replaced else (),
-            works=_works(observation.snapshot),
-            ends_at=observation.snapshot.secret.deletion_time if live else None,
+            next_attachments=compute_next_key_attachments(observation.snapshot) if replaced else (),
+            has_working_key=_has_working_key(observation.snapshot),
+            secret_deletion_time=observation.snapshot.secret.deletion_time if live else None,
             was_foreign=foreign and seen.served is not None,
         )
 
     threads = config.daemon.workers
-    found = in_threads(threads, read, targets)
-    unread = _holding_up_others(context, zip(targets, found, strict=True))
-    account = None if names else _list(context, config, found, unasked)
-    rows = in_threads(threads, lambda pair: judge(*pair), zip(targets, found, strict=True))
+    found = map_in_threads(threads, read, targets)
+    unread = _find_blocking_targets(context, zip(targets, found, strict=True))
+    account = None if names else _fetch_key_listing(context, config, found, unasked)
+    rows = map_in_threads(threads, lambda pair: judge(*pair), zip(targets, found, strict=True))
     rows = [row for row in rows if not names or row.target.name in names]
-    rows.sort(key=lambda row: (_WEIGHT[row.state], row.target.name))
+    rows.sort(key=lambda row: (_STATE_SORT_ORDER[row.state], row.target.name))
     first = unasked[0] if unasked else None
     unknown, complete = next(iter(unattached), None), context.fleet.index.is_complete
-    return Overview(rows, context.clock.now(), first, not complete, account, guardrails=unknown)
+    return StatusReport(
+        rows, context.clock.now(), first, not complete, account, attachment_error=unknown
+    )
 
 
-def _works(snapshot: Snapshot) -> bool | None:
+def _has_working_key(snapshot: Snapshot) -> bool | None:
     value = snapshot.secret.value
     if value is None or value.sha256 is None:
         return None if value is None else False
-    look = snapshot.look(value.sha256)
+    look = snapshot.find_lookup(value.sha256)
     if look is None or look.key is None:
         return None
-    return cause_of_death(look.key, snapshot.vault_now) is None
+    return find_invalid_reason(look.key, snapshot.vault_now) is None
 
 
-def _holding_up_others(
+def _find_blocking_targets(
     context: Context, observed: Iterable[tuple[Target, Observation | ServiceError]]
 ) -> tuple[str, ...]:
     """Return the targets that cannot be read, and of which not even their ledger says enough."""
@@ -304,99 +342,108 @@ def _holding_up_others(
     return tuple(name for name in failed if name in unknown)
 
 
-def _list(
+def _fetch_key_listing(
     context: Context,
     config: Config,
     observed: Iterable[Observation | ServiceError],
-    unasked: list[ServiceError],
-) -> Account | None:
+    errors: list[ServiceError],
+) -> AccountListing | None:
     snapshots = [each.snapshot for each in observed if isinstance(each, Observation)]
-    named = frozenset(workspace for each in snapshots for workspace in each.workspaces())
+    named = frozenset(workspace for each in snapshots for workspace in each.list_workspaces())
     named |= {each.key.workspace_id for each in config.groups if each.key.workspace_id is not None}
     try:
-        account = list_account(context, named)
+        account = list_account_keys(context, named)
     except ServiceError as error:
-        unasked.append(error)
+        errors.append(error)
         return None
-    count_dead(context, snapshots, account)
+    update_dead_keys(context, snapshots, account)
     return account
 
 
-def _looks(chosen: Plan) -> tuple[NeedLook, ...]:
-    return tuple(need for need in chosen.needs if isinstance(need, NeedLook))
+def _needed_lookups(chosen: Plan) -> tuple[NeedKeyLookup, ...]:
+    return tuple(need for need in chosen.needs if isinstance(need, NeedKeyLookup))
 
 
-def _is_noteworthy(row: Row) -> bool:
+def _is_noteworthy(row: StatusRow) -> bool:
     """Return whether a customer gets a row instead of only being counted."""
-    exceeds_limit = any(found.reason is Reason.BYOK_OVER_LIMIT for found in row.seen.findings)
-    return exceeds_limit or row.state not in _AS_IT_SHOULD_BE
+    exceeds_limit = any(found.reason is Reason.BYOK_OVER_LIMIT for found in row.view.findings)
+    return exceeds_limit or row.state not in _ROUTINE_STATES
 
 
 def _customers_at_limit(
-    account: Account, targets: Iterable[Target], now: datetime
+    account: AccountListing, targets: Iterable[Target], now: datetime
 ) -> Iterator[str]:
     """Yield the active customers whose newest working key has nothing left, by the listing alone."""
     for target in targets:
-        keys = (account.keys[key_hash] for key_hash in account.marked.get(target.name, ()))
-        working = [key for key in keys if cause_of_death(key, now) is None]
-        if working and target.access is Access.ACTIVE:
+        keys = (account.keys[key_hash] for key_hash in account.keys_by_target.get(target.name, ()))
+        working = [key for key in keys if find_invalid_reason(key, now) is None]
+        if working and target.access is AccessState.ACTIVE:
             newest = max(working, key=lambda key: key.created_at or now)
-            if newest.has_nothing_left:
+            if newest.is_limit_exhausted:
                 yield target.name
 
 
-def overview(
-    services: Services,
+def build_status_report(
+    services: Runtime,
     warn: Callable[[str], None],
     names: Collection[str] = (),
     *,
-    everything: bool = False,
-) -> Overview:
+    all_customers: bool = False,
+) -> StatusReport:
     """Look at some targets, or at all. Many customers are only summed up."""
     config, mode = services.config, services.mode
-    context, targets = services.with_members(services.context(), warn)
-    named_targets(config, targets, names, not_served(services))
-    each = everything or len(targets) - len(config.targets) <= FEW_CUSTOMERS
+    context, targets = services.load_targets(services.context(), warn)
+    resolve_targets(config, targets, names, describe_unserved_customers(services))
+    each = all_customers or len(targets) - len(config.targets) <= MAX_CUSTOMER_LOOKUPS
     if not names and not each:
         targets = config.targets
-    seen = look_at_all(
-        context, config, targets, names, foresee=mode == "plan", reads=mode == "check"
+    seen = observe_targets(
+        context,
+        config,
+        targets,
+        names,
+        preview=mode == "plan",
+        read_changed_secrets=mode == "check",
     )
-    seen = replace(seen, question=services.question(context, seen.account))
+    seen = replace(seen, question=services.question(context, seen.listing))
     if names:
         named = {
             f"{each.group.name}/{name}": member
-            for each in services.groups.members()
-            if each.group.leads  # of any other group, these settings do not count
-            for name, member in each.followed.roster.members.items()
+            for each in services.customers.customer_lists()
+            if each.group.is_primary  # of any other group, these settings do not count
+            for name, member in each.sync_result.roster.customers.items()
             if f"{each.group.name}/{name}" in names
         }
-        return replace(seen, members=named)
-    if seen.account is not None:
+        return replace(seen, customer_settings=named)
+    if seen.listing is not None:
         known = {each.name for each in config.groups}
-        known |= {target.customer_id for target in services.groups.targets() if target.customer_id}
-        found = with_working_key(seen.account, seen.now)
+        known |= {
+            target.customer_id for target in services.customers.targets() if target.customer_id
+        }
+        found = find_targets_with_working_key(seen.listing, seen.now)
         customers = (ref for ref in map(parse_customer_ref, found) if ref is not None)
         left = [str(ref) for ref in customers if not known & {ref.group, ref.customer_id}]
-        told = f"No [[group]] of this file is for {few(sorted(left))}: {_LOST}"
-        seen = replace(seen, groupless=told if left else None)
+        told = f"No [[group]] of this file is for {format_names(sorted(left))}: {_LOST_GROUP_HINT}"
+        seen = replace(seen, missing_group_warning=told if left else None)
     working: frozenset[str] | None = None
     rows = seen.rows
     if each:
-        working = frozenset(row.target.name for row in rows if row.state is not State.NEW)
-    elif seen.account is not None:
-        working = with_working_key(seen.account, seen.now)
-        at_limit = _customers_at_limit(seen.account, services.groups.targets(), seen.now)
-        seen = replace(seen, at_limit=tuple(at_limit))
-        active = (each for each in services.groups.targets() if each.access is Access.ACTIVE)
+        working = frozenset(row.target.name for row in rows if row.state is not TargetState.NEW)
+    elif seen.listing is not None:
+        working = find_targets_with_working_key(seen.listing, seen.now)
+        at_limit = _customers_at_limit(seen.listing, services.customers.targets(), seen.now)
+        seen = replace(seen, customers_at_limit=tuple(at_limit))
+        active = (
+            each for each in services.customers.targets() if each.access is AccessState.ACTIVE
+        )
         silent = {each.name: each for each in active if each.name not in working}
         # A person suspended them, or their key was another group's.
-        if 0 < len(silent) <= FEW_CUSTOMERS:
-            rows = look_at_all(context, config, tuple(silent.values()), silent).rows
-            fine = _AS_IT_SHOULD_BE - {State.NEW}
+        if 0 < len(silent) <= MAX_CUSTOMER_LOOKUPS:
+            rows = observe_targets(context, config, tuple(silent.values()), silent).rows
+            fine = _ROUTINE_STATES - {TargetState.NEW}
             working |= {row.target.name for row in rows if row.state in fine}
-    members, pace = services.groups.members(), config.openrouter.writes_per_minute
-    off = {row.target.name for row in rows if row.state is State.SUSPENDED}
-    others = services.groups.elsewhere()
-    groups = (summed_up(each, working, seen.now, pace, others, off) for each in members)
+    members, pace = services.customers.customer_lists(), config.openrouter.writes_per_minute
+    off = {row.target.name for row in rows if row.state is TargetState.SUSPENDED}
+    others = services.customers.served_by_siblings()
+    groups = (summarize_group(each, working, seen.now, pace, others, off) for each in members)
     return replace(seen, groups=tuple(groups))

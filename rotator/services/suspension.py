@@ -15,23 +15,23 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from rotator.config import Config
-from rotator.core.customers.group import Group, targets_beside
-from rotator.core.customers.scheduled_settings import instead, to_come
-from rotator.core.customers.settings import Member
-from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.customers.group import Group, sibling_target_names
+from rotator.core.customers.scheduled_settings import replace_current_value, upcoming_changes
+from rotator.core.customers.settings import Customer
+from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
-from rotator.core.target import Access, Target
+from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
 from rotator.engine.operations.customers import clear_manual_suspension
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.suspend import suspend_customer
-from rotator.errors import AuditUnavailable, RotatorError, ServiceError
+from rotator.errors import AuditUnavailableError, RotatorError, ServiceError
 from rotator.services.connection import (
     Caller,
-    context_in_emergency,
-    in_threads,
+    current_operator,
+    map_in_threads,
+    open_emergency_context,
     open_runtime,
-    operator,
 )
 from rotator.services.customer_changes import (
     ConfirmMassStop,
@@ -42,9 +42,9 @@ from rotator.services.customer_changes import (
     validate_customer_ids,
 )
 from rotator.services.operation_runner import operation_timeout, warn_about_propagation
-from rotator.wiring import Services
+from rotator.wiring import Runtime
 
-SUSPENDED_SETTINGS: Mapping[str, str] = {"state": str(Access.SUSPENDED)}
+SUSPENDED_SETTINGS: Mapping[str, str] = {"state": str(AccessState.SUSPENDED)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +123,7 @@ def _attempt_suspension(
             validate_customer_ids(runtime, customers, caller, must_be_new=False)
             if not confirmed:
                 settings = dict.fromkeys(customers.ids, SUSPENDED_SETTINGS)
-                check_mass_stop(context, group, runtime.groups.roster(group), settings, {})
+                check_mass_stop(context, group, runtime.customers.roster(group), settings, {})
         subjects = _resolve_subjects(runtime, context, customers, targets)
         outcomes = _suspend(
             runtime, context, request, subjects, caller, lists_are_known=lists_are_known
@@ -132,21 +132,21 @@ def _attempt_suspension(
     return SuspensionResult(outcomes)
 
 
-def _load_targets(runtime: Services, caller: Caller) -> tuple[Context, tuple[Target, ...], bool]:
+def _load_targets(runtime: Runtime, caller: Caller) -> tuple[Context, tuple[Target, ...], bool]:
     """Return the context, the known targets, and whether every customer list could be read."""
-    context, vault_responds = context_in_emergency(runtime, caller)
+    context, vault_responds = open_emergency_context(runtime, caller)
     if not vault_responds:
         return context, (), False
-    context, targets = runtime.with_members(context, caller.warn)
-    return context, targets, runtime.groups.are_known()
+    context, targets = runtime.load_targets(context, caller.warn)
+    return context, targets, runtime.customers.is_fully_loaded()
 
 
 def _resolve_subjects(
-    runtime: Services, context: Context, customers: CustomerSelection, targets: Iterable[Target]
+    runtime: Runtime, context: Context, customers: CustomerSelection, targets: Iterable[Target]
 ) -> list[_Subject]:
     """Find the target that serves each customer's key in each of the selected groups."""
     known = {target.name: target for target in targets}
-    served_by = runtime.groups.elsewhere()
+    served_by = runtime.customers.served_by_siblings()
     subjects = []
     for customer in customers.ids:
         for group in customers.groups:
@@ -154,14 +154,18 @@ def _resolve_subjects(
             target = known.get(served_by.get(name, name))
             if target is None:
                 # The customer list is unreadable. Default settings are enough to disable keys.
-                default = group.target_of(customer, Member(Access.ACTIVE, context.clock.now()))
-                target = replace(default, beside=targets_beside(runtime.config.groups, name))
+                default = group.build_target(
+                    customer, Customer(AccessState.ACTIVE, context.clock.now())
+                )
+                target = replace(
+                    default, sibling_targets=sibling_target_names(runtime.config.groups, name)
+                )
             subjects.append(_Subject(customer, name, target))
     return subjects
 
 
 def _suspend(
-    runtime: Services,
+    runtime: Runtime,
     context: Context,
     request: SuspensionRequest,
     subjects: list[_Subject],
@@ -174,7 +178,7 @@ def _suspend(
     start_operation = partial(
         Operation.start,
         context,
-        operator=operator(),
+        operator=current_operator(),
         timeout=operation_timeout(config, request.timeout),
         on_progress=caller.warn,
     )
@@ -183,17 +187,17 @@ def _suspend(
         operation = start_operation(subject.target)
         try:
             outcome = suspend_customer(operation, listed=lists_are_known, lock=request.lock)
-        except AuditUnavailable as error:
+        except AuditUnavailableError as error:
             detail = f"its keys still work: {error}"
             return Outcome(
-                subject.name, Verdict.FAILED, reason=Reason.AUDIT_UNAVAILABLE, detail=detail
+                subject.name, ResultCode.FAILED, reason=Reason.AUDIT_UNAVAILABLE, detail=detail
             )
         return replace(outcome, name=subject.name)
 
     def hand_over_to_list(subject: _Subject) -> RotatorError | None:
         operation = start_operation(subject.target)
         try:
-            clear_manual_suspension(operation, targets_beside(config.groups, operation.name))
+            clear_manual_suspension(operation, sibling_target_names(config.groups, operation.name))
         except RotatorError as error:
             return error
         return None
@@ -202,17 +206,17 @@ def _suspend(
     # key, and finishes the suspension if this process dies. If the ledger cannot be written soon,
     # the keys are disabled without it. Both come before the customer list, because a list that is
     # full, invalid or unwritable must not let a customer keep spending.
-    outcomes = in_threads(config.daemon.workers, disable_keys, subjects)
+    outcomes = map_in_threads(config.daemon.workers, disable_keys, subjects)
     results = list(zip(subjects, outcomes, strict=True))
     suspended = dict.fromkeys(
-        subject.customer for subject, outcome in results if outcome.verdict is not Verdict.FAILED
+        subject.customer for subject, outcome in results if outcome.verdict is not ResultCode.FAILED
     )
 
     # 2. The customer lists, except for customers who failed in step 1. If the lists were
     # unreadable, such an id may be a typo, and writing it would add a customer.
     if not lists_are_known:
         with suppress(RotatorError):  # Vault may be back, and show which list has each customer.
-            runtime.groups.follow(context)
+            runtime.customers.sync(context)
     errors = _write_customer_lists(runtime, context, groups, suspended)
 
     # 3. Remove the operator's override from the ledger, so that the sign-up service can reactivate
@@ -225,7 +229,7 @@ def _suspend(
             for subject in subjects
             if subject.customer in suspended and subject.customer not in errors
         ]
-        failures = in_threads(config.daemon.workers, hand_over_to_list, listed)
+        failures = map_in_threads(config.daemon.workers, hand_over_to_list, listed)
         for subject, failure in zip(listed, failures, strict=True):
             if failure is not None:
                 errors[subject.customer] = failure
@@ -241,55 +245,60 @@ def _suspend(
 
 
 def _write_customer_lists(
-    runtime: Services, context: Context, groups: tuple[Group, ...], customers: Collection[str]
+    runtime: Runtime, context: Context, groups: tuple[Group, ...], customers: Collection[str]
 ) -> dict[str, RotatorError]:
     """Suspend customers in their own list and in those of sibling groups. Return errors by customer."""
     errors = _write_customer_list(runtime, context, groups[0], customers)
     # A sibling group serves keys in the same Vault field. If the customer stayed active in its
     # list, that group would take over the field and issue a new key.
     for sibling in runtime.config.groups:
-        if any(sibling.name in group.beside for group in groups):
-            roster = runtime.groups.roster(sibling)
+        if any(sibling.name in group.sibling_names for group in groups):
+            roster = runtime.customers.roster(sibling)
             active = {
                 customer
-                for customer, settings in roster.members.items()
-                if settings.access is Access.ACTIVE and customer in customers
+                for customer, settings in roster.customers.items()
+                if settings.access is AccessState.ACTIVE and customer in customers
             }
             errors |= _write_customer_list(runtime, context, sibling, active)
     return errors
 
 
 def _write_customer_list(
-    runtime: Services, context: Context, group: Group, customers: Collection[str]
+    runtime: Runtime, context: Context, group: Group, customers: Collection[str]
 ) -> dict[str, RotatorError]:
-    known, now = runtime.groups.roster(group).members, context.clock.now()
+    known, now = runtime.customers.roster(group).customers, context.clock.now()
     settings = {customer: _suspended_state(known.get(customer), now) for customer in customers}
     try:
-        return dict(runtime.groups.change(context, group, settings, named=True))
+        return dict(
+            runtime.customers.write_settings(context, group, settings, bypass_stop_limit=True)
+        )
     except ServiceError as error:
         return dict.fromkeys(customers, error)
 
 
-def _suspended_state(current: Member | None, now: datetime) -> Mapping[str, str]:
+def _suspended_state(current: Customer | None, now: datetime) -> Mapping[str, str]:
     """Return the state to write. Keep a scheduled end, but no schedule that reactivates the customer."""
     if current is None or any(
-        name == "state" and value == Access.ACTIVE for _, name, value in to_come(current.dated, now)
+        name == "state" and value == AccessState.ACTIVE
+        for _, name, value in upcoming_changes(current.schedules, now)
     ):
         return SUSPENDED_SETTINGS
-    return {"state": instead("state", Access.SUSPENDED.value, current.dated, now)}
+    return {
+        "state": replace_current_value("state", AccessState.SUSPENDED.value, current.schedules, now)
+    }
 
 
 def _final_outcome(outcome: Outcome, list_error: RotatorError | None) -> Outcome:
     """Combine the outcome of disabling the keys with that of writing the customer list."""
     if list_error is None:
-        if outcome.verdict is Verdict.ATTENTION and outcome.reason is Reason.UNAVAILABLE:
+        if outcome.verdict is ResultCode.ATTENTION and outcome.reason is Reason.UNAVAILABLE:
             # The ledger could not be written, but the list alone keeps the customer suspended.
-            return Outcome(outcome.name, Verdict.DONE, reason=Reason.SUSPENDED)
+            return Outcome(outcome.name, ResultCode.DONE, reason=Reason.SUSPENDED)
         return outcome
-    if outcome.verdict is not Verdict.DONE:
+    if outcome.verdict is not ResultCode.DONE:
         return outcome
     detail = (
         f"all its keys are off, and stay off. But its list does not say so: {list_error}. "
         "Repeat the command once that is mended"
     )
-    return replace(outcome, verdict=Verdict.ATTENTION, detail=detail)
+    return replace(outcome, verdict=ResultCode.ATTENTION, detail=detail)

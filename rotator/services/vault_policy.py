@@ -9,14 +9,14 @@ from typing import Any
 from rotator.adapters.vault import MountedPath
 from rotator.config import Config, parsers
 from rotator.errors import ConfigurationError
-from rotator.services.selection import chosen_group
+from rotator.services.selection import resolve_group
 from rotator.wiring.vault_capabilities import (
-    Right,
-    needed,
-    needed_beside_others,
-    needed_to_show_spending,
-    needed_to_sign_up,
-    needed_to_uninstall,
+    VaultPolicyRule,
+    peer_ledger_rules,
+    required_rules,
+    sign_up_rules,
+    spending_reader_rule,
+    uninstall_rules,
 )
 
 
@@ -49,8 +49,8 @@ class VaultPolicy:
     """
 
     header: tuple[str, ...]
-    rules: tuple[Right, ...]
-    optional_rules: tuple[Right, ...]
+    rules: tuple[VaultPolicyRule, ...]
+    optional_rules: tuple[VaultPolicyRule, ...]
     optional_hint: str
 
     def to_json(self) -> dict[str, Any]:
@@ -83,15 +83,15 @@ def generate_vault_policy(config: Config, request: VaultPolicyRequest) -> VaultP
     """
     locate = _build_mount_locator(config, request.mounts)
     if request.sign_up_group is None:
-        rules = needed(config, locate, read_only=request.read_only)
-        optional = () if request.read_only else needed_beside_others(config, locate)
+        rules = required_rules(config, locate, read_only=request.read_only)
+        optional = () if request.read_only else peer_ledger_rules(config, locate)
         hint = "If another configuration has the same `vault.state`, add these lines"
     else:
-        rules = needed_to_sign_up(chosen_group(config, request.sign_up_group), locate)
-        optional = (needed_to_show_spending(config, locate),)
+        rules = sign_up_rules(resolve_group(config, request.sign_up_group), locate)
+        optional = (spending_reader_rule(config, locate),)
         hint = "To show customers what they spent, add this line"
     if request.uninstall:
-        rules, optional = needed_to_uninstall(config, locate), ()
+        rules, optional = uninstall_rules(config, locate), ()
     _reject_templates((*rules, *optional))
     return VaultPolicy(tuple(_format_header(config, request)), rules, optional, hint)
 
@@ -105,7 +105,7 @@ def _build_mount_locator(config: Config, mounts: Iterable[str]) -> Callable[[str
         ConfigurationError: one of `mounts` is invalid, or no path of the configuration is in it.
     """
     try:
-        longest_first = sorted(map(parsers.mount, mounts), key=len, reverse=True)
+        longest_first = sorted(map(parsers.parse_auth_mount, mounts), key=len, reverse=True)
     except ValueError as error:
         raise ConfigurationError((f"--mount: {error}",)) from None
     unused = set(longest_first)
@@ -116,14 +116,16 @@ def _build_mount_locator(config: Config, mounts: Iterable[str]) -> Callable[[str
         unused.discard(mount)
         return MountedPath(mount, path[len(mount) + 1 :])
 
-    needed(config, locate)  # locates every path, which leaves only the unused mounts in `unused`
+    required_rules(
+        config, locate
+    )  # locates every path, which leaves only the unused mounts in `unused`
     if unused:
         names = ", ".join(sorted(unused))
         raise ConfigurationError((f"--mount: the configuration has no path in {names}",))
     return locate
 
 
-def _reject_templates(rules: Iterable[Right]) -> None:
+def _reject_templates(rules: Iterable[VaultPolicyRule]) -> None:
     """Raise `ConfigurationError` for paths that Vault would interpret as a template."""
     problems = tuple(
         f"{', '.join(rule.purposes)}: {rule.path}: has {{{{ or ${{, which is a template in a "
@@ -146,7 +148,7 @@ def _format_header(config: Config, request: VaultPolicyRequest) -> Iterator[str]
         yield f"Write it in the namespace {config.vault.namespace}."
 
 
-def _format_rule(rule: Right) -> str:
+def _format_rule(rule: VaultPolicyRule) -> str:
     capabilities = ", ".join(f'"{capability}"' for capability in rule.capabilities)
     path = rule.path.replace("\\", "\\\\").replace('"', '\\"')
     return f'path "{path}" {{ capabilities = [{capabilities}] }}'

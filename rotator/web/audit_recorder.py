@@ -7,29 +7,29 @@ from collections import Counter, deque
 from dataclasses import dataclass
 from datetime import datetime
 
-from rotator.core.ledger.edits import Promote
+from rotator.core.ledger.edits import PromoteKey
 from rotator.core.ledger.model import AuditHead
-from rotator.errors import AuditUnavailable
+from rotator.errors import AuditUnavailableError
 from rotator.events import Event, LedgerChange, Phase, Result, Resync
 from rotator.ports import AuditSink, Clock, UnsettledIntent
 from rotator.redaction import redact
 
-KEPT = 20
+MAX_RECENT_EVENTS = 20
 """How many events are remembered for the page."""
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class RecordedEvent:
     """An event of the audit trail.
 
     Attributes:
         at: when it was written, by the local clock.
-        text: its details, without anything that looks like a credential.
+        details: its details, without anything that looks like a credential.
     """
 
     at: datetime
     event: Event
-    text: str
+    details: str
 
 
 class AuditRecorder:
@@ -48,7 +48,7 @@ class AuditRecorder:
         self._sink = sink
         self._clock = clock
         self._lock = threading.Lock()
-        self.events: deque[Heard] = deque(maxlen=KEPT)
+        self.events: deque[RecordedEvent] = deque(maxlen=MAX_RECENT_EVENTS)
         self.steps: Counter[tuple[str, str]] = Counter()
         self.rotations = 0
         self.failures = 0
@@ -58,31 +58,31 @@ class AuditRecorder:
     def append(self, event: Event) -> str:
         try:
             head = self._sink.append(event)
-        except AuditUnavailable as error:
+        except AuditUnavailableError as error:
             with self._lock:
                 self.failures += 1
                 self.failing = redact(str(error))
             raise
         self.failing = None
         if event.phase is Phase.OUTCOME:
-            self._remember(event)
+            self._record_outcome(event)
         return head
 
-    def _remember(self, event: Event) -> None:
-        heard = Heard(self._clock.now(), event, redact(_details(event)))
+    def _record_outcome(self, event: Event) -> None:
+        heard = RecordedEvent(self._clock.now(), event, redact(_format_event_details(event)))
         with self._lock:
             self.events.appendleft(heard)
             if isinstance(event, Resync):
                 self.resync = event
-            if event.step and event.result is not None:
+            if event.is_step and event.result is not None:
                 self.steps[event.name, str(event.result)] += 1
             if isinstance(event, LedgerChange) and event.result is Result.DONE:
-                self.rotations += event.change == Promote.change
+                self.rotations += event.change == PromoteKey.audit_name
 
     def check(self) -> None:
         try:
             self._sink.check()
-        except AuditUnavailable as error:
+        except AuditUnavailableError as error:
             self.failing = redact(str(error))
             raise
         self.failing = None
@@ -94,7 +94,7 @@ class AuditRecorder:
         return self._sink.unsettled()
 
 
-def _details(event: Event) -> str:
+def _format_event_details(event: Event) -> str:
     if isinstance(event, Resync):
         return f"{event.keys} keys, {event.orphans} orphans, {event.foreign} foreign"
     names = ("change", "error", "detail", "command", "mode", "share")

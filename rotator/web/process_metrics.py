@@ -15,7 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 PROC_SELF = Path("/proc/self")
 
 
-def process_metrics(started_at: datetime) -> list[Metric]:
+def collect_process_metrics(started_at: datetime) -> list[Metric]:
     """Return the metrics, or none on a system without `/proc`."""
     try:
         virtual_pages, resident_pages, *_ = map(int, (PROC_SELF / "statm").read_bytes().split())

@@ -13,24 +13,24 @@ from typing import Any
 
 from rotator.config import HttpConfig
 from rotator.config.parsers import is_loopback
-from rotator.daemon.controller.state import State
-from rotator.errors import AddressUnavailable
+from rotator.daemon.controller.state import DaemonState
+from rotator.errors import AddressUnavailableError
 from rotator.secret import Secret
-from rotator.web.app import App, Request
+from rotator.web.app import WebApp, WebRequest
 from rotator.web.audit_recorder import AuditRecorder
 
 _log = logging.getLogger(__name__)
 
-LONGEST = 15.0
+MAX_CONNECTION_SECONDS = 15.0
 """Seconds that a connection may last."""
 
-MOST = 64
+MAX_CONNECTIONS = 64
 """How many connections there may be. One more closes the oldest."""
 
 
 @contextmanager
 def serve(
-    state: State,
+    state: DaemonState,
     recorder: AuditRecorder,
     http: HttpConfig | None,
     token: Callable[[], Secret] | None = None,
@@ -50,15 +50,15 @@ def serve(
         yield
         return
     host = http.listen.host
-    app = App(state, recorder, host=host, page=http.page or is_loopback(host), token=token)
-    with listening(host, http.listen.port) as listener, running(app, listener):
+    app = WebApp(state, recorder, host=host, page=http.page or is_loopback(host), token=token)
+    with open_listener(host, http.listen.port) as listener, run_server_thread(app, listener):
         address = listener.getsockname()
         _log.info("serving HTTP", extra={"address": f"{address[0]}:{address[1]}"})
         yield
 
 
 @contextmanager
-def running(app: App, listener: socket.socket) -> Iterator[None]:
+def run_server_thread(app: WebApp, listener: socket.socket) -> Iterator[None]:
     """Run the server in a thread inside the block. Requests that come before it is ready wait."""
     servers: list[Any] = []
     stopped = threading.Event()
@@ -67,8 +67,8 @@ def running(app: App, listener: socket.socket) -> Iterator[None]:
         import uvicorn  # here, because that takes longer than the daemon needs to be ready
 
         config = uvicorn.Config(
-            _asgi(app),
-            http=_limited_protocol(),
+            _to_asgi_app(app),
+            http=_build_limited_protocol(),
             ws="none",
             lifespan="off",
             log_config=None,
@@ -94,7 +94,7 @@ def running(app: App, listener: socket.socket) -> Iterator[None]:
         thread.join(3.0)
 
 
-def _limited_protocol() -> type[asyncio.Protocol]:
+def _build_limited_protocol() -> type[asyncio.Protocol]:
     """Return uvicorn's HTTP protocol with limits for clients that send nothing, or slowly.
 
     uvicorn has no setting for these limits and does not document this class, so `pyproject.toml`
@@ -102,20 +102,20 @@ def _limited_protocol() -> type[asyncio.Protocol]:
     """
     from uvicorn.protocols.http.h11_impl import H11Protocol
 
-    last: deque[asyncio.Transport] = deque(maxlen=MOST)
+    last: deque[asyncio.Transport] = deque(maxlen=MAX_CONNECTIONS)
 
     class Limited(H11Protocol):
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
             super().connection_made(transport)
-            if len(last) == MOST:
+            if len(last) == MAX_CONNECTIONS:
                 last[0].abort()
             last.append(transport)
-            asyncio.get_running_loop().call_later(LONGEST, transport.abort)
+            asyncio.get_running_loop().call_later(MAX_CONNECTION_SECONDS, transport.abort)
 
     return Limited
 
 
-def _asgi(app: App) -> Any:
+def _to_asgi_app(app: WebApp) -> Any:
     async def respond(scope: Any, receive: Any, send: Any) -> None:
         del receive  # no request has a body that matters
 
@@ -124,7 +124,7 @@ def _asgi(app: App) -> Any:
             return found[0].decode("latin-1") if len(found) == 1 else ""
 
         response = app.respond(
-            Request(
+            WebRequest(
                 method=scope["method"],
                 path=scope["path"],
                 query=scope["query_string"].decode("latin-1"),
@@ -140,7 +140,7 @@ def _asgi(app: App) -> Any:
     return respond
 
 
-def listening(host: str, port: int) -> socket.socket:
+def open_listener(host: str, port: int) -> socket.socket:
     """Return a socket that listens; port 0 takes any free one.
 
     Raises:
@@ -156,5 +156,5 @@ def listening(host: str, port: int) -> socket.socket:
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # its connections inherit it
     except (OSError, UnicodeError) as error:
         why = getattr(error, "strerror", None) or error
-        raise AddressUnavailable(f"http.listen: cannot listen on {where}: {why}") from None
+        raise AddressUnavailableError(f"http.listen: cannot listen on {where}: {why}") from None
     return listener

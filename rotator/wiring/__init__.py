@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 from rotator.compat import released_names
-from rotator.wiring.credentials import own_secrets, secrets_at_use
-from rotator.wiring.runtime import READ_ONLY, Services, connect, draw, settings_of
+from rotator.wiring.credentials import credential_sources, on_demand_secret_sources
+from rotator.wiring.runtime import (
+    READ_ONLY_COMMANDS,
+    Runtime,
+    build_planner_settings,
+    create_runtime,
+    new_id,
+)
 
 __all__ = [
-    "READ_ONLY",
-    "Services",
-    "connect",
-    "draw",
-    "own_secrets",
-    "secrets_at_use",
-    "settings_of",
+    "READ_ONLY_COMMANDS",
+    "Runtime",
+    "build_planner_settings",
+    "create_runtime",
+    "credential_sources",
+    "new_id",
+    "on_demand_secret_sources",
 ]
 
 __getattr__ = released_names(__name__)

@@ -11,35 +11,37 @@ from rotator.adapters.vault.login import (
     AppRoleLogin,
     CertLogin,
     JwtLogin,
-    Login,
+    LoginMethod,
+    SecretIdUnwrapper,
     TokenLogin,
-    Unwrapping,
 )
-from rotator.config import Config, References, SecretSource
-from rotator.config.errors import place
+from rotator.config import Config, SecretResolver, SecretSource
+from rotator.config.errors import format_key_path
 from rotator.config.schema import AppRoleAuth, CertAuth, JwtAuth, KubernetesAuth, TokenAuth
-from rotator.config.validation import auth_sources
-from rotator.engine.rate_limiter import Gate
-from rotator.errors import ConfigurationError, Refused, Unauthorised
+from rotator.config.validation import iter_auth_sources
+from rotator.engine.rate_limiter import RateLimiter
+from rotator.errors import ConfigurationError, RejectedError, UnauthorizedError
 from rotator.ports import Clock
 from rotator.secret import Secret
 
-WITHOUT_PROVIDER = frozenset({"status", "hold", "release"})
+COMMANDS_WITHOUT_OPENROUTER = frozenset({"status", "hold", "release"})
 """Commands that send nothing to OpenRouter, and so need no management key."""
 
-REREAD_AFTER = 300.0
+MANAGEMENT_KEY_CACHE_SECONDS = 300.0
 """After so many seconds a management key in Vault is read again."""
 
 
-def vault_login(config: Config, references: References) -> Login:
+def build_vault_login(config: Config, references: SecretResolver) -> LoginMethod:
     """Return the login that a table of the configuration describes."""
     auth = config.vault.auth
     match auth:
         case TokenAuth():
             token = references.reader(auth.token, "vault.auth.token")
-            return TokenLogin(token, references.stamp(auth.token), token_advice(auth.token))
+            return TokenLogin(
+                token, references.stamp(auth.token), rejected_token_advice(auth.token)
+            )
         case AppRoleAuth():
-            return _approle(auth, references, config.vault.namespace)
+            return _build_approle_login(auth, references, config.vault.namespace)
         case KubernetesAuth() | JwtAuth():
             jwt = references.reader(auth.jwt, "vault.auth.jwt")
             return JwtLogin(auth.method, auth.role, jwt, auth.mount)
@@ -49,7 +51,7 @@ def vault_login(config: Config, references: References) -> Login:
             assert_never(auth)
 
 
-def token_advice(source: SecretSource) -> str:
+def rejected_token_advice(source: SecretSource) -> str:
     """Return what to do about a rejected Vault token. rotator reads no other source than this one."""
     if source.file is not None and source.file.name == ".vault-token":
         return (
@@ -65,7 +67,9 @@ def token_advice(source: SecretSource) -> str:
     return f"{step}. A token that was created without `-orphan` expires with its parent token"
 
 
-def _approle(auth: AppRoleAuth, references: References, namespace: str | None) -> AppRoleLogin:
+def _build_approle_login(
+    auth: AppRoleAuth, references: SecretResolver, namespace: str | None
+) -> AppRoleLogin:
     sources = [auth.secret_id]
     if isinstance(auth.role_id, SecretSource):
         sources.append(auth.role_id)
@@ -78,11 +82,11 @@ def _approle(auth: AppRoleAuth, references: References, namespace: str | None) -
         references.reader(auth.secret_id, "vault.auth.secret_id"),
         auth.mount,
         references.stamp(*sources),
-        Unwrapping(namespace) if auth.wrapped else None,
+        SecretIdUnwrapper(namespace) if auth.wrapped else None,
     )
 
 
-class ManagementKey:
+class ManagementKeyProvider:
     """Reads the management key before each call.
 
     If it is in Vault, each read costs a call. So it is remembered for a while, unless OpenRouter refuses
@@ -90,13 +94,13 @@ class ManagementKey:
     """
 
     def __init__(
-        self, source: SecretSource, references: References, gate: Gate, clock: Clock
+        self, source: SecretSource, references: SecretResolver, gate: RateLimiter, clock: Clock
     ) -> None:
         self._source = source
-        self._references = references
-        self._gate = gate
+        self._resolver = references
+        self._rate_limiter = gate
         self._clock = clock
-        self._kept: tuple[Secret, float] | None = None
+        self._cached: tuple[Secret, float] | None = None
 
     def __call__(self) -> Secret:
         """Return the key.
@@ -105,19 +109,25 @@ class ManagementKey:
             Unauthorised: it cannot be read.
             Transient: it is in Vault, which does not answer now.
         """
-        kept, now = self._kept, self._clock.monotonic()
-        if kept is not None and self._gate.refused() is None and now - kept[1] < REREAD_AFTER:
+        kept, now = self._cached, self._clock.monotonic()
+        if (
+            kept is not None
+            and self._rate_limiter.blocked_reason() is None
+            and now - kept[1] < MANAGEMENT_KEY_CACHE_SECONDS
+        ):
             return kept[0]
         try:
-            key = self._references.read(self._source, "openrouter.management_key")
-        except (ConfigurationError, Refused) as error:
-            raise Unauthorised("openrouter", "read the management key", str(error)) from None
+            key = self._resolver.read(self._source, "openrouter.management_key")
+        except (ConfigurationError, RejectedError) as error:
+            raise UnauthorizedError("openrouter", "read the management key", str(error)) from None
         if self._source.vault is not None:
-            self._kept = key, now
+            self._cached = key, now
         return key
 
 
-def proxy_url(proxy: str | SecretSource | None, references: References, setting: str) -> str | None:
+def resolve_proxy_url(
+    proxy: str | SecretSource | None, references: SecretResolver, setting: str
+) -> str | None:
     """Return the URL of a proxy, with the password if a reference has one.
 
     Raises:
@@ -126,17 +136,19 @@ def proxy_url(proxy: str | SecretSource | None, references: References, setting:
     return references.read(proxy, setting).reveal() if isinstance(proxy, SecretSource) else proxy
 
 
-def own_secrets(config: Config) -> tuple[tuple[str, SecretSource], ...]:
+def credential_sources(config: Config) -> tuple[tuple[str, SecretSource], ...]:
     """Return the references to what rotator itself logs in with, with the names of the settings."""
     found = [("openrouter.management_key", config.openrouter.management_key)]
     for name, proxy in (("openrouter", config.openrouter.proxy), ("vault", config.vault.proxy)):
         if isinstance(proxy, SecretSource):
             found.append((f"{name}.proxy", proxy))
-    found += ((place(path), source) for path, source in auth_sources(config.vault.auth))
+    found += (
+        (format_key_path(path), source) for path, source in iter_auth_sources(config.vault.auth)
+    )
     return tuple(found)
 
 
-def secrets_at_use(config: Config) -> tuple[tuple[str, SecretSource], ...]:
+def on_demand_secret_sources(config: Config) -> tuple[tuple[str, SecretSource], ...]:
     """Return the references that are read only once there is something to sign or to tell."""
     found = [("hook.secret", each.secret) for each in config.hooks if each.secret is not None]
     if config.notify is not None:
@@ -146,7 +158,7 @@ def secrets_at_use(config: Config) -> tuple[tuple[str, SecretSource], ...]:
     return tuple(found)
 
 
-def check_references(config: Config, references: References, mode: str) -> None:
+def validate_credential_sources(config: Config, references: SecretResolver, mode: str) -> None:
     """Read each reference once, to find mistakes before anything is sent.
 
     The daemon does not mind a missing file, because an agent may write it later.
@@ -155,8 +167,8 @@ def check_references(config: Config, references: References, mode: str) -> None:
         ConfigurationError: some cannot be read; has all of them.
     """
     problems: list[str] = []
-    for setting, source in own_secrets(config):
-        unused = source is config.openrouter.management_key and mode in WITHOUT_PROVIDER
+    for setting, source in credential_sources(config):
+        unused = source is config.openrouter.management_key and mode in COMMANDS_WITHOUT_OPENROUTER
         comes_later = mode == "run" and source.env is None
         if unused or comes_later or source.vault is not None:
             continue

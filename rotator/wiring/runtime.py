@@ -25,65 +25,74 @@ from rotator.adapters.vault import (
     VaultSecretStore,
     VaultSettings,
 )
-from rotator.config import Config, References
-from rotator.core.keys.installation import Installation, Wanted, begun
+from rotator.config import Config, SecretResolver
+from rotator.core.keys.installation import Installation, InstallationConfig, create_installation
 from rotator.core.ledger.model import AuditHead
-from rotator.core.model.snapshot import Identity, Settings
+from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity
 from rotator.core.target import HookEvent, Target
 from rotator.engine.context import Context
-from rotator.engine.customers.registry import Groups
+from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.fleet import Fleet
-from rotator.engine.observation.copied_ledgers import CopiedLedgers
-from rotator.engine.observation.installation import NONE_YET, open_installation, seen_installation
-from rotator.engine.observation.key_listing import Account
-from rotator.engine.rate_limiter import Gate
-from rotator.engine.storage.audit import append
-from rotator.engine.storage.quota import MANY, share_writes
-from rotator.errors import AuditUnavailable, ServiceError, Undecided
+from rotator.engine.installation import (
+    PLACEHOLDER_INSTALLATION,
+    open_installation,
+    preview_installation,
+)
+from rotator.engine.observation.copied_ledgers import CopiedLedgerStore
+from rotator.engine.observation.key_listing import AccountListing
+from rotator.engine.rate_limiter import RateLimiter
+from rotator.engine.storage.audit import append_audit_event
+from rotator.engine.storage.write_quota import MIN_WRITES_TO_SYNC, sync_write_count
+from rotator.errors import AuditUnavailableError, OperatorActionRequiredError, ServiceError
 from rotator.ports import AuditSink, Clock, LedgerStore, UnsettledIntent
-from rotator.wait_budget import EMERGENCY, Patience
-from rotator.wiring.credentials import ManagementKey, check_references, proxy_url, vault_login
+from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
+from rotator.wiring.credentials import (
+    ManagementKeyProvider,
+    build_vault_login,
+    resolve_proxy_url,
+    validate_credential_sources,
+)
 
 if TYPE_CHECKING:
     from rotator.events import Event
 
-READ_ONLY = frozenset({"plan", "status", "check", "keys", "spend"})
+READ_ONLY_COMMANDS = frozenset({"plan", "status", "check", "keys", "spend"})
 """Commands that change nothing, and so need no audit trail."""
 
 
-def draw() -> str:
+def new_id() -> str:
     """Return 16 random hex digits."""
     return secrets.token_hex(8)
 
 
-class NoAudit:
+class ReadOnlyAuditSink:
     """The audit trail of a command that changes nothing."""
 
     def append(self, event: Event) -> str:
-        raise AuditUnavailable(f"a command that changes nothing cannot record {event.name}")
+        raise AuditUnavailableError(f"a command that changes nothing cannot record {event.name}")
 
     def head(self) -> AuditHead:
         return AuditHead("", "0" * 64)
 
     def check(self) -> None:
-        raise AuditUnavailable("a command that changes nothing has none")
+        raise AuditUnavailableError("a command that changes nothing has none")
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
         return ()
 
 
-def settings_of(config: Config, targets: int) -> Settings:
+def build_planner_settings(config: Config, targets: int) -> PlannerSettings:
     """Return the settings that decisions depend on, for as many targets."""
     daemon = config.daemon
-    return Settings(
+    return PlannerSettings(
         claim_timeout=daemon.claim_timeout,
         adopt_over=daemon.adopt_over,
-        max_dead=daemon.max_dead.of(targets),
+        max_dead=daemon.max_dead.get_max_affected(targets),
         resync=daemon.resync,
     )
 
 
-def _in_parallel(
+def _run_in_parallel(
     threads: int, work: Callable[[Target], None], targets: Iterable[Target], seconds: float | None
 ) -> None:
     pool = ThreadPoolExecutor(threads, thread_name_prefix="look")
@@ -94,7 +103,7 @@ def _in_parallel(
 
 
 @dataclass(frozen=True, slots=True)
-class Services:
+class Runtime:
     """Everything that was opened for one command. `close` closes it."""
 
     config: Config
@@ -106,15 +115,15 @@ class Services:
     issuer: OpenRouterIssuer
     audit: AuditSink
     fleet: Fleet
-    gate: Gate
-    groups: Groups
+    rate_limiter: RateLimiter
+    customers: CustomerRegistry
     hooks: ConfiguredHooks
     notifier: Notifier | None
     stopping: Callable[[], bool]
-    references: References
+    secret_resolver: SecretResolver
     holder: str
-    patience: Patience = field(default_factory=Patience)
-    begun: list[Context] = field(default_factory=list)
+    wait_budget: WaitBudget = field(default_factory=WaitBudget)
+    started_contexts: list[Context] = field(default_factory=list)
     """With what it was recorded that the process started, until it is recorded that it stops."""
 
     def context(self, *, asks: bool = True) -> Context:
@@ -129,68 +138,77 @@ class Services:
             Undecided: only a person knows whose keys these are.
             ServiceError: the installation cannot be read or created.
         """
-        if self.mode in READ_ONLY:
-            found, question = seen_installation(self.ledgers, self.wanted())
-            return replace(self._context_of(found), question=question)
-        return self._context_of(self._installation() if asks else NONE_YET)
+        if self.mode in READ_ONLY_COMMANDS:
+            found, question = preview_installation(self.ledgers, self.installation_config())
+            return replace(self._build_context(found), operator_question=question)
+        return self._build_context(self._open_installation() if asks else PLACEHOLDER_INSTALLATION)
 
-    def _installation(self) -> Installation:
+    def _open_installation(self) -> Installation:
         runs = self.mode.startswith("run")
-        return open_installation(self._context_of(NONE_YET), self.wanted(), may_name=runs)
+        return open_installation(
+            self._build_context(PLACEHOLDER_INSTALLATION),
+            self.installation_config(),
+            may_write_name=runs,
+        )
 
-    def identity(self) -> Identity:
+    def identity(self) -> ProcessIdentity:
         """Return who is acting, as Vault says now.
 
         Raises:
             Undecided, ServiceError: as `context`.
         """
-        return self._identity_of(self._installation())
+        return self._build_identity(self._open_installation())
 
-    def question(self, context: Context, account: Account | None) -> str | None:
+    def question(self, context: Context, account: AccountListing | None) -> str | None:
         """Return what only a person can answer before any key is changed, or None.
 
         Args:
             account: a listing of its keys, if one was made.
         """
-        if account is not None and context.identity.installation == NONE_YET.id:
+        if account is not None and context.identity.installation == PLACEHOLDER_INSTALLATION.id:
             try:
-                begun(self.wanted(), account.keys.values(), account.at, NONE_YET.id)
-            except Undecided as undecided:
+                create_installation(
+                    self.installation_config(),
+                    account.keys.values(),
+                    account.started_at,
+                    PLACEHOLDER_INSTALLATION.id,
+                )
+            except OperatorActionRequiredError as undecided:
                 return str(undecided)
-        return context.question
+        return context.operator_question
 
-    def wanted(self) -> Wanted:
+    def installation_config(self) -> InstallationConfig:
         """Return what the configuration says of the installation."""
         config = self.config
         keys = (*(each.key for each in config.targets), *(each.key for each in config.groups))
         named = frozenset(key.workspace_id for key in keys if key.workspace_id is not None)
-        return Wanted(config.instance, config.vault.copy_of, config.vault.state, named)
+        return InstallationConfig(config.instance, config.vault.copy_of, config.vault.state, named)
 
-    def _context_of(self, installation: Installation) -> Context:
+    def _build_context(self, installation: Installation) -> Context:
         """Return the ports and the shared state for an installation."""
         ledgers: LedgerStore = self.ledgers
         if installation.copied_from is not None:
-            ledgers = CopiedLedgers(ledgers, installation.id)
+            ledgers = CopiedLedgerStore(ledgers, installation.id)
         context = Context(
             clock=self.clock,
             issuer=self.issuer,
             secrets=self.secrets,
             ledgers=ledgers,
             audit=self.audit,
-            identity=self._identity_of(installation),
-            settings=settings_of(self.config, len(self.config.targets)),
-            gate=self.gate,
-            draw=draw,
-            stopping=self.stopping,
+            identity=self._build_identity(installation),
+            settings=build_planner_settings(self.config, len(self.config.targets)),
+            rate_limiter=self.rate_limiter,
+            new_id=new_id,
+            is_stopping=self.stopping,
             hooks=self.hooks,
-            in_parallel=partial(_in_parallel, self.config.daemon.workers),
+            run_in_parallel=partial(_run_in_parallel, self.config.daemon.workers),
             fleet=self.fleet,
-            patience=self.patience,
+            wait_budget=self.wait_budget,
         )
-        return replace(context, current=partial(self.groups.current, context))
+        return replace(context, refresh_target=partial(self.customers.refresh_target, context))
 
-    def _identity_of(self, installation: Installation) -> Identity:
-        return Identity(
+    def _build_identity(self, installation: Installation) -> ProcessIdentity:
+        return ProcessIdentity(
             installation.instance or self.config.instance,
             installation.id,
             self.holder,
@@ -198,7 +216,7 @@ class Services:
             installation.adopted_until,
         )
 
-    def with_members(
+    def load_targets(
         self, context: Context, tell: Callable[[str], None] | None = None
     ) -> tuple[Context, tuple[Target, ...]]:
         """Look for the members of groups, and return all targets, with the context for so many.
@@ -211,14 +229,16 @@ class Services:
             ServiceError, AuditUnavailable: as `Groups.follow`.
         """
         try:
-            self.groups.follow(context)
+            self.customers.sync(context)
         except ServiceError as error:
             if tell is None:
                 raise
             tell(f"left out the customers of a group: {error}")
-        targets = (*self.config.targets, *self.groups.targets())
-        self.fleet.configure(targets, complete=not self.config.ignored and self.groups.are_known())
-        return replace(context, settings=settings_of(self.config, len(targets))), targets
+        targets = (*self.config.targets, *self.customers.targets())
+        self.fleet.configure(
+            targets, complete=not self.config.ignored and self.customers.is_fully_loaded()
+        )
+        return replace(context, settings=build_planner_settings(self.config, len(targets))), targets
 
     def audit_start(self, context: Context) -> None:
         """Write into the audit trail that this process started."""
@@ -226,25 +246,25 @@ class Services:
 
         event = ProcessStart(
             phase=Phase.OUTCOME,
-            op=f"{draw()}/start",
+            op=f"{new_id()}/start",
             result=Result.DONE,
             version=__version__,
             holder=self.holder,
             mode=self.mode,
             config_sha256=self.config.sha256,
         )
-        append(context, event)
-        self.begun.append(context)
+        append_audit_event(context, event)
+        self.started_contexts.append(context)
 
-    def say_goodbye(self, context: Context) -> None:
+    def audit_stop(self, context: Context) -> None:
         """Write into the audit trail that this process stops."""
         from rotator.events import Phase, ProcessStop, Result
 
-        self.begun.clear()
-        if context.gate.unshared()[1] >= MANY:
-            share_writes(context)
-        op = f"{draw()}/stop"
-        append(
+        self.started_contexts.clear()
+        if context.rate_limiter.unsynced_writes()[1] >= MIN_WRITES_TO_SYNC:
+            sync_write_count(context)
+        op = f"{new_id()}/stop"
+        append_audit_event(
             context,
             ProcessStop(phase=Phase.OUTCOME, op=op, result=Result.DONE, holder=self.holder),
         )
@@ -256,15 +276,15 @@ class Services:
             self.audit.close()
 
 
-def connect(
+def create_runtime(
     config: Config,
     *,
     mode: str,
     stopping: Callable[[], bool] = lambda: False,
     clock: Clock | None = None,
     output: BinaryIO | None = None,
-    emergency: Callable[[AuditUnavailable], None] | None = None,
-) -> Services:
+    emergency: Callable[[AuditUnavailableError], None] | None = None,
+) -> Runtime:
     """Open what a command needs. Nothing is sent yet.
 
     Args:
@@ -280,12 +300,12 @@ def connect(
         AuditUnavailable: the audit file cannot be opened.
     """
     clock = clock or SystemClock()
-    patience = Patience(clock.monotonic, EMERGENCY if emergency is not None else inf)
+    patience = WaitBudget(clock.monotonic, EMERGENCY_WAIT_SECONDS if emergency is not None else inf)
     fleet = Fleet.for_targets(config.targets, complete=not config.ignored)
     allowed = config.openrouter
-    gate = Gate(clock, allowed.writes_per_minute, stopping, allowed.writes_per_day)
-    groups = Groups(config.groups, accepts=mode not in READ_ONLY)
-    own = References(os.environ)  # what is needed to reach Vault does not come from there
+    gate = RateLimiter(clock, allowed.writes_per_minute, stopping, allowed.writes_per_day)
+    groups = CustomerRegistry(config.groups, writable=mode not in READ_ONLY_COMMANDS)
+    own = SecretResolver(os.environ)  # what is needed to reach Vault does not come from there
     vault = VaultClient(
         VaultSettings(
             address=config.vault.address,
@@ -294,30 +314,32 @@ def connect(
             client_cert=config.vault.client_cert,
             client_key=config.vault.client_key,
             tls_server_name=config.vault.tls_server_name,
-            proxy=partial(proxy_url, config.vault.proxy, own, "vault.proxy"),
+            proxy=partial(resolve_proxy_url, config.vault.proxy, own, "vault.proxy"),
             timeout=config.vault.timeout,
         ),
-        vault_login(config, own),
+        build_vault_login(config, own),
         clock,
         threads=config.daemon.workers + 4,  # the start's, the resync's, a reload's
         patience=patience,
     )
     store = VaultSecretStore(vault)
-    references = References(os.environ, lambda where: store.read_reference(where.path, where.field))
+    references = SecretResolver(
+        os.environ, lambda where: store.read_reference(where.path, where.field)
+    )
     if mode != "check":
-        check_references(config, references, mode)
+        validate_credential_sources(config, references, mode)
     issuer = OpenRouterIssuer(
         OpenRouterSettings(
             base_url=config.openrouter.base_url,
             timeout=config.openrouter.timeout,
-            proxy=partial(proxy_url, config.openrouter.proxy, own, "openrouter.proxy"),
+            proxy=partial(resolve_proxy_url, config.openrouter.proxy, own, "openrouter.proxy"),
             ca_cert=config.openrouter.ca_cert,
         ),
-        ManagementKey(config.openrouter.management_key, references, gate, clock),
+        ManagementKeyProvider(config.openrouter.management_key, references, gate, clock),
         clock,
     )
-    notifier = _notifier(config, references)
-    return Services(
+    notifier = _build_notifier(config, references)
+    return Runtime(
         config=config,
         mode=mode,
         clock=clock,
@@ -325,22 +347,24 @@ def connect(
         secrets=store,
         ledgers=VaultLedgerStore(vault, config.vault.state),
         issuer=issuer,
-        audit=NoAudit()
-        if mode in READ_ONLY
-        else _audit(config, clock, output, emergency, patience),
+        audit=ReadOnlyAuditSink()
+        if mode in READ_ONLY_COMMANDS
+        else _open_audit_trail(config, clock, output, emergency, patience),
         fleet=fleet,
-        gate=gate,
-        groups=groups,
-        hooks=_hooks(config, references, notifier),
+        rate_limiter=gate,
+        customers=groups,
+        hooks=_build_hooks(config, references, notifier),
         notifier=notifier,
         stopping=stopping,
-        references=references,
-        holder=_holder(),
-        patience=patience,
+        secret_resolver=references,
+        holder=_new_holder_name(),
+        wait_budget=patience,
     )
 
 
-def _hooks(config: Config, references: References, notifier: Notifier | None) -> ConfiguredHooks:
+def _build_hooks(
+    config: Config, references: SecretResolver, notifier: Notifier | None
+) -> ConfiguredHooks:
     return ConfiguredHooks(
         tuple(
             Hook(
@@ -359,25 +383,25 @@ def _hooks(config: Config, references: References, notifier: Notifier | None) ->
     )
 
 
-def _notifier(config: Config, references: References) -> Notifier | None:
+def _build_notifier(config: Config, references: SecretResolver) -> Notifier | None:
     table = config.notify
     if table is None:
         return None
     return Notifier(lambda: [references.read(each, "notify.to") for each in table.to])
 
 
-def _holder() -> str:
+def _new_holder_name() -> str:
     """Return a unique name for this process."""
     host = re.sub(r"[^A-Za-z0-9.-]", "-", socket.gethostname())[:63] or "host"
     return f"{host}-{os.getpid()}-{secrets.token_hex(4)}"
 
 
-def _audit(
+def _open_audit_trail(
     config: Config,
     clock: Clock,
     output: BinaryIO | None,
-    emergency: Callable[[AuditUnavailable], None] | None,
-    patience: Patience,
+    emergency: Callable[[AuditUnavailableError], None] | None,
+    patience: WaitBudget,
 ) -> AuditSink:
     from rotator.adapters.audit import EmergencyAuditTrail, FileAuditTrail, StreamAuditTrail
 

@@ -7,13 +7,13 @@ from contextlib import closing
 from functools import partial
 
 from rotator.adapters.openrouter import OpenRouterSettings
-from rotator.config import Config, References
+from rotator.config import Config, SecretResolver
 from rotator.secret import Secret
-from rotator.wiring.credentials import proxy_url
-from rotator.wiring.runtime import connect
+from rotator.wiring.credentials import resolve_proxy_url
+from rotator.wiring.runtime import create_runtime
 
 
-def configured_access(config: Config) -> tuple[OpenRouterSettings, Secret]:
+def load_openrouter_access(config: Config) -> tuple[OpenRouterSettings, Secret]:
     """Return the configured way to OpenRouter, and the management key.
 
     The key is read once, so that deleting the test keys never depends on Vault.
@@ -21,15 +21,15 @@ def configured_access(config: Config) -> tuple[OpenRouterSettings, Secret]:
     Raises:
         ConfigurationError, ServiceError: the management key cannot be read.
     """
-    table, references = config.openrouter, References(os.environ)
+    table, references = config.openrouter, SecretResolver(os.environ)
     settings = OpenRouterSettings(
         base_url=table.base_url,
         timeout=table.timeout,
-        proxy=partial(proxy_url, table.proxy, references, "openrouter.proxy"),
+        proxy=partial(resolve_proxy_url, table.proxy, references, "openrouter.proxy"),
         ca_cert=table.ca_cert,
     )
     setting = "openrouter.management_key"
     if table.management_key.vault is None:
         return settings, references.read(table.management_key, setting)
-    with closing(connect(config, mode="keys")) as services:
-        return settings, services.references.read(table.management_key, setting)
+    with closing(create_runtime(config, mode="keys")) as services:
+        return settings, services.secret_resolver.read(table.management_key, setting)

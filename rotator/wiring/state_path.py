@@ -10,41 +10,45 @@ from datetime import datetime
 from itertools import chain, count
 
 from rotator.adapters.vault import VaultClient, VaultLedgerStore
-from rotator.config.parsers import vault_path
-from rotator.core.keys.installation import DOCUMENT, Installation, in_use
-from rotator.core.keys.marker import Marker, parse_marker
+from rotator.config.parsers import parse_vault_path
+from rotator.core.keys.installation import (
+    INSTALLATION_DOCUMENT,
+    Installation,
+    count_valid_keys_by_installation,
+)
+from rotator.core.keys.marker import KeyMarker, parse_marker
 from rotator.core.keys.model import IssuedKey
-from rotator.engine.observation.installation import read_installation
-from rotator.errors import Refused
+from rotator.engine.installation import read_installation
+from rotator.errors import RejectedError
 
-USUAL_MOUNT = "rotator"
-USUAL_INSTANCE = "main"
+DEFAULT_MOUNT = "rotator"
+DEFAULT_INSTANCE = "main"
 
-_MOST_ASKED = 50
+_MAX_PROBED_PREFIXES = 50
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class StateLocation:
     """Where rotator keeps its own data.
 
     Attributes:
         prefix: the setting `vault.state`.
         instance: the setting `instance`.
         installation: what is there already, or None.
-        others: prefixes of other installations in this Vault.
+        other_prefixes: prefixes of other installations in this Vault.
         writable: whether there is an engine for it in which our token may write.
     """
 
     prefix: str
     instance: str
     installation: Installation | None = None
-    others: tuple[str, ...] = ()
+    other_prefixes: tuple[str, ...] = ()
     writable: bool = True
 
 
-def existing_state(
+def find_existing_state(
     vault: VaultClient, mounts: Collection[str], seen: Iterable[str], keys: Collection[IssuedKey]
-) -> State | None:
+) -> StateLocation | None:
     """Return the installation that this Vault has; of several, the one with most keys.
 
     Args:
@@ -58,11 +62,11 @@ def existing_state(
     """
     markers = [marker for key in keys if (marker := parse_marker(key.name)) is not None]
     names = dict.fromkeys(marker.instance for marker in markers)
-    usual = (f"{USUAL_MOUNT}/{name}" for name in names if USUAL_MOUNT in mounts)
-    asked = chain((f"{mount}/{USUAL_MOUNT}" for mount in mounts), usual)
+    usual = (f"{DEFAULT_MOUNT}/{name}" for name in names if DEFAULT_MOUNT in mounts)
+    asked = chain((f"{mount}/{DEFAULT_MOUNT}" for mount in mounts), usual)
     found: dict[str, Installation] = {}
-    for prefix in dict.fromkeys((*seen, *list(asked)[:_MOST_ASKED])):
-        with suppress(Refused):
+    for prefix in dict.fromkeys((*seen, *list(asked)[:_MAX_PROBED_PREFIXES])):
+        with suppress(RejectedError):
             there = read_installation(VaultLedgerStore(vault, prefix))
             if there is not None:
                 found[prefix] = there
@@ -71,18 +75,21 @@ def existing_state(
     uses = Counter(marker.installation for marker in markers)
     prefix = max(found, key=lambda each: uses[found[each].id])
     others = tuple(each for each in found if each != prefix)
-    return State(prefix, _instance(found[prefix], markers), found[prefix], others)
+    return StateLocation(
+        prefix, _resolve_instance_name(found[prefix], markers), found[prefix], others
+    )
 
 
-def writable_mounts(vault: VaultClient, mounts: Collection[str]) -> tuple[str, ...]:
+def find_writable_mounts(vault: VaultClient, mounts: Collection[str]) -> tuple[str, ...]:
     """Return the engines in which our token may keep a new installation, the best first.
 
     Raises:
         ServiceError: Vault does not answer.
     """
-    usable = sorted(filter(_is_usable, mounts), key=lambda each: (each != USUAL_MOUNT, each))
+    usable = sorted(filter(_is_valid_mount, mounts), key=lambda each: (each != DEFAULT_MOUNT, each))
     documents = {
-        each: f"{each}/data/{_name_in(each, USUAL_INSTANCE)}/{DOCUMENT}" for each in usable
+        each: f"{each}/data/{_state_folder_name(each, DEFAULT_INSTANCE)}/{INSTALLATION_DOCUMENT}"
+        for each in usable
     }
     rights = vault.capabilities(documents.values()) if documents else {}
     return tuple(
@@ -92,9 +99,9 @@ def writable_mounts(vault: VaultClient, mounts: Collection[str]) -> tuple[str, .
     )
 
 
-def new_state(
+def choose_new_state(
     mounts: Collection[str], secrets: Collection[str], keys: Collection[IssuedKey], now: datetime
-) -> State:
+) -> StateLocation:
     """Return a place for a new installation, outside of the targets' secrets.
 
     Args:
@@ -103,31 +110,35 @@ def new_state(
         keys: the account's. Their names say which instances there are.
         now: for which of them still work.
     """
-    instance = next(name for name in _numbered(USUAL_INSTANCE) if not in_use(keys, name, now))
+    instance = next(
+        name
+        for name in _numbered_candidates(DEFAULT_INSTANCE)
+        if not count_valid_keys_by_installation(keys, name, now)
+    )
     for mount in mounts:
-        for prefix in _numbered(f"{mount}/{_name_in(mount, instance)}"):
+        for prefix in _numbered_candidates(f"{mount}/{_state_folder_name(mount, instance)}"):
             if not any(f"{each}/".startswith(f"{prefix}/") for each in secrets):
-                return State(prefix, instance)
-    return State(f"{USUAL_MOUNT}/{instance}", instance, writable=False)
+                return StateLocation(prefix, instance)
+    return StateLocation(f"{DEFAULT_MOUNT}/{instance}", instance, writable=False)
 
 
-def _name_in(mount: str, instance: str) -> str:
+def _state_folder_name(mount: str, instance: str) -> str:
     """Return what our data is called in an engine: one of rotator's own is for several instances."""
-    return instance if mount == USUAL_MOUNT else USUAL_MOUNT
+    return instance if mount == DEFAULT_MOUNT else DEFAULT_MOUNT
 
 
-def _numbered(name: str) -> Iterable[str]:
+def _numbered_candidates(name: str) -> Iterable[str]:
     return chain([name], (f"{name}-{number}" for number in count(2)))
 
 
-def _is_usable(mount: str) -> bool:
+def _is_valid_mount(mount: str) -> bool:
     try:
-        return vault_path(f"{mount}/x") == f"{mount}/x"
+        return parse_vault_path(f"{mount}/x") == f"{mount}/x"
     except ValueError:
         return False
 
 
-def _instance(installation: Installation, markers: Iterable[Marker]) -> str:
+def _resolve_instance_name(installation: Installation, markers: Iterable[KeyMarker]) -> str:
     """Return what an installation is called. One of the first releases says so only in its keys."""
     ours = (each.instance for each in markers if each.installation == installation.id)
-    return installation.instance or next(ours, USUAL_INSTANCE)
+    return installation.instance or next(ours, DEFAULT_INSTANCE)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from rotator.adapters.audit.verify import read_lines, verify
+from rotator.adapters.audit.verify import read_lines, verify_audit_trail
 from rotator.core.keys.marker import parse_marker
 from rotator.core.ledger.codec import decode_ledger
 from rotator.core.ledger.model import Ledger
-from rotator.engine.context import ledger_name
+from rotator.engine.context import ledger_document_name
 from sandbox.consumers import Report
 from sandbox.demo.audit_events import SHORT, Trail
 from sandbox.demo.targets import NAMES, served_hash
@@ -42,7 +42,7 @@ def judge(
     served = {name: served_hash(sandbox, name) for name in NAMES}
     orphans = _orphans(sandbox, ledgers, set(served.values()))
     heads = [head.digest for ledger in ledgers for head in ledger.audit_heads]
-    audit = verify([(audit_file.name, read_lines(audit_file))], expected_heads=heads)
+    audit = verify_audit_trail([(audit_file.name, read_lines(audit_file))], expected_heads=heads)
 
     problems = []
     for name, hash_ in served.items():
@@ -74,7 +74,7 @@ def _many(count: int, name: str) -> str:
 
 def _ledger(sandbox: Sandbox, name: str) -> Ledger | None:
     try:
-        return decode_ledger(sandbox.vault.read(f"rotator/{ledger_name(name)}")["data"])
+        return decode_ledger(sandbox.vault.read(f"rotator/{ledger_document_name(name)}")["data"])
     except VaultError:  # there is none
         return None
 

@@ -12,7 +12,7 @@ from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
-from rotator.cli.output import safe
+from rotator.cli.output import escape_controls
 from sandbox.consumers import Report
 from sandbox.demo.audit_events import SHORT, Moment
 from sandbox.demo.targets import CACHE_FOR, NAMES, POLICY
@@ -51,7 +51,7 @@ class Lines:
     def line(self, moment: Moment) -> str:
         """Return a moment as a line that is safe for a terminal."""
         seconds = max(0.0, (moment.at - self.start).total_seconds())
-        return safe(
+        return escape_controls(
             f"{seconds:5.1f}s  {moment.target:{_NAME}}  {moment.what:10}  "
             f"{moment.key:{SHORT}}  {moment.note}".rstrip()
         )

@@ -27,12 +27,12 @@ import rotator
 from rotator.cli import exit_codes
 from rotator.cli.app import cli
 from rotator.cli.commands.run import run
-from rotator.cli.common.target_format import plan_document
+from rotator.cli.common.target_format import plan_to_json
 from rotator.compat import ALIASES
-from rotator.config.load import TABLES, Head
-from rotator.core.model.actions import Change, Need
-from rotator.core.planner.status import view
-from rotator.web.metrics import DESCRIBED
+from rotator.config.load import TABLE_MODELS, TopLevelTable
+from rotator.core.model.actions import Action, ObservationNeed
+from rotator.core.planner.status import build_target_status
+from rotator.web.metrics import METRIC_DEFINITIONS
 from sandbox.server import Sandbox
 from tests.compatibility.stored_fields import full_documents
 from tests.integration.daemon.test_http import asked, ended, running, table
@@ -44,15 +44,15 @@ OPEN_LABELS = {"group", "target", "version"}
 """Labels of metrics whose values are names, not words of ours."""
 
 WORDS = {
-    "state of a target": ("core", "State"),
-    "stage of an old key": ("core", "Stage"),
+    "state of a target": ("core", "TargetState", "State"),
+    "stage of an old key": ("core", "RetirementStage", "Stage"),
     "change": ("core", "Action", "Change", "Step"),
     "claim": ("core", "ClaimKind"),
-    "state of a customer": ("core", "Access"),
-    "result of a command": ("engine", "Verdict"),
-    "role of a key": ("engine", "Role"),
+    "state of a customer": ("core", "AccessState", "Access"),
+    "result of a command": ("core", "ResultCode", "Verdict"),
+    "role of a key": ("core", "KeyRole", "Role"),
     "result in the audit trail": ("events", "Result"),
-    "problem in the audit trail": ("adapters.audit", "Kind"),
+    "problem in the audit trail": ("adapters.audit", "AuditFindingKind", "Kind"),
     "reason": ("core", "Reason"),
 }
 """Closed lists of words: the package that has each, and what it is or was called there."""
@@ -111,8 +111,8 @@ def written(param: click.Parameter) -> Iterator[str]:
 
 
 def configuration() -> Iterator[str]:
-    yield from settings(Head, "")
-    for name, model in TABLES.items():
+    yield from settings(TopLevelTable, "")
+    for name, model in TABLE_MODELS.items():
         yield from settings(model, f"{name}.NAME." if name == "policy" else f"{name}.")
 
 
@@ -160,7 +160,9 @@ def served(stand: Stand) -> tuple[dict[str, Any], list[str]]:
     """Return the metrics of a running daemon, and the paths that it serves."""
     stand.write(more=table(more="page = true"))
     process, port = running(stand)
-    metrics = {each.name: {label: set[str]() for label in each.labels} for each in DESCRIBED}
+    metrics = {
+        each.name: {label: set[str]() for label in each.labels} for each in METRIC_DEFINITIONS
+    }
     for family in text_string_to_metric_families(asked(port, "/metrics")[1]):
         for sample in family.samples:
             if sample.name.startswith("rotator_"):
@@ -195,13 +197,13 @@ def plan_words() -> dict[str, list[str]]:
     """Return the values of `change` and `needs`, as `plan --json` prints them."""
     observed = builders.snapshot()
     plan = builders.plan(observed)
-    status = view(observed, plan)
+    status = build_target_status(observed, plan)
 
     def printed(**values: Any) -> dict[str, Any]:
-        return plan_document(status, replace(plan, **values), None)
+        return plan_to_json(status, replace(plan, **values), None)
 
-    changes = [printed(change=object.__new__(kind))["change"] for kind in typing.get_args(Change)]
-    needs = printed(needs=tuple(map(object.__new__, typing.get_args(Need))))["needs"]
+    changes = [printed(action=object.__new__(kind))["change"] for kind in typing.get_args(Action)]
+    needs = printed(needs=tuple(map(object.__new__, typing.get_args(ObservationNeed))))["needs"]
     return {"change": sorted(changes), "need": sorted(needs)}
 
 

@@ -16,17 +16,17 @@ from enum import Enum
 from typing import Any
 
 from rotator.core.customers.roster import Roster, encode_roster
-from rotator.core.customers.settings import Member
+from rotator.core.customers.settings import Customer
 from rotator.core.ledger.codec import encode_ledger
 from rotator.core.ledger.model import Ledger
-from rotator.core.model.alerts import Told, encode_told
+from rotator.core.model.alerts import SentAlerts, encode_sent_alerts
 from rotator.core.model.liveness import LastRun
-from rotator.core.spending.usage import Books, Period
+from rotator.core.spending.usage import PeriodUsage, UsageSnapshot
+from rotator.engine import installation
 from rotator.engine.context import Context
 from rotator.engine.fleet.document_size import DocumentSizeLimit
-from rotator.engine.observation import installation
-from rotator.engine.storage import quota
-from rotator.engine.storage.chunking import write_whole
+from rotator.engine.storage import write_quota
+from rotator.engine.storage.chunking import write_chunked_document
 from tests.unit.engine.harness import Lab
 
 NAME = "NAME"
@@ -38,7 +38,7 @@ _seconds = itertools.count()
 
 def full_documents() -> dict[str, Mapping[str, Any]]:
     """Return one document of each kind, with every optional field present."""
-    member = populated(Member)
+    member = populated(Customer)
     rosters = {
         "roster": member,
         # A lifetime limit is stored under another name than a limit that resets.
@@ -47,13 +47,13 @@ def full_documents() -> dict[str, Mapping[str, Any]]:
     return {
         "ledger": encode_ledger(populated(Ledger)),
         **{
-            name: encode_roster(replace(populated(Roster), members={NAME: customer}))
+            name: encode_roster(replace(populated(Roster), customers={NAME: customer}))
             for name, customer in rosters.items()
         },
-        "installation": installation._stored(populated(installation.Installation)),
-        "usage": populated(Books).to_json(),
-        "spending report": populated(Period).to_json(),
-        "sent notifications": encode_told(populated(Told)),
+        "installation": installation._encode_installation(populated(installation.Installation)),
+        "usage": populated(UsageSnapshot).to_json(),
+        "spending report": populated(PeriodUsage).to_json(),
+        "sent notifications": encode_sent_alerts(populated(SentAlerts)),
         "last run": populated(LastRun).to_json(),
         "write quota": _write_quota(),
         "first part of a large document": _first_part(),
@@ -96,14 +96,14 @@ def _context() -> Context:
 
 def _write_quota() -> Mapping[str, Any]:
     context = _context()
-    context.gate.obtain()
-    quota.share_writes(context)
-    return context.ledgers.read(quota.DOCUMENT).document
+    context.rate_limiter.acquire()
+    write_quota.sync_write_count(context)
+    return context.ledgers.read(write_quota.WRITE_COUNT_DOCUMENT).document
 
 
 def _first_part() -> Mapping[str, Any]:
     context = _context()
     context = replace(context, fleet=replace(context.fleet, document_size=DocumentSizeLimit(2000)))
     too_large = {"targets": {NAME: "x" * 900, "second": "x" * 900}}
-    write_whole(context, "large", too_large, 0, "spending")
+    write_chunked_document(context, "large", too_large, 0, "spending")
     return context.ledgers.read("large").document

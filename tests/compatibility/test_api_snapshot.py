@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rotator.engine.selftest.calls import Calls
+from rotator.engine.selftest.calls import ProbeCallRunner
 from sandbox.faults import Fault, FaultKind
 from tests.compatibility.api_snapshot import fields, snapshot
 from tests.compatibility.stored_state import FIXTURES, GROUP, restore
@@ -64,7 +64,7 @@ def printed(stand: Stand) -> dict[str, set[str]]:
     ask("audit verify", str(stand.audit))
     stand.sandbox.faults.add(Fault(kind=FaultKind.CUT, method="POST"))  # so that a key may remain
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Calls, "sleep", lambda *_: None)
+        patch.setattr(ProbeCallRunner, "sleep", lambda *_: None)
         ask("selftest", "--yes")
     return found
 

@@ -8,11 +8,13 @@ import sys
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from pathlib import Path
+from pkgutil import resolve_name
 from types import ModuleType
 
 import pytest
 
-from rotator.compat import ALIASES
+from rotator.compat import ALIASES, MEMBER_ALIASES
+from tests.support.stand import Stand
 
 WITHOUT_COUNTERPART = {
     "rotator.config.resolve",
@@ -56,3 +58,21 @@ def test_an_alias_imports_its_module_on_first_use() -> None:
         "from rotator.web import serve; assert 'rotator.web.server' in sys.modules"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize("class_path", MEMBER_ALIASES)
+def test_each_member_alias_names_an_existing_member(class_path: str) -> None:
+    assert set(MEMBER_ALIASES[class_path].values()) <= set(dir(resolve_name(class_path)))
+
+
+def test_a_program_for_release_4_can_connect_and_load_its_targets(stand: Stand) -> None:
+    from rotator.config import load
+    from rotator.wiring import connect
+
+    services = connect(load(stand.write()), mode="status")
+    try:
+        _, targets = services.with_members(services.context())
+        assert [target.name for target in targets] == ["billing-api"]
+        assert services.gate is services.rate_limiter
+    finally:
+        services.close()

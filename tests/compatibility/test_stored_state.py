@@ -13,13 +13,13 @@ import pytest
 
 from rotator.config import load
 from rotator.core.customers.roster import decode_roster, encode_roster
-from rotator.core.customers.sync import follow
+from rotator.core.customers.sync import sync_roster
 from rotator.core.ledger.codec import decode_ledger, encode_ledger
 from rotator.core.ledger.model import Hold
-from rotator.core.model.alerts import decode_told, encode_told
+from rotator.core.model.alerts import decode_sent_alerts, encode_sent_alerts
 from rotator.core.model.liveness import LastRun
-from rotator.core.reasons import Reason, State
-from rotator.core.spending.usage import Books, Period
+from rotator.core.reasons import Reason, TargetState
+from rotator.core.spending.usage import PeriodUsage, UsageSnapshot
 from rotator.core.target import KeySettings
 from tests.compatibility.stored_state import (
     FIXTURES,
@@ -87,13 +87,13 @@ def again(file: str, document: Any) -> Any:
             version = document.get("writes", {}).get("version", 0)
             return encode_roster(decode_roster(document, version), version)
         case ["spend", "told"]:
-            return encode_told(decode_told(document))
+            return encode_sent_alerts(decode_sent_alerts(document))
         case ["spend", "last-run"]:
             return LastRun.from_json(document).to_json()
         case ["spend", "so-far" | "keys"]:
-            return Books.from_json(document).to_json()
+            return UsageSnapshot.from_json(document).to_json()
         case ["spend", _]:
-            return Period.from_json(document).to_json()
+            return PeriodUsage.from_json(document).to_json()
     return document
 
 
@@ -127,7 +127,7 @@ def test_a_new_version_goes_on_with_the_state_of_a_release(stand: Stand, release
     found = {target["name"]: target["state"] for target in json.loads(result.stdout)["targets"]}
     assert found.keys() >= {*targets, "new"}
     assert found["new"] == "ok"
-    assert State.UNREADABLE not in found.values()
+    assert TargetState.UNREADABLE not in found.values()
     installation = documents(release)["installation"]["id"]
     assert f"/{installation}/new/" in stand.issued()[stand.served("new")]["name"]
 
@@ -155,8 +155,10 @@ def test_a_customer_who_had_more_than_max_limit_allows_today_keeps_it(file: str)
     )
     for settings in had:
         kept = {"limit": None, "limit_reset": None} | settings
-        members = {name: replace(each, plan=None, **kept) for name, each in roster.members.items()}
+        members = {
+            name: replace(each, plan=None, **kept) for name, each in roster.customers.items()
+        }
         fields = {name: {"state": str(each.access), **settings} for name, each in members.items()}
-        now = follow(group, replace(roster, members=members), fields, NOW)
-        sent = [(each.key.limit, each.key.limit_reset) for each in group.targets(now.roster)]
+        now = sync_roster(group, replace(roster, customers=members), fields, NOW)
+        sent = [(each.key.limit, each.key.limit_reset) for each in group.build_targets(now.roster)]
         assert sent == [(kept["limit"], kept["limit_reset"])] * len(members)

@@ -9,10 +9,10 @@ from typing import Protocol
 
 import pytest
 
-from rotator.core.keys.attachments import LISTED, Attachable, Attachment
-from rotator.core.keys.model import KeyLimit, NewKey, Tag
-from rotator.core.keys.policies import PolicyAssignment, types_in_use
-from rotator.errors import OutcomeUnknown, Refused, Transient, Unauthorised
+from rotator.core.keys.attachments import LISTABLE_KINDS, Attachment, AttachmentKind
+from rotator.core.keys.guardrail_policies import PolicyAssignment, find_policy_types_in_use
+from rotator.core.keys.model import KeyLimit, KeyTag, NewKeySpec
+from rotator.errors import OutcomeUnknownError, RejectedError, TransientError, UnauthorizedError
 from rotator.ports import KeyIssuer, MintedKey
 from rotator.secret import Secret
 
@@ -40,11 +40,11 @@ class KeyIssuerBench(Protocol):
         """Make a workspace beside the default one and return its id."""
         ...
 
-    def place(self, kind: Attachable, *hashes: str) -> Attachment:
+    def place(self, kind: AttachmentKind, *hashes: str) -> Attachment:
         """Make something that keys are attached to, for some keys."""
         ...
 
-    def withhold(self, kind: Attachable) -> None:
+    def withhold(self, kind: AttachmentKind) -> None:
         """Take the right to see and change such things from the management key."""
         ...
 
@@ -110,7 +110,7 @@ def new_name() -> str:
 
 
 def make(bench: KeyIssuerBench, workspace: str | None = None) -> MintedKey:
-    return bench.issuer.create(NewKey(name=new_name(), workspace_id=workspace))
+    return bench.issuer.create(NewKeySpec(name=new_name(), workspace_id=workspace))
 
 
 def listed(bench: KeyIssuerBench, workspace: str | None = None) -> set[str]:
@@ -135,7 +135,7 @@ class KeyIssuerContract:
     def test_a_new_key_has_what_was_asked_for(self, bench: KeyIssuerBench) -> None:
         workspace = bench.workspace()
         expires_at = (bench.now + timedelta(days=60)).replace(microsecond=0)
-        new = NewKey(
+        new = NewKeySpec(
             name=new_name(),
             limit=12.5,
             limit_reset="monthly",
@@ -158,7 +158,7 @@ class KeyIssuerContract:
 
     def test_no_limit_is_unlimited_and_zero_is_nothing_left(self, bench: KeyIssuerBench) -> None:
         unlimited = make(bench).key
-        nothing = bench.issuer.create(NewKey(name=new_name(), limit=0.0)).key
+        nothing = bench.issuer.create(NewKeySpec(name=new_name(), limit=0.0)).key
         assert (unlimited.limit, unlimited.limit_remaining, unlimited.limits_known) == (
             None,
             None,
@@ -168,7 +168,7 @@ class KeyIssuerContract:
 
     def test_names_need_not_differ(self, bench: KeyIssuerBench) -> None:
         name = new_name()
-        first, second = (bench.issuer.create(NewKey(name=name)).key for _ in range(2))
+        first, second = (bench.issuer.create(NewKeySpec(name=name)).key for _ in range(2))
         assert first.hash != second.hash
         assert first.name == second.name == name
 
@@ -213,7 +213,7 @@ class KeyIssuerContract:
         self, bench: KeyIssuerBench
     ) -> None:
         unknown = str(uuid.uuid4())
-        with pytest.raises(Refused, match=f"list keys of workspace {unknown}") as caught:
+        with pytest.raises(RejectedError, match=f"list keys of workspace {unknown}") as caught:
             bench.issuer.list_keys(unknown)
         assert caught.value.status == 404
 
@@ -221,7 +221,7 @@ class KeyIssuerContract:
         other = bench.workspace()
         bench.delete_default_workspace()
         for call in (lambda: make(bench), lambda: bench.issuer.list_keys(None)):
-            with pytest.raises(Refused) as caught:
+            with pytest.raises(RejectedError) as caught:
                 call()
             assert caught.value.status == 400
         made = make(bench, other).key.hash
@@ -232,7 +232,7 @@ class KeyIssuerContract:
         assert bench.issuer.list_workspaces().keys() >= made
 
     def test_no_key_is_made_in_an_unknown_workspace(self, bench: KeyIssuerBench) -> None:
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(RejectedError) as caught:
             make(bench, str(uuid.uuid4()))
         assert caught.value.status == 400
         assert listed(bench) == set()
@@ -242,7 +242,7 @@ class KeyIssuerContract:
     ) -> None:
         disabled, deleted = make(bench).key.hash, make(bench).key.hash
         expiry = bench.now + timedelta(hours=1)
-        expired = bench.issuer.create(NewKey(name=new_name(), expires_at=expiry)).key.hash
+        expired = bench.issuer.create(NewKeySpec(name=new_name(), expires_at=expiry)).key.hash
         bench.issuer.set_disabled(disabled, True)
         bench.issuer.delete(deleted)
         bench.advance(timedelta(hours=2))
@@ -265,7 +265,7 @@ class KeyIssuerContract:
             assert bench.issuer.get(minted.key.hash) == key
 
     def test_a_key_that_never_was_cannot_be_disabled(self, bench: KeyIssuerBench) -> None:
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(RejectedError) as caught:
             bench.issuer.set_disabled(NOBODY, True)
         assert caught.value.status == 404
 
@@ -281,37 +281,37 @@ class KeyIssuerContract:
             assert (key.hash, key.limit, key.limit_reset) == (made.hash, limit.amount, limit.reset)
             assert key.include_byok_in_limit is limit.include_byok
             assert bench.issuer.get(made.hash) == key
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(RejectedError) as caught:
             bench.issuer.set_limit(NOBODY, KeyLimit(1.0, None, include_byok=False))
         assert caught.value.status == 404
 
     def test_a_key_has_one_guardrail_and_its_old_one_no_more(self, bench: KeyIssuerBench) -> None:
         first, other = make(bench).key.hash, make(bench).key.hash
-        strict, loose = bench.place(Attachable.GUARDRAIL), bench.place(Attachable.GUARDRAIL)
-        assert bench.issuer.attached(Attachable.GUARDRAIL, None, 5.0) == {}
+        strict, loose = bench.place(AttachmentKind.GUARDRAIL), bench.place(AttachmentKind.GUARDRAIL)
+        assert bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0) == {}
         bench.issuer.attach(first, strict, 5.0)
         bench.issuer.attach(other, strict, 5.0)
         bench.issuer.attach(first, loose, 5.0)
-        found = bench.issuer.attached(Attachable.GUARDRAIL, None, 5.0)
+        found = bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0)
         assert found == {first: {loose}, other: {strict}}
-        with pytest.raises(Transient):
+        with pytest.raises(TransientError):
             bench.issuer.attach(NOBODY, strict, 5.0)
         bench.delete_by_hand(first)
         bench.issuer.detach(other, loose, None, 5.0)
-        assert bench.issuer.attached(Attachable.GUARDRAIL, None, 5.0) == {other: {strict}}
+        assert bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0) == {other: {strict}}
         bench.issuer.detach(other, strict, None, 5.0)
-        assert bench.issuer.attached(Attachable.GUARDRAIL, None, 5.0) == {}
+        assert bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0) == {}
 
-    @pytest.mark.parametrize("kind", [each for each in Attachable if each.is_list])
+    @pytest.mark.parametrize("kind", [each for each in AttachmentKind if each.is_allowlist])
     def test_a_list_takes_keys_and_keeps_its_last(
-        self, bench: KeyIssuerBench, kind: Attachable
+        self, bench: KeyIssuerBench, kind: AttachmentKind
     ) -> None:
         first, second, gone = (make(bench).key.hash for _ in range(3))
         some, every = bench.place(kind, first, gone), bench.place(kind)
         bench.delete_by_hand(gone)
         for place in (some, some, every):
             bench.issuer.attach(second, place, 5.0)
-        with pytest.raises(Transient):
+        with pytest.raises(TransientError):
             bench.issuer.attach(NOBODY, some, 5.0)
 
         def listed() -> set[str]:
@@ -328,47 +328,47 @@ class KeyIssuerContract:
         bench.issuer.detach(second, some, first, 5.0)
         assert listed() == {first}
 
-    @pytest.mark.parametrize("kind", LISTED)
+    @pytest.mark.parametrize("kind", LISTABLE_KINDS)
     def test_without_the_right_nobody_knows_what_keys_are_attached_to(
-        self, bench: KeyIssuerBench, kind: Attachable
+        self, bench: KeyIssuerBench, kind: AttachmentKind
     ) -> None:
         made = make(bench).key.hash
         place = bench.place(kind, made)
         bench.withhold(kind)
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RejectedError) as refused:
             bench.issuer.attached(kind, None, 5.0)
         assert refused.value.status == 403
-        with pytest.raises(Refused):
+        with pytest.raises(RejectedError):
             bench.issuer.attach(made, place, 5.0)
 
     def test_a_policy_replaces_the_other_of_its_type(self, bench: KeyIssuerBench) -> None:
-        issuer, kind, key = bench.issuer, Attachable.BUDGET_POLICY, make(bench).key
+        issuer, kind, key = bench.issuer, AttachmentKind.BUDGET_POLICY, make(bench).key
         where = key.workspace_id
         assert issuer.list_policies(where, 5.0) == ()
         first, second = bench.place(kind), bench.place(kind)
-        assert not types_in_use(issuer.list_policies(where, 5.0))
+        assert not find_policy_types_in_use(issuer.list_policies(where, 5.0))
         for policy in (first, second, second):
             issuer.assign_policy(key.hash, policy, where, 5.0)
             assert issuer.policy_assignment(key.hash, kind, where, 5.0).policies == {policy}
-        assert types_in_use(issuer.list_policies(where, 5.0)) == {kind}
+        assert find_policy_types_in_use(issuer.list_policies(where, 5.0)) == {kind}
 
     def test_an_unknown_key_has_no_policy_and_gets_none(self, bench: KeyIssuerBench) -> None:
-        policy, where = bench.place(Attachable.MODERATION_POLICY), make(bench).key.workspace_id
+        policy, where = bench.place(AttachmentKind.MODERATION_POLICY), make(bench).key.workspace_id
         assert bench.issuer.policy_assignment(NOBODY, policy.kind, where, 5.0) == PolicyAssignment()
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RejectedError) as refused:
             bench.issuer.assign_policy(NOBODY, policy, where, 5.0)
         assert refused.value.status == 400
 
     def test_policies_need_the_permission_for_guardrails(self, bench: KeyIssuerBench) -> None:
         where = make(bench).key.workspace_id
-        bench.withhold(Attachable.GUARDRAIL)
-        with pytest.raises(Refused) as refused:
+        bench.withhold(AttachmentKind.GUARDRAIL)
+        with pytest.raises(RejectedError) as refused:
             bench.issuer.list_policies(where, 5.0)
         assert refused.value.status == 403
 
     def test_a_key_has_the_tags_that_it_was_created_with(self, bench: KeyIssuerBench) -> None:
-        tags = (Tag("team", "search"), Tag("production"))
-        key = bench.issuer.create(NewKey("tagged", tags=tags)).key
+        tags = (KeyTag("team", "search"), KeyTag("production"))
+        key = bench.issuer.create(NewKeySpec("tagged", tags=tags)).key
         assert key.tags == bench.issuer.get(key.hash).tags == tags
 
     def test_what_a_person_does_shows(self, bench: KeyIssuerBench) -> None:
@@ -397,7 +397,7 @@ class KeyIssuerContract:
 
     def test_a_key_says_of_itself_whether_it_works(self, bench: KeyIssuerBench) -> None:
         expiry = (bench.now + timedelta(hours=1)).replace(microsecond=0)
-        minted = bench.issuer.create(NewKey(name=new_name(), expires_at=expiry))
+        minted = bench.issuer.create(NewKeySpec(name=new_name(), expires_at=expiry))
         caller = bench.issuer.whoami(minted.secret)
         assert caller is not None
         assert caller.is_management_key is False
@@ -412,10 +412,10 @@ class KeyIssuerContract:
     def test_an_account_may_refuse_a_key_for_its_lifetime(self, bench: KeyIssuerBench) -> None:
         soon = (bench.now + timedelta(hours=1)).replace(microsecond=0)
         endless = make(bench)
-        ending = bench.issuer.create(NewKey(name=new_name(), expires_at=soon))
+        ending = bench.issuer.create(NewKeySpec(name=new_name(), expires_at=soon))
         bench.demand_lifetime(timedelta(days=1))
         assert bench.issuer.whoami(ending.secret) is not None
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(RejectedError) as caught:
             bench.issuer.whoami(endless.secret)
         assert caught.value.status == 403
 
@@ -427,7 +427,7 @@ class KeyIssuerContract:
 
     def test_a_refused_create_makes_nothing(self, bench: KeyIssuerBench) -> None:
         bench.refuse_next_create()
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(RejectedError) as caught:
             make(bench)
         assert caught.value.status == 403
         assert (bench.creates(), listed(bench)) == (1, set())
@@ -436,7 +436,7 @@ class KeyIssuerContract:
         self, bench: KeyIssuerBench
     ) -> None:
         bench.limit_next_write(7)
-        with pytest.raises(Transient) as caught:
+        with pytest.raises(TransientError) as caught:
             make(bench)
         assert (caught.value.retry_after, caught.value.pauses_writes) == (7.0, True)
         assert (bench.creates(), listed(bench)) == (1, set())
@@ -446,8 +446,8 @@ class KeyIssuerContract:
     ) -> None:
         bench.lose_next_answer()
         name = new_name()
-        with pytest.raises(OutcomeUnknown):
-            bench.issuer.create(NewKey(name=name))
+        with pytest.raises(OutcomeUnknownError):
+            bench.issuer.create(NewKeySpec(name=name))
         assert bench.creates() == 1
         assert [key.name for key in bench.issuer.list_keys(None)] == [name]
 
@@ -455,7 +455,7 @@ class KeyIssuerContract:
         self, bench: KeyIssuerBench
     ) -> None:
         bench.lose_next_request()
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(OutcomeUnknownError):
             make(bench)
         assert (bench.creates(), listed(bench)) == (1, set())
 
@@ -467,7 +467,7 @@ class KeyIssuerContract:
             lambda: bench.issuer.delete(made.hash),
         ):
             bench.limit_next_write(7)
-            with pytest.raises(Transient) as caught:
+            with pytest.raises(TransientError) as caught:
                 change()
             assert (caught.value.retry_after, caught.value.pauses_writes) == (7.0, True)
         assert bench.issuer.get(made.hash) == made
@@ -485,9 +485,9 @@ class KeyIssuerContract:
     ) -> None:
         made = make(bench).key
         bench.lose_answers()
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(OutcomeUnknownError):
             bench.issuer.set_disabled(made.hash, True)
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(OutcomeUnknownError):
             bench.issuer.delete(made.hash)
         bench.mend()
         assert bench.issuer.get(made.hash) is None
@@ -495,13 +495,13 @@ class KeyIssuerContract:
     def test_a_read_that_fails_is_transient(self, bench: KeyIssuerBench) -> None:
         minted = make(bench)
         bench.fail_reads()
-        with pytest.raises(Transient):
+        with pytest.raises(TransientError):
             bench.issuer.get(minted.key.hash)
-        with pytest.raises(Transient):
+        with pytest.raises(TransientError):
             bench.issuer.list_keys(None)
-        with pytest.raises(Transient):
+        with pytest.raises(TransientError):
             bench.issuer.whoami(minted.secret)
-        with pytest.raises(Transient):
+        with pytest.raises(TransientError):
             bench.issuer.whoami_management()
         bench.mend()
         assert bench.issuer.get(minted.key.hash) is not None
@@ -511,16 +511,16 @@ class KeyIssuerContract:
     ) -> None:
         minted = make(bench)
         bench.revoke_management_key()
-        with pytest.raises(Unauthorised):
+        with pytest.raises(UnauthorizedError):
             make(bench)
-        with pytest.raises(Unauthorised):
+        with pytest.raises(UnauthorizedError):
             bench.issuer.list_keys(None)
-        with pytest.raises(Unauthorised):
+        with pytest.raises(UnauthorizedError):
             bench.issuer.get(minted.key.hash)
-        with pytest.raises(Unauthorised):
+        with pytest.raises(UnauthorizedError):
             bench.issuer.set_disabled(minted.key.hash, True)
-        with pytest.raises(Unauthorised):
+        with pytest.raises(UnauthorizedError):
             bench.issuer.delete(minted.key.hash)
-        with pytest.raises(Unauthorised):
+        with pytest.raises(UnauthorizedError):
             bench.issuer.whoami_management()
         assert bench.issuer.whoami(minted.secret) is not None

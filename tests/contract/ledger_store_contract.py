@@ -9,9 +9,9 @@ from typing import Any, Protocol
 
 import pytest
 
-from rotator.core.ledger.size_limits import MOST_ENTRIES, in_parts
-from rotator.errors import CheckAndSetConflict, OutcomeUnknown, Refused
-from rotator.ports import LedgerStore, Written
+from rotator.core.secret_size import MAX_SECRET_ENTRIES, split_into_chunks
+from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError, RejectedError
+from rotator.ports import LedgerStore, WrittenVersion
 from tests.contract.secret_store_contract import race
 
 DOCUMENT: dict[str, Any] = {
@@ -83,24 +83,24 @@ class LedgerStoreContract:
         assert bench.store.names(f"{name}/nothing/") == ()
 
     def test_a_document_may_be_as_large_as_a_part(self, bench: LedgerBench) -> None:
-        large = {f"{number:05}": "v" * 150 for number in range(MOST_ENTRIES)}
+        large = {f"{number:05}": "v" * 150 for number in range(MAX_SECRET_ENTRIES)}
         many = dict.fromkeys(large, 1) | {"one more": 1}
         for entries in (large, many):
-            first, second = in_parts({"a": {}, "b": entries}, 0)
+            first, second = split_into_chunks({"a": {}, "b": entries}, 0)
             assert {**first["b"], **second["b"]} == entries
             assert bench.store.write(bench.name(), first, cas=0).version == 1
 
     def test_what_is_too_large_is_refused(self, bench: LedgerBench) -> None:
-        many = {f"{number:05}": 1 for number in range(MOST_ENTRIES + 1)}
+        many = {f"{number:05}": 1 for number in range(MAX_SECRET_ENTRIES + 1)}
         for document in ({"a": "v" * 2 * 1024 * 1024}, {"a": many}):
-            with pytest.raises(Refused):
+            with pytest.raises(RejectedError):
                 bench.store.write(bench.name(), document, cas=0)
 
     def test_two_fields_of_a_document_may_have_as_many_entries_as_one(
         self, bench: LedgerBench
     ) -> None:
-        many = {f"{number:05}": 1 for number in range(MOST_ENTRIES)}
-        (part,) = in_parts({"a": many, "b": many}, 0)
+        many = {f"{number:05}": 1 for number in range(MAX_SECRET_ENTRIES)}
+        (part,) = split_into_chunks({"a": many, "b": many}, 0)
         assert bench.store.write(bench.name(), part, cas=0).version == 1
 
     def test_the_callers_document_may_change_afterwards(self, bench: LedgerBench) -> None:
@@ -121,7 +121,7 @@ class LedgerStoreContract:
     ) -> None:
         name = bench.name()
         bench.store.write(name, {"n": 1}, cas=0)
-        with pytest.raises(CheckAndSetConflict):
+        with pytest.raises(CheckAndSetConflictError):
             bench.store.write(name, {"n": 2}, cas=cas)
         record = bench.store.read(name)
         assert (record.version, record.document) == (1, {"n": 1})
@@ -132,7 +132,7 @@ class LedgerStoreContract:
         bench.delete(name)
         record = bench.store.read(name)
         assert (record.version, record.document) == (1, None)
-        with pytest.raises(CheckAndSetConflict):
+        with pytest.raises(CheckAndSetConflictError):
             bench.store.write(name, DOCUMENT, cas=0)
         assert bench.store.write(name, DOCUMENT, cas=1).version == 2
 
@@ -148,8 +148,11 @@ class LedgerStoreContract:
     def test_of_claims_at_the_same_version_exactly_one_wins(self, bench: LedgerBench) -> None:
         name = bench.name()
         results = race(lambda number: bench.store.write(name, {"holder": number}, cas=0), 8)
-        assert Counter(type(result) for result in results) == {Written: 1, CheckAndSetConflict: 7}
-        winner = next(n for n, result in enumerate(results) if isinstance(result, Written))
+        assert Counter(type(result) for result in results) == {
+            WrittenVersion: 1,
+            CheckAndSetConflictError: 7,
+        }
+        winner = next(n for n, result in enumerate(results) if isinstance(result, WrittenVersion))
         assert bench.store.read(name).document == {"holder": winner}
 
     def test_a_write_whose_answer_was_lost_is_settled_as_done(self, bench: LedgerBench) -> None:
@@ -163,6 +166,6 @@ class LedgerStoreContract:
     def test_a_write_that_may_yet_arrive_is_unknown(self, bench: LedgerBench) -> None:
         name = bench.name()
         bench.lose_next_request()
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(OutcomeUnknownError):
             bench.store.write(name, DOCUMENT, cas=0)
         assert bench.store.read(name).version == 0

@@ -10,8 +10,8 @@ from typing import Any, Protocol
 
 import pytest
 
-from rotator.errors import CheckAndSetConflict, OutcomeUnknown, Transient
-from rotator.ports import SecretStore, Written
+from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError, TransientError
+from rotator.ports import SecretStore, WrittenVersion
 from rotator.secret import SecretFields
 
 CANARY = "sk-or-v1-CANARYinTheContractCANARY"
@@ -127,7 +127,7 @@ class SecretStoreContract:
         path = bench.path()
         bench.store.write(path, SecretFields({"a": "1"}), cas=0)
         bench.store.write(path, SecretFields({"a": "2"}), cas=1)
-        with pytest.raises(CheckAndSetConflict):
+        with pytest.raises(CheckAndSetConflictError):
             bench.store.write(path, SecretFields({"a": "mine"}), cas=cas)
         read = bench.store.read(path)
         assert read.version == 2
@@ -136,7 +136,7 @@ class SecretStoreContract:
 
     def test_a_first_write_needs_cas_zero(self, bench: SecretBench) -> None:
         path = bench.path()
-        with pytest.raises(CheckAndSetConflict):
+        with pytest.raises(CheckAndSetConflictError):
             bench.store.write(path, SecretFields({"a": "1"}), cas=1)
         assert bench.store.read(path).version == 0
 
@@ -174,7 +174,7 @@ class SecretStoreContract:
         path = bench.path()
         bench.store.write(path, SecretFields({"a": "1"}), cas=0)
         bench.delete(path)
-        with pytest.raises(CheckAndSetConflict):
+        with pytest.raises(CheckAndSetConflictError):
             bench.store.write(path, SecretFields({"a": "2"}), cas=0)
         assert bench.store.write(path, SecretFields({"a": "2"}), cas=1).version == 2
         assert bench.store.metadata(path).live
@@ -213,10 +213,10 @@ class SecretStoreContract:
         path = bench.path()
         bench.damage(path)
         for look in (bench.store.read, bench.store.metadata):
-            with pytest.raises(Transient) as caught:
+            with pytest.raises(TransientError) as caught:
                 look(path)
             assert caught.value.status == 500
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(OutcomeUnknownError):
             bench.store.write(path, SecretFields({"a": "1"}), cas=0)
         assert bench.store.metadata(bench.path()).version == 0
 
@@ -235,8 +235,8 @@ class SecretStoreContract:
             lambda number: bench.store.write(path, SecretFields({"a": str(number)}), cas=0), 8
         )
         kinds = Counter(type(result) for result in results)
-        assert kinds == {Written: 1, CheckAndSetConflict: 7}
-        winner = next(n for n, result in enumerate(results) if isinstance(result, Written))
+        assert kinds == {WrittenVersion: 1, CheckAndSetConflictError: 7}
+        winner = next(n for n, result in enumerate(results) if isinstance(result, WrittenVersion))
         fields = bench.store.read(path).fields
         assert fields is not None
         assert fields.reveal() == {"a": str(winner)}
@@ -254,7 +254,7 @@ class SecretStoreContract:
         path = bench.path()
         bench.store.write(path, SecretFields({"a": "1"}), cas=0)
         bench.lose_next_request()
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(OutcomeUnknownError):
             bench.store.write(path, SecretFields({"a": "2"}), cas=1)
         assert bench.store.read(path).version == 1
 
@@ -262,7 +262,7 @@ class SecretStoreContract:
         path = bench.path()
         written = bench.store.write(path, SecretFields(FIELDS), cas=0)
         printed = [repr(written), repr(bench.store.read(path)), repr(bench.store.metadata(path))]
-        with pytest.raises(CheckAndSetConflict) as conflict:
+        with pytest.raises(CheckAndSetConflictError) as conflict:
             bench.store.write(path, SecretFields(FIELDS), cas=0)
         printed.append(repr(conflict.value) + str(conflict.value) + repr(vars(conflict.value)))
         assert not [text for text in printed if "CANARY" in text]

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.core.keys.attachments import Attachable, Attachment
+from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.ports import KeyIssuer
 from tests.contract.key_issuer_contract import KeyIssuerBench, KeyIssuerContract
 from tests.support.fakes.clock import FakeClock
@@ -37,15 +37,15 @@ class FakeBench:
         self.account.workspaces.add(made)
         return made
 
-    def place(self, kind: Attachable, *hashes: str) -> Attachment:
+    def place(self, kind: AttachmentKind, *hashes: str) -> Attachment:
         place = Attachment(kind, str(uuid.uuid4()))
-        if kind.is_list:
+        if kind.is_allowlist:
             self.account.lists[place] = frozenset(hashes)
         elif kind.is_policy:
             self.account.policies[place] = frozenset(hashes)
         return place
 
-    def withhold(self, kind: Attachable) -> None:
+    def withhold(self, kind: AttachmentKind) -> None:
         self.account.withheld.add(kind)
 
     def delete_default_workspace(self) -> None:

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
-from rotator.adapters.openrouter.attachments import LISTED_AT
-from rotator.core.keys.attachments import Attachable, Attachment
-from rotator.errors import Refused
+from rotator.adapters.openrouter.attachments import LISTING_PATHS
+from rotator.core.keys.attachments import Attachment, AttachmentKind
+from rotator.errors import RejectedError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
 from sandbox.faults import Fault, FaultKind
@@ -54,16 +54,16 @@ class SandboxBench:
     def workspace(self) -> str:
         return self.sandbox.account.add_workspace("Contract", "contract")
 
-    def place(self, kind: Attachable, *hashes: str) -> Attachment:
+    def place(self, kind: AttachmentKind, *hashes: str) -> Attachment:
         account = self.sandbox.account
         if kind.is_policy:
             return Attachment(kind, account.add_policy(kind.removesuffix("_policy"), *hashes))
-        if not kind.is_list:
+        if not kind.is_allowlist:
             return Attachment(kind, account.add_guardrail(*hashes))
-        return Attachment(kind, account.add_list(LISTED_AT[kind], *hashes))
+        return Attachment(kind, account.add_list(LISTING_PATHS[kind], *hashes))
 
-    def withhold(self, kind: Attachable) -> None:
-        self.sandbox.account.withheld.add(LISTED_AT[kind].removesuffix("/assignments/keys"))
+    def withhold(self, kind: AttachmentKind) -> None:
+        self.sandbox.account.withheld.add(LISTING_PATHS[kind].removesuffix("/assignments/keys"))
 
     def delete_default_workspace(self) -> None:
         assert self.sandbox.account.default_workspace is not None
@@ -137,17 +137,17 @@ class TestTheAdapterOnTheSandbox(KeyIssuerContract):
         """Deleted keys are left out of a page that is cut before."""
         account, key = bench.sandbox.account, f"Bearer {bench.sandbox.management_key}"
         made = [account.create_key(key, {"name": "x"})["data"]["hash"] for _ in range(250)]
-        guardrail = Attachment(Attachable.GUARDRAIL, account.add_guardrail(*made))
+        guardrail = Attachment(AttachmentKind.GUARDRAIL, account.add_guardrail(*made))
         for each in made[:150]:
             account.set_deleted(each)
-        found = bench.issuer.attached(Attachable.GUARDRAIL, None, 5.0)
+        found = bench.issuer.attached(AttachmentKind.GUARDRAIL, None, 5.0)
         assert found == {each: {guardrail} for each in made[150:]}
 
     def test_a_full_list_says_so(self, bench: SandboxBench) -> None:
         account, key = bench.sandbox.account, f"Bearer {bench.sandbox.management_key}"
         made = [account.create_key(key, {"name": "x"})["data"]["hash"] for _ in range(101)]
-        place = bench.place(Attachable.PROVIDER_KEY, *made[:100])
-        with pytest.raises(Refused, match="100 keys"):
+        place = bench.place(AttachmentKind.PROVIDER_KEY, *made[:100])
+        with pytest.raises(RejectedError, match="100 keys"):
             bench.issuer.attach(made[100], place, 5.0)
         account.set_deleted(made[0])
         bench.issuer.attach(made[100], place, 5.0)

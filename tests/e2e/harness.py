@@ -19,9 +19,9 @@ from urllib.parse import urlsplit
 
 from click.testing import CliRunner
 
-from rotator.adapters.audit.verify import read_lines, verify
+from rotator.adapters.audit.verify import read_lines, verify_audit_trail
 from rotator.cli.app import cli
-from rotator.core.keys.marker import Marker, parse_marker
+from rotator.core.keys.marker import KeyMarker, parse_marker
 from sandbox.consumers import ConsumerTarget
 from tests.e2e.proxy import IDLE, digest
 from tests.support.forkserver import ForkedCommand, can_fork
@@ -184,7 +184,7 @@ class SandboxKey:
     deleted: bool
 
     @property
-    def marker(self) -> Marker | None:
+    def marker(self) -> KeyMarker | None:
         return parse_marker(self.name)
 
     @property
@@ -503,4 +503,4 @@ def verified(files: Iterable[Path], heads: Iterable[str] = ()) -> Done:
 
 def left_open(file: Path) -> bool:
     """Whether an intent of an audit trail has no outcome."""
-    return bool(verify([(file.name, read_lines(file))]).findings)
+    return bool(verify_audit_trail([(file.name, read_lines(file))]).findings)

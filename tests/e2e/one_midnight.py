@@ -17,7 +17,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from rotator.core.customers.scheduled_settings import changing, midnight
+from rotator.core.customers.scheduled_settings import append_schedule_step, utc_midnight
 from tests.e2e.clock_offset import Times
 from tests.e2e.harness import eventually
 from tests.e2e.new_prices import PLANS, Program, Shop, Wanted, run_with_vault
@@ -54,15 +54,20 @@ class Night:
             shop.sandbox.account.spend(key["hash"], 0.4 * PLANS[plans[name]])
 
         soon = self.times.now() + timedelta(hours=1)
-        first = midnight((soon.replace(day=1) + 31 * DAY).date().replace(day=1))
+        first = utc_midnight((soon.replace(day=1) + 31 * DAY).date().replace(day=1))
         names = list(PLANS)
         later = {name: names[names.index(plans[name]) - 1] for name in self.chosen}
-        self.write({name: {"plan": changing(plans[name], first, later[name])} for name in later})
+        self.write(
+            {
+                name: {"plan": append_schedule_step(plans[name], first, later[name])}
+                for name in later
+            }
+        )
         if self.asks():
             self.problems.append("rotator asks before a change that stops nobody")
         self.midnight(first, "other plans", lambda name, key: key["limit"] == PLANS[later[name]])
 
-        ends = changing("active", first + DAY, "ended")
+        ends = append_schedule_step("active", first + DAY, "ended")
         self.write({name: {"state": ends} for name in self.chosen})
         if not self.asks():
             self.problems.append("nobody is asked before many end")

@@ -11,16 +11,16 @@ from pathlib import Path
 import pytest
 
 from docs.tables import DOCS, entries, outdated
-from rotator.adapters.audit.verify import Kind
-from rotator.adapters.hooks import _PASSED_ON
-from rotator.config.load import TABLES
+from rotator.adapters.audit.verify import AuditFindingKind
+from rotator.adapters.hooks import _INHERITED_ENV_VARS
+from rotator.config.load import TABLE_MODELS
 from rotator.config.schema import OpenRouterConfig, SecretSource
-from rotator.core.reasons import FAILED, NEEDS_A_PERSON, State
-from rotator.core.rules.drain import Stage
-from rotator.daemon.reload import _FIXED_TABLES
-from rotator.daemon.supervisor import RELOAD, ROTATE, STOP
+from rotator.core.reasons import ATTENTION_STATES, FAILURE_STATES, TargetState
+from rotator.core.rules.drain import RetirementStage
+from rotator.daemon.reload import _NON_RELOADABLE_TABLES
+from rotator.daemon.supervisor import RELOAD_SIGNAL, ROTATE_SIGNAL, STOP_SIGNALS
 from rotator.engine.actions.hooks import run_hooks
-from rotator.engine.rate_limiter import _SHARE_OF_SIGN_UPS
+from rotator.engine.rate_limiter import _SIGN_UP_QUOTA_FRACTION
 from tests.compatibility import api_snapshot
 from tests.support.paths import ROOT
 
@@ -41,8 +41,8 @@ def first_column(table: str) -> set[str]:
 
 
 def literals(module: Path) -> set[str]:
-    """Return the words in capital letters that a module has as texts."""
-    tree = ast.parse(module.read_text(encoding="utf-8"))
+    """Return a module's upper-case string literals, except for placeholders in help texts."""
+    tree = ast.parse(re.sub(r'metavar="\w+"', "metavar=None", module.read_text(encoding="utf-8")))
     texts = {each.value for each in ast.walk(tree) if isinstance(each, ast.Constant)}
     return {each for each in texts if isinstance(each, str) and re.fullmatch("[A-Z][A-Z_]+", each)}
 
@@ -79,7 +79,7 @@ def test_every_environment_variable_is_listed() -> None:
 def test_the_variables_of_a_hook_are_listed() -> None:
     told = set(SPAN.findall(part("docs/configuration.md", "A command gets ", "A request has")))
     facts = re.findall(r'^ {8}"(\w+)":', inspect.getsource(run_hooks), re.MULTILINE)
-    assert told == {f"ROTATOR_{each.upper()}" for each in facts} | set(_PASSED_ON)
+    assert told == {f"ROTATOR_{each.upper()}" for each in facts} | set(_INHERITED_ENV_VARS)
 
 
 def test_every_reference_to_a_secret_is_listed() -> None:
@@ -103,30 +103,30 @@ def test_every_word_that_a_setting_takes_is_explained(option: str) -> None:
 
 def test_every_table_that_a_reload_can_change_is_listed() -> None:
     told = SPAN.findall(part("docs/operations.md", "\nA reload can change ", " Other settings"))
-    changing = {*TABLES} - {*_FIXED_TABLES, "hook", "notify"}
+    changing = {*TABLE_MODELS} - {*_NON_RELOADABLE_TABLES, "hook", "notify"}
     assert {re.findall(r"\w+", each)[0] for each in told} == changing | {"workers"}
 
 
 def test_every_signal_is_listed() -> None:
     table = part("docs/operations.md", "## What do signals do?\n\n")
-    signals = {*STOP, RELOAD, ROTATE}
+    signals = {*STOP_SIGNALS, RELOAD_SIGNAL, ROTATE_SIGNAL}
     assert set(re.findall(r"SIG\w+", table)) == {each.name for each in signals}
 
 
 def test_every_stage_of_an_old_key_is_listed() -> None:
     told = SPAN.findall(part("docs/operations.md", "An old key is in one of these stages: "))
-    assert sorted(told) == sorted(Stage)
+    assert sorted(told) == sorted(RetirementStage)
 
 
 def test_every_state_that_needs_nobody_is_listed() -> None:
     told = SPAN.findall(
         part("docs/operations.md", "a sentence below the table explains it. ", " |")
     )
-    assert set(told) == set(State) - NEEDS_A_PERSON - FAILED - {State.UNSEEN}
+    assert set(told) == set(TargetState) - ATTENTION_STATES - FAILURE_STATES - {TargetState.UNSEEN}
 
 
 def test_everything_that_a_verification_finds_is_listed() -> None:
-    assert first_column(part("docs/audit.md", "| found |")) == set(Kind)
+    assert first_column(part("docs/audit.md", "| found |")) == set(AuditFindingKind)
 
 
 def test_the_front_page_has_the_pages_in_the_order_of_the_site() -> None:
@@ -148,7 +148,7 @@ def test_every_folder_is_listed(page: str, folder: str) -> None:
 
 
 def test_the_first_keys_of_a_day_are_as_many_as_the_page_on_performance_says() -> None:
-    allowed = OpenRouterConfig.model_fields["writes_per_day"].default * _SHARE_OF_SIGN_UPS
+    allowed = OpenRouterConfig.model_fields["writes_per_day"].default * _SIGN_UP_QUOTA_FRACTION
     assert f"{allowed:,.0f} customers have their first key" in part(
         "docs/performance.md", "**Customers**", "## "
     )

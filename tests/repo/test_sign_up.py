@@ -296,11 +296,11 @@ def test_whatever_happens_to_the_list_nobody_loses_a_key(
             told = stand.call("status")
             assert told.exit_code in (1, 3), step  # 1 if a busy machine had to repeat a first key
             assert path in told.stdout, step
-            assert len(daemon.state.table.targets()) == 51, step
+            assert len(daemon.state.registry.targets()) == 51, step
     assert working() == 51
     hands.adapter.close()
 
 
 def daemon_saw(daemon: Daemon, version: int) -> bool:
     """Tell whether the daemon followed a version of the members' secret."""
-    return all(each.version == version for each in daemon._services.groups.members())
+    return all(each.version == version for each in daemon._runtime.customers.customer_lists())

@@ -24,24 +24,24 @@ import click
 import pytest
 
 from rotator.adapters.hooks import ConfiguredHooks
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.commands.member.command import member
-from rotator.config import Config, References, load
+from rotator.config import Config, SecretResolver, load
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import NewKey, Spent
-from rotator.daemon.controller.target_registry import Table
+from rotator.core.keys.model import NewKeySpec, SpendCounters
+from rotator.daemon.controller.target_registry import TargetRegistry
 from rotator.engine.context import Context
-from rotator.engine.customers.registry import Groups
+from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.fleet import Fleet
-from rotator.engine.observation.key_watch import watch
-from rotator.engine.rate_limiter import Gate
+from rotator.engine.observation.key_watch import poll_key_listing
+from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.reconcile import reconcile
-from rotator.engine.resync import resync, settle_interrupted
+from rotator.engine.resync import close_interrupted_intents, resync
 from rotator.errors import RotatorError
 from rotator.ports import MintedKey
 from rotator.secret import Secret
 from rotator.services import connection
-from rotator.wiring import Services
+from rotator.wiring import Runtime
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath
@@ -187,9 +187,9 @@ class _Running:
     is_dead: bool = False
 
 
-class _Session(Session):
-    def config(self, *, logs: str | None = None, forgiving: bool = False) -> Config:
-        del logs, forgiving
+class _Session(CliSession):
+    def load_config(self, *, log_level: str | None = None, lenient: bool = False) -> Config:
+        del log_level, lenient
         return _config()
 
 
@@ -202,19 +202,19 @@ def _config() -> Config:
 
 
 class _Account(FakeAccount):
-    def make(self, new: NewKey) -> MintedKey:
+    def make(self, new: NewKeySpec) -> MintedKey:
         made = super().make(new)
-        nothing = Spent(0.0, 0.0, 0.0, 0.0)
+        nothing = SpendCounters(0.0, 0.0, 0.0, 0.0)
         return replace(made, key=self.change(made.key.hash, credits=nothing, byok=nothing))
 
 
-class _Process(Services):
+class _Process(Runtime):
     """What a command or a daemon opens."""
 
     def context(self, *, asks: bool = True) -> Context:
         mine, numbers = int(self.holder.partition("-")[2]), itertools.count(1)
-        context = Services.context(self, asks=asks)
-        return replace(context, draw=lambda: f"{mine:08x}{next(numbers):08x}")
+        context = Runtime.context(self, asks=asks)
+        return replace(context, new_id=lambda: f"{mine:08x}{next(numbers):08x}")
 
     def close(self) -> None:
         """Nothing is open."""
@@ -224,43 +224,43 @@ class _Daemon:
     """Does what a heartbeat, a listing and a resync of the real one do, in turn."""
 
     def __init__(self, services: _Process) -> None:
-        self._groups, self._fleet = services.groups, services.fleet
+        self._groups, self._fleet = services.customers, services.fleet
         self._context = services.context()
-        self._table = Table(())
+        self._table = TargetRegistry(())
         self._resync_at = self._context.clock.now()
 
     def beat(self) -> None:
         """Follow the lists, and look at each target whose time has come."""
         context, table = self._context, self._table
         now = context.clock.now()
-        self._groups.follow(context)
+        self._groups.sync(context)
         targets = tuple(self._groups.targets())
         changes = table.configure(targets)
         self._fleet.configure(targets)
         if now >= self._resync_at:
-            settle_interrupted(context, targets)
-            done = resync(context, targets, earlier=table.failures())
+            close_interrupted_intents(context, targets)
+            done = resync(context, targets, previous_failures=table.failures())
             seen = {each.target.name: each for each in done.reports}
             removed = [
                 each.snapshot.target
                 for each in done.reports
-                if each.snapshot is not None and not each.snapshot.target.configured
+                if each.snapshot is not None and not each.snapshot.target.is_configured
             ]
-            table.keep_removed(removed)
+            table.set_removed_targets(removed)
             for target in (*targets, *removed):
                 if target.name in seen:
-                    table.note(target, seen[target.name], timedelta(seconds=15))
+                    table.record_report(target, seen[target.name], timedelta(seconds=15))
             self._resync_at = now + timedelta(hours=1)
             return
-        news = watch(context, table.snapshots())[1]
-        names = (*changes.added, *changes.changed, *table.due(now), *news)
+        news = poll_key_listing(context, table.snapshots())[1]
+        names = (*changes.added, *changes.changed, *table.due_target_names(now), *news)
         for name in dict.fromkeys(names):
             if (entry := table.get(name)) is not None:
-                report = reconcile(context, entry[0], earlier=entry[1])
-                table.note(entry[0], report, timedelta(seconds=15))
+                report = reconcile(context, entry[0], previous_failure=entry[1])
+                table.record_report(entry[0], report, timedelta(seconds=15))
 
     def notes(self) -> tuple[str, ...]:
-        return tuple(self._groups.notes())
+        return tuple(self._groups.warnings())
 
 
 class Life:
@@ -299,7 +299,7 @@ class Life:
             BrokenPromiseError: a customer has not what the shop or a person wanted.
         """
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr(connection, "connect", self._connect)
+            patched.setattr(connection, "create_runtime", self._connect)
             first = [Event("writes", GROUPS[0], name) for name in NAMES]
             for each in (*first, Event("rests"), *events, Event("rests")):
                 self._happen(each)
@@ -448,12 +448,12 @@ class Life:
             issuer=FakeIssuer(self.account, self.faults),  # type: ignore[arg-type]
             audit=FakeAudit(self.trail, self.faults, holder),
             fleet=Fleet(),
-            gate=Gate(self.clock, 6000),
-            groups=Groups(config.groups, accepts=True),
+            rate_limiter=RateLimiter(self.clock, 6000),
+            customers=CustomerRegistry(config.groups, writable=True),
             hooks=ConfiguredHooks(()),
             notifier=None,
             stopping=lambda: False,
-            references=References({}),
+            secret_resolver=SecretResolver({}),
             holder=holder,
         )
 

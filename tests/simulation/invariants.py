@@ -38,12 +38,12 @@ from functools import partial
 from typing import Any
 
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey, NewKey
-from rotator.core.ledger.codec import Undecodable
-from rotator.core.ledger.model import ClaimKind, Ledger, PolicyDurations
+from rotator.core.keys.model import IssuedKey, NewKeySpec
+from rotator.core.ledger.codec import LedgerDecodeError
+from rotator.core.ledger.model import ClaimKind, Ledger, RetirementPolicy
 from rotator.core.reasons import Reason
-from rotator.core.scheduling.windows import opens_at
-from rotator.core.target import Access, AfterDeadline, Target
+from rotator.core.scheduling.windows import find_next_opening
+from rotator.core.target import AccessState, DeadlineAction, Target
 from rotator.events import (
     Event,
     KeyCreate,
@@ -234,7 +234,7 @@ class Judge(Promises):
         """Return a target's ledger, or None where it cannot be used."""
         try:
             return self.ledger(name)
-        except Undecodable:
+        except LedgerDecodeError:
             return None
 
     def erase(self, target: Target) -> None:
@@ -407,7 +407,7 @@ class Judge(Promises):
 
     # Before each effect.
 
-    def _before_make(self, new: NewKey) -> None:
+    def _before_make(self, new: NewKeySpec) -> None:
         if self.handing:
             return
         marker = parse_marker(new.name)
@@ -428,7 +428,7 @@ class Judge(Promises):
             self._check_cap(sent, new, served)
         self._check_due(sent.target, book, sent)
 
-    def _check_cap(self, sent: Sent, new: NewKey, old: IssuedKey) -> None:
+    def _check_cap(self, sent: Sent, new: NewKeySpec, old: IssuedKey) -> None:
         """Check that a rotation does not lift a cap."""
         assert sent.target is not None
         settings = sent.target.key
@@ -466,7 +466,7 @@ class Judge(Promises):
             least = min(least, policy.max_age)
         if age < least:
             raise BrokenPromiseError(f"{target.name} is rotated at the age of {age}: {reason}")
-        opens = partial(opens_at, policy) if reason != Reason.MAX_AGE else None
+        opens = partial(find_next_opening, policy) if reason != Reason.MAX_AGE else None
         if opens is not None and not _open(opens, sent):
             raise BrokenPromiseError(f"{target.name} is rotated outside its windows")
 
@@ -493,7 +493,9 @@ class Judge(Promises):
         known = sent is not None and name in sent.file
         if sent is not None and sent.intent is not None and sent.intent.target == name:
             return False
-        return known and name not in self.paused_at and self.named[name].access is Access.ACTIVE
+        return (
+            known and name not in self.paused_at and self.named[name].access is AccessState.ACTIVE
+        )
 
     def _may_be_unseen(self, name: str, key_hash: str, since: datetime) -> bool:
         """Tell whether the remover of a key cannot know yet, or ever, that a target got it.
@@ -505,7 +507,7 @@ class Judge(Promises):
         outside = sent is not None and name not in sent.file
         versions = self.vault.paths.get(f"{FakeLedgers.prefix}targets/{name}", [])
         then = [each.data for each in versions if each.created_time <= read_at][-1:]
-        known = book is not None and book.knows(key_hash) and key_hash in str(then)
+        known = book is not None and book.tracks_key(key_hash) and key_hash in str(then)
         return since > read_at or (outside and not known)
 
     def _changed_since_read(self, key_hash: str) -> bool:
@@ -577,7 +579,7 @@ class Judge(Promises):
         """
         name = (self.sent.intent.target if self.sent and self.sent.intent else None) or ""
         until = self.account.now() if name in self.paused_at else self.paused_until.get(name)
-        if name in self._touched_at and self.named[name].access is not Access.ACTIVE:
+        if name in self._touched_at and self.named[name].access is not AccessState.ACTIVE:
             until = self.account.now()  # what the ledger said of it was lost with the ledger
         if until is not None and until == self._touched_at.get(name):
             # A person damaged the ledger, and the holder of its claim cannot know that yet.
@@ -601,26 +603,26 @@ class Judge(Promises):
         Those are the remover's, or of the target that served the key last, as its ledger has them; if
         that is damaged, as they are configured.
         """
-        book, waits = self.book(name), list[PolicyDurations]()
+        book, waits = self.book(name), list[RetirementPolicy]()
         if sent.target is not None:
             policy = sent.target.policy
-            if not _open(partial(opens_at, policy), sent):
+            if not _open(partial(find_next_opening, policy), sent):
                 raise BrokenPromiseError(f"{key_hash[:8]} disabled outside the windows")
-            waits.append(PolicyDurations.of(policy))
+            waits.append(RetirementPolicy.from_policy(policy))
         elif sent.intent is not None and (own := self.book(sent.intent.target or "")):
             waits.append(own.policy)  # it has left the configuration
-        configured = PolicyDurations.of(self.named[name].policy)
+        configured = RetirementPolicy.from_policy(self.named[name].policy)
         waits.append(book.policy if book is not None else configured)
         early = [self._too_early(key_hash, since, each) for each in waits]
         if early and all(early):
             raise BrokenPromiseError(f"{key_hash[:8]} disabled {early[0]}")
 
-    def _too_early(self, key_hash: str, since: timedelta, waits: PolicyDurations) -> str:
+    def _too_early(self, key_hash: str, since: timedelta, waits: RetirementPolicy) -> str:
         """Return what forbids to disable a key that was last served so long ago, or nothing."""
         if since < waits.grace:
             return "within its grace period"
         used = self.account.keys[key_hash].last_used_at
-        stays = waits.then is AfterDeadline.KEEP or key_hash in self.strangers
+        stays = waits.then is DeadlineAction.KEEP or key_hash in self.strangers
         # Being served again between two polls restarts the grace period, but not the deadline.
         replaced_for = self.account.now() - self._replaced_at.get(key_hash, self.account.now())
         over = max(since, replaced_for) >= waits.grace + waits.deadline
@@ -635,7 +637,7 @@ class Judge(Promises):
         """Tell whether an operator said that the key may go at once."""
         shared = [each for each in self.named.values() if key_hash in self.values[each.secret.path]]
         books = [self.book(each.name) for each in shared]
-        entries = [each.entry(key_hash) for each in books if each is not None]
+        entries = [each.find_retiring_key(key_hash) for each in books if each is not None]
         whys = {each.why for each in entries if each is not None}
         touched = self._touched_at.get(name)
         was_lost = touched is not None and touched >= sent.at - self.claim_timeout
@@ -674,7 +676,9 @@ class Judge(Promises):
         since = min(since, self.paused_at.get(self.owner[key_hash], since))
         deleter = sent.intent.target if sent.intent is not None else None
         book = self.book(deleter or self.owner[key_hash])
-        waits = PolicyDurations.of(sent.target.policy) if sent.target is not None else None
+        waits = (
+            RetirementPolicy.from_policy(sent.target.policy) if sent.target is not None else None
+        )
         if waits is None and book is not None:
             waits = book.policy
         if waits is not None and self.account.now() - since + WHOLE_SECOND < waits.quarantine:
@@ -805,7 +809,7 @@ class Judge(Promises):
         if sent is None or self.handing or begun_anew:
             return
         asked_at = self.asked_settings.get((sent.holder, name), sent.at)
-        if off is (access is Access.ACTIVE) and (since is None or since < asked_at):
+        if off is (access is AccessState.ACTIVE) and (since is None or since < asked_at):
             what = "paused" if off else "resumed"
             raise BrokenPromiseError(f"{name} is {what}, although it is {access}")
 
@@ -876,7 +880,7 @@ class Judge(Promises):
             leftover: the marked keys that were not served then.
         """
         served, book = self.serving[name], self.book(name)
-        if self.named[name].access is not Access.ACTIVE:
+        if self.named[name].access is not AccessState.ACTIVE:
             return self._not_off(name, leftover)
         if served is None or not self.account.accepts(served):
             return "it serves no working key"
@@ -892,7 +896,11 @@ class Judge(Promises):
             mine = marker is not None and marker.target == name
             if self._may_be_a_copys(name, key.hash):
                 continue
-            if mine and not self._where_served(key.hash) and book.entry(key.hash) is None:
+            if (
+                mine
+                and not self._where_served(key.hash)
+                and book.find_retiring_key(key.hash) is None
+            ):
                 return f"{key.hash[:8]} is left over"
         return None
 
@@ -916,7 +924,7 @@ class Judge(Promises):
         fields = self.vault.current(secret.path)
         has_text = around_key((fields or {}).get(secret.field, "")) != '""'
         left = {served, *own} - {None, served if has_text else None}  # that text is not ours
-        if self.named[name].access is Access.ENDED and left:
+        if self.named[name].access is AccessState.ENDED and left:
             return f"it has ended, and {', '.join(sorted(map(str, left)))} is left"
         if fields is None:
             return None  # somebody may bring the secret back, and resume the target
@@ -936,7 +944,7 @@ class Judge(Promises):
             each
             for each, marker in markers.items()
             if (marker is not None and marker.target == name)
-            or (book is not None and book.knows(each))
+            or (book is not None and book.tracks_key(each))
             or each == self.serving[name]
         ]
 
@@ -953,7 +961,7 @@ class Judge(Promises):
         ]
 
     def _active(self) -> list[Target]:
-        return [each for each in self.named.values() if each.access is Access.ACTIVE]
+        return [each for each in self.named.values() if each.access is AccessState.ACTIVE]
 
     def check_off(self, name: str) -> None:
         """Check that no key of a suspended or ended target works.

@@ -9,10 +9,10 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-from rotator.core.keys.model import NewKey, Spent
+from rotator.core.keys.model import NewKeySpec, SpendCounters
 from rotator.core.ledger.model import Ledger
-from rotator.core.model.request import Demand
-from rotator.core.target import Access, Target
+from rotator.core.model.request import OperatorRequest
+from rotator.core.target import AccessState, Target
 from rotator.engine.operations.hold import place_hold, release_hold
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.retire import retire_keys
@@ -43,7 +43,7 @@ COMMANDS = frozenset(
 
 def console_key(sim: Simulation, limit: float | None = None) -> MintedKey:
     """Make a key in the console."""
-    minted = sim.account.make(NewKey("made in the console", limit=limit))
+    minted = sim.account.make(NewKeySpec("made in the console", limit=limit))
     sim.judge.strangers.add(minted.key.hash)
     return minted
 
@@ -85,7 +85,7 @@ def act(sim: Simulation, trouble: Trouble) -> bool:
         case "remove_target" | "add_target" | "change_policy":
             return _configure(sim, target, trouble.what, rng)
         case "suspend_target" | "end_target":
-            access = Access.ENDED if trouble.what == "end_target" else Access.SUSPENDED
+            access = AccessState.ENDED if trouble.what == "end_target" else AccessState.SUSPENDED
             return _pause(sim, target, access, trouble.seconds)
         case _:
             # What he puts there, or takes from the ledger, while a command is under way is as it
@@ -128,7 +128,7 @@ def _change(sim: Simulation, changed: Target) -> None:
         sim.configure((*others, changed))
 
 
-def _pause(sim: Simulation, target: Target, access: Access, seconds: float) -> bool:
+def _pause(sim: Simulation, target: Target, access: AccessState, seconds: float) -> bool:
     """Suspend or end a target, for good or for some seconds."""
     if target.access is access:
         return False
@@ -141,13 +141,15 @@ def _pause(sim: Simulation, target: Target, access: Access, seconds: float) -> b
 
 def _resume(sim: Simulation, name: str) -> None:
     sim.note("world", f"{name} is active again")
-    _change(sim, replace(sim.judge.named[name], access=Access.ACTIVE))
+    _change(sim, replace(sim.judge.named[name], access=AccessState.ACTIVE))
 
 
 def _rotate_all(sim: Simulation) -> None:
     sim.judge.asked.update(target.name for target in sim.targets)
     for target in sim.targets:
-        sim.command(target, lambda command: rotate_key(command, Demand(named=False)))
+        sim.command(
+            target, lambda command: rotate_key(command, OperatorRequest(names_target=False))
+        )
 
 
 def _rollback(sim: Simulation, target: Target, rng: random.Random) -> bool:
@@ -162,7 +164,7 @@ def _rollback(sim: Simulation, target: Target, rng: random.Random) -> bool:
 def _leaked(sim: Simulation, target: Target, rng: random.Random) -> bool:
     """Somebody found one key of the target, served or old."""
     book = sim.judge.book(target.name)
-    known = [each.hash for each in book.known_keys()] if book is not None else []
+    known = [each.hash for each in book.list_tracked_keys()] if book is not None else []
     if known:
         sim.stop_leak(target, rng.choice(known))
     return bool(known)
@@ -377,7 +379,9 @@ def _spend(sim: Simulation, target: Target, rng: random.Random) -> Done:
     sim.judge.spent[key_hash].append((sim.hub.now(), left))
     after = None if left is None else left - spent
     total = (key.usage or 0.0) + spent
-    sim.account.change(key_hash, usage=total, credits=Spent(total=total), limit_remaining=after)
+    sim.account.change(
+        key_hash, usage=total, credits=SpendCounters(total=total), limit_remaining=after
+    )
     return True
 
 
@@ -470,7 +474,7 @@ def help_out(sim: Simulation) -> None:
             _command(sim, target, "release")
         if book.unexplained:  # somebody has put an older ledger back
             sim.adopt_all()
-        if target.access is not Access.ACTIVE:
+        if target.access is not AccessState.ACTIVE:
             if book.foreign is not None:
                 with sim.judge.hand():
                     _put(sim, target.secret.path, **{FIELD: None})

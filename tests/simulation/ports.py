@@ -13,9 +13,15 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from rotator.core.keys.model import CallerKey, IssuedKey, NewKey, Spent
-from rotator.errors import AuditUnavailable, Refused, RotatorError, Transient, Unauthorised
-from rotator.ports import MintedKey, SecretVersion, Written
+from rotator.core.keys.model import IssuedKey, KeySelfInfo, NewKeySpec, SpendCounters
+from rotator.errors import (
+    AuditUnavailableError,
+    RejectedError,
+    RotatorError,
+    TransientError,
+    UnauthorizedError,
+)
+from rotator.ports import MintedKey, SecretVersion, WrittenVersion
 from rotator.secret import Secret
 from tests.simulation.invariants import Sent
 from tests.simulation.scenario import ODD
@@ -101,7 +107,7 @@ class SimulatedFaults(Faults):
         except NotThereError as answer:
             self._answered()
             return cast("T", answer.answer)
-        except Transient as error:
+        except TransientError as error:
             until = sim.hub.elapsed + (error.retry_after or 0.0)
             sim.told_to_wait_until = max(sim.told_to_wait_until, until)
             raise
@@ -130,13 +136,15 @@ class SimulatedFaults(Faults):
         match self.odd:
             case "malformed" | "cut" if not acts:
                 status = 200 if self.odd == "malformed" else 403
-                raise Transient(service, name, "the answer cannot be understood", status=status)
+                raise TransientError(
+                    service, name, "the answer cannot be understood", status=status
+                )
             case "unsaid":
                 raise _slower(service, name, None)
             case "daily":
                 raise _slower(service, name, _until_midnight(self.now()))
             case "not_there" if name in ("disable", "enable"):
-                raise Refused(service, name, "not found", status=404)
+                raise RejectedError(service, name, "not found", status=404)
             case "not_there":
                 raise NotThereError(None)
             case "conflict":
@@ -161,9 +169,11 @@ class NotThereError(RotatorError):
         self.answer = answer
 
 
-def _slower(service: str, name: str, wait: float | None) -> Transient:
+def _slower(service: str, name: str, wait: float | None) -> TransientError:
     pauses = service == "openrouter"
-    return Transient(service, name, "slower", status=429, retry_after=wait, pauses_writes=pauses)
+    return TransientError(
+        service, name, "slower", status=429, retry_after=wait, pauses_writes=pauses
+    )
 
 
 def _until_midnight(now: datetime) -> float:
@@ -174,31 +184,31 @@ def _until_midnight(now: datetime) -> float:
 def _ill(what: str, service: str, name: str, now: datetime, *, acts: bool) -> RotatorError | None:
     """Return what a call raises under a condition, or None where that does not concern it."""
     if service == "audit":
-        return AuditUnavailable(f"{name}: disk full") if what == "audit_down" else None
+        return AuditUnavailableError(f"{name}: disk full") if what == "audit_down" else None
     if service == "vault":
         return _ill_vault(what, name, acts=acts)
     managing = name != "whoami"
     match what:
         case "401" if managing:
-            return Unauthorised(service, name, "refused", status=401)
+            return UnauthorizedError(service, name, "refused", status=401)
         case "403" if name == "whoami_management":
-            return Unauthorised(service, name, "refused", status=403)
+            return UnauthorizedError(service, name, "refused", status=403)
         case "403" if managing:
-            return Refused(service, name, "forbidden", status=403)
+            return RejectedError(service, name, "forbidden", status=403)
         case "403_writes" if acts:
-            return Refused(service, name, "forbidden", status=403)
+            return RejectedError(service, name, "forbidden", status=403)
         case "404" if name in ("get", "list", "delete"):
             return NotThereError(() if name == "list" else None)
         case "404" if acts:
-            return Refused(service, name, "not found", status=404)
+            return RejectedError(service, name, "not found", status=404)
         case "429_daily":
             return _slower(service, name, _until_midnight(now))
         case "429" | "429_long" | "429_unsaid" if acts:
             return _slower(service, name, {"429": 7.0, "429_long": 3600.0}.get(what))
         case "openrouter_down":
-            return Transient(service, name, "bad gateway", status=502)
+            return TransientError(service, name, "bad gateway", status=502)
         case "list_fails" if name == "list":
-            return Transient(service, name, "the listing repeats itself")
+            return TransientError(service, name, "the listing repeats itself")
         case "nobody_let_in" if name == "whoami":
             return NotThereError(None)
     return None
@@ -207,13 +217,13 @@ def _ill(what: str, service: str, name: str, now: datetime, *, acts: bool) -> Ro
 def _ill_vault(what: str, name: str, *, acts: bool) -> RotatorError | None:
     match what:
         case "vault_sealed":
-            return Transient("vault", name, "sealed", status=503)
+            return TransientError("vault", name, "sealed", status=503)
         case "vault_standby" if acts:
-            return Transient("vault", name, "standby", status=473)
+            return TransientError("vault", name, "standby", status=473)
         case "vault_read_only" if acts:
-            return Transient("vault", name, "read-only", status=500)
+            return TransientError("vault", name, "read-only", status=500)
         case "vault_forbids" if acts:
-            return Refused("vault", name, "permission denied", status=403)
+            return RejectedError("vault", name, "permission denied", status=403)
     return None
 
 
@@ -225,10 +235,12 @@ class SimulatedAccount(FakeAccount):
         self.changes = 0
         self._undo: deque[tuple[datetime, str, IssuedKey | None]] = deque(maxlen=64)
 
-    def make(self, new: NewKey) -> MintedKey:
+    def make(self, new: NewKeySpec) -> MintedKey:
         minted = super().make(new)
         # Of a limit that starts afresh each day nobody says what was spent.
-        super().change(minted.key.hash, credits=Spent(total=0.0), byok=Spent(total=0.0))
+        super().change(
+            minted.key.hash, credits=SpendCounters(total=0.0), byok=SpendCounters(total=0.0)
+        )
         self.changes += 1
         self._undo.append((self.now(), minted.key.hash, None))
         return minted
@@ -272,7 +284,7 @@ class SimulatedIssuer(FakeIssuer):
     def list_keys(self, workspace: str | None) -> tuple[IssuedKey, ...]:
         return self._call("list", lambda: self._listed(workspace))
 
-    def whoami(self, secret: Secret) -> CallerKey | None:
+    def whoami(self, secret: Secret) -> KeySelfInfo | None:
         tried_at = self._sim.hub.now()
         caller = super().whoami(secret)
         if caller is not None:
@@ -335,11 +347,13 @@ class View:
         """Return the time as the ``Date`` header gives it."""
         return self._vault.date()
 
-    def put(self, path: str, data: dict[str, Any], cas: int | None = None) -> Written:
+    def put(self, path: str, data: dict[str, Any], cas: int | None = None) -> WrittenVersion:
         """Write a version."""
         return self._vault.put(path, data, cas)
 
-    def written(self, path: str, data: dict[str, Any], version: int) -> tuple[Written] | None:
+    def written(
+        self, path: str, data: dict[str, Any], version: int
+    ) -> tuple[WrittenVersion] | None:
         """Return what a write whose answer was lost did."""
         return self._vault.written(path, data, version)
 

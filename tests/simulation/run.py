@@ -17,24 +17,24 @@ from datetime import datetime, timedelta
 from typing import cast
 
 from rotator.core.keys.marker import parse_marker
-from rotator.core.ledger.model import Failure
-from rotator.core.model.request import Demand
-from rotator.core.model.snapshot import Identity, Settings, Snapshot
+from rotator.core.ledger.model import FailureRecord
+from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity, Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.scheduling.schedule import BACKOFF_CAP
-from rotator.core.target import Access, Target
+from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
-from rotator.engine.observation.key_watch import observe_with, watch
-from rotator.engine.observation.secret_watch import SecretWatch
+from rotator.engine.observation.key_watch import observe_with_listing, poll_key_listing
+from rotator.engine.observation.secret_watch import SecretChangeDetector
 from rotator.engine.operations.emergency import stop_leak
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.rotate import rotate_key
-from rotator.engine.rate_limiter import Gate
-from rotator.engine.reconcile import Report, reconcile
-from rotator.engine.resync import resync, settle_interrupted
-from rotator.engine.usage import take_stock
-from rotator.errors import AuditUnavailable, RotatorError, ServiceError, Unauthorised
+from rotator.engine.rate_limiter import RateLimiter
+from rotator.engine.reconcile import ReconcileReport, reconcile
+from rotator.engine.resync import close_interrupted_intents, resync
+from rotator.engine.usage import update_usage
+from rotator.errors import AuditUnavailableError, RotatorError, ServiceError, UnauthorizedError
 from rotator.events import Phase, Result
 from rotator.ports import UnsettledIntent
 from tests.simulation import operator_actions
@@ -105,16 +105,16 @@ class Process:
             secrets=SimulatedSecrets(view, faults),
             ledgers=FakeLedgers(cast("FakeVault", view), faults),
             audit=FakeAudit(sim.trail, faults, self.holder),
-            identity=Identity("sim", INSTALLATION, self.holder, None, sim.adopted_until),
-            settings=Settings(
+            identity=ProcessIdentity("sim", INSTALLATION, self.holder, None, sim.adopted_until),
+            settings=PlannerSettings(
                 sim.scenario.claim_timeout,
                 timedelta(days=7),
                 3,
                 timedelta(seconds=sim.scenario.resync),
             ),
-            gate=Gate(self.clock, 60),
-            draw=sim.draw,
-            current=self.current,
+            rate_limiter=RateLimiter(self.clock, 60),
+            new_id=sim.draw,
+            refresh_target=self.current,
             fleet=Fleet.for_targets(self.targets),
         )
 
@@ -147,7 +147,7 @@ class Replica(Process):
         self.idle = False
         self.reload_at = 0.0
         self.wakes: dict[str, datetime | None] = {}
-        self.failures: dict[str, Failure] = {}
+        self.failures: dict[str, FailureRecord] = {}
         self.snapshots: dict[str, Snapshot] = {}
         self.greenlet = sim.hub.process(self.main)
 
@@ -184,7 +184,7 @@ class Replica(Process):
         self.wakes.clear()
         self.failures.clear()
         self.snapshots.clear()
-        self.secrets = SecretWatch()
+        self.secrets = SecretChangeDetector()
         self.resync_at = self.clock.monotonic()
         self.list_at = self.clock.monotonic() + WATCH
         while True:
@@ -197,13 +197,13 @@ class Replica(Process):
                 wake = self.wakes.get(target.name)
                 if wake is not None and wake <= self.clock.now():
                     earlier = self.failures.get(target.name)
-                    self._noted(reconcile(self.context, target, earlier=earlier))
+                    self._noted(reconcile(self.context, target, previous_failure=earlier))
             self._watch()
             wakes = [each for each in self.wakes.values() if each is not None]
             left = self.resync_at - self.clock.monotonic()
             if wakes:
                 left = min(left, (min(wakes) - self.clock.now()).total_seconds())
-            if self.context.gate.refused() is not None:
+            if self.context.rate_limiter.blocked_reason() is not None:
                 self.list_at = min(self.list_at, self.clock.monotonic() + 60.0)
             if self.read is not self.sim.targets:
                 left = min(left, self.reload_at - self.clock.monotonic())
@@ -228,22 +228,22 @@ class Replica(Process):
         self.sim.hub.at(seconds + 0.001, self.wake)
 
     def _resync(self) -> None:
-        with contextlib.suppress(ServiceError, AuditUnavailable):
-            settle_interrupted(self.context, self.targets)
-        outcome = resync(self.context, self.targets, earlier=self.failures)
-        again = self.sim.scenario.resync if outcome.failed is None else 30.0
+        with contextlib.suppress(ServiceError, AuditUnavailableError):
+            close_interrupted_intents(self.context, self.targets)
+        outcome = resync(self.context, self.targets, previous_failures=self.failures)
+        again = self.sim.scenario.resync if outcome.listing_error is None else 30.0
         self.resync_at = self.clock.monotonic() + again
         for report in outcome.reports:
             self._noted(report)
 
-    def _noted(self, report: Report) -> None:
+    def _noted(self, report: ReconcileReport) -> None:
         self.sim.passes[report.target.name] += 1
         self.failures.pop(report.target.name, None)
         if report.failure is not None:
             self.failures[report.target.name] = report.failure
         wake = report.wake_at
-        if wake is not None and wake <= report.at:
-            wake = report.at + timedelta(seconds=HEARTBEAT)
+        if wake is not None and wake <= report.finished_at:
+            wake = report.finished_at + timedelta(seconds=HEARTBEAT)
         if any(each.name == report.target.name for each in self.targets):
             self.snapshots.pop(report.target.name, None)
             if report.snapshot is not None:
@@ -257,35 +257,39 @@ class Replica(Process):
         now = self.clock.monotonic()
         if now < self.list_at:
             return
-        refused = self.context.gate.refused()
+        refused = self.context.rate_limiter.blocked_reason()
         self.list_at = now + (60.0 if refused is not None else WATCH)
         try:
             seen = tuple(self.snapshots.values())
-            account, news = watch(self.context, seen)
-            take_stock(self.context, seen, account)
-        except Unauthorised as error:
-            self.context.gate.refuse(str(error))
+            account, news = poll_key_listing(self.context, seen)
+            update_usage(self.context, seen, account)
+        except UnauthorizedError as error:
+            self.context.rate_limiter.block_writes(str(error))
             return
         except ServiceError:
             return
         if refused is not None:
-            self.context.gate.accept()
+            self.context.rate_limiter.unblock_writes()
             self.resync_at = now
             return
         changed = {*news, *self._changed_secrets()}
         for target in self.targets:
             if target.name in changed:
-                observation = observe_with(self.context, target, None, account)
+                observation = observe_with_listing(self.context, target, None, account)
                 earlier = self.failures.get(target.name)
                 self._noted(
-                    reconcile(self.context, target, observation=observation, earlier=earlier)
+                    reconcile(
+                        self.context, target, observation=observation, previous_failure=earlier
+                    )
                 )
 
     def _changed_secrets(self) -> Iterator[str]:
         """Yield the targets in whose secrets somebody else wrote."""
         for snapshot in tuple(self.snapshots.values()):
             with contextlib.suppress(ServiceError):
-                yield from self.secrets.news(self.context, snapshot.target.secret.path, [snapshot])
+                yield from self.secrets.find_changed_targets(
+                    self.context, snapshot.target.secret.path, [snapshot]
+                )
 
     def look_again(self) -> None:
         """After a step of its clock, look at every target at the next heartbeat."""
@@ -468,7 +472,7 @@ class Simulation:
         target, troubles, calm = self.judge.named[name], self.struck, self._is_calm()
 
         def look() -> None:
-            if self.judge.named[name] is not target or target.access is Access.ACTIVE:
+            if self.judge.named[name] is not target or target.access is AccessState.ACTIVE:
                 return
             quiet = calm and self.struck == troubles and self._is_calm()
             if quiet and target in self.targets:
@@ -541,7 +545,7 @@ class Simulation:
 
     def rotate(self, target: Target, *, compromised: bool = False, foreign: bool = False) -> None:
         """Let an operator rotate one target now."""
-        demand = Demand(compromised=compromised, overwrite_foreign=foreign)
+        demand = OperatorRequest(compromised=compromised, overwrite_foreign=foreign)
         self.judge.asked[target.name] += 1
         process = self.command(target, lambda command: rotate_key(command, demand))
         if compromised:

@@ -10,16 +10,16 @@ from typing import Literal
 from zoneinfo import ZoneInfo
 
 from rotator.core.target import (
-    AfterDeadline,
     Blackout,
-    Drain,
-    Evidence,
+    DeadlineAction,
+    DrainEvidence,
+    DrainPolicy,
     KeySettings,
-    OnDisabled,
-    Policy,
+    OnDisabledAction,
+    RotationPolicy,
+    RotationWindow,
     SecretRef,
     Target,
-    Window,
 )
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.invariants import FIELD
@@ -398,26 +398,28 @@ def scenario(seed: int) -> Scenario:
     )
 
 
-def _period(policy: Policy) -> timedelta:
+def _period(policy: RotationPolicy) -> timedelta:
     return policy.every or timedelta(hours=6)
 
 
-def policy_for(rng: random.Random, start: datetime) -> Policy:
+def policy_for(rng: random.Random, start: datetime) -> RotationPolicy:
     """Return a policy with short waits."""
     minute = timedelta(minutes=1)
     quiet = rng.choice((4, 10, 20)) * minute
-    drain = Drain(
+    drain = DrainPolicy(
         quiet_for=quiet,
         deadline=rng.choice((30, 90)) * minute,
-        then=rng.choice(tuple(AfterDeadline)),
-        evidence=rng.choice((Evidence.LAST_USED, Evidence.LAST_USED, Evidence.USAGE)),
+        then=rng.choice(tuple(DeadlineAction)),
+        evidence=rng.choice(
+            (DrainEvidence.LAST_USED, DrainEvidence.LAST_USED, DrainEvidence.USAGE)
+        ),
     )
-    policy = Policy(
+    policy = RotationPolicy(
         every=rng.choice((180, 240, 360)) * minute,
         grace=rng.choice((1, 10, 45)) * minute,
         drain=drain,
         quarantine=rng.choice((1, 20, 60)) * minute,
-        on_disabled=rng.choice(tuple(OnDisabled)),
+        on_disabled=rng.choice(tuple(OnDisabledAction)),
         jitter=rng.choice((0, 0, 20)) * minute,
         timezone=ZoneInfo(rng.choice(ZONES)),
         min_age=rng.choice((10, 60)) * minute,
@@ -427,7 +429,7 @@ def policy_for(rng: random.Random, start: datetime) -> Policy:
         policy = replace(policy, every=None, cron=cron)
     if rng.random() < 0.25:
         begins = rng.choice((0, 300, 1320))
-        window = Window(EVERY_DAY, begins, (begins + rng.choice((480, 720))) % 1440)
+        window = RotationWindow(EVERY_DAY, begins, (begins + rng.choice((480, 720))) % 1440)
         policy = replace(policy, windows=(window,))
     if rng.random() < 0.1:
         day: date = (start + timedelta(days=1)).date()
@@ -437,7 +439,7 @@ def policy_for(rng: random.Random, start: datetime) -> Policy:
     return policy
 
 
-def _target(rng: random.Random, number: int, policy: Policy) -> Target:
+def _target(rng: random.Random, number: int, policy: RotationPolicy) -> Target:
     key = rng.choice(
         (
             KeySettings(),
@@ -449,7 +451,7 @@ def _target(rng: random.Random, number: int, policy: Policy) -> Target:
     return Target(f"app{number}", SecretRef(f"secret/app{number}", FIELD), policy, key)
 
 
-def _cache(rng: random.Random, policy: Policy) -> timedelta:
+def _cache(rng: random.Random, policy: RotationPolicy) -> timedelta:
     grace = policy.grace
     deadline = policy.drain.deadline
     return rng.choice((timedelta(), grace / 2, grace / 2, grace * 2, grace + deadline * 2))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from datetime import timedelta
 from math import fsum
 
-from rotator.core.spending.usage import Books
+from rotator.core.spending.usage import UsageSnapshot
 from tests.support.fakes.issuer import FakeAccount
 from tests.support.fakes.vault import FakeLedgers, FakeVault
 from tests.unit.engine.invariants import BrokenPromiseError
@@ -49,7 +49,7 @@ class Money:
         if path != BOOKS:
             return
         self.note()
-        books = Books.from_json(self._vault.current(path) or {})
+        books = UsageSnapshot.from_json(self._vault.current(path) or {})
         found = {name: each.spent.credits.total or 0.0 for name, each in books.keys.items()}
         living = {key_hash[:16] for key_hash in self._account.keys}
         if self._account.now() - self._earlier_at > _CLOCKS:

@@ -124,7 +124,7 @@ If a change makes that seed miss the bug, the test searches for another one, whi
 
 @pytest.mark.parametrize("name", SEEN)
 def test_some_seed_comes_upon_a_planted_bug(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(planning, "assert_safe", lambda *_: None)
+    monkeypatch.setattr(planning, "assert_invariants", lambda *_: None)
     BUGS[name].plant(monkeypatch)
     errors = (lived(scenario(seed))[1] for seed in (SEEN[name], *range(200)))
     assert any(isinstance(each, BrokenPromiseError) for each in errors)

@@ -15,14 +15,14 @@ from pathlib import Path
 import pytest
 
 from rotator.config import parse
-from rotator.core.model.snapshot import Identity, Settings
-from rotator.core.reasons import State
-from rotator.core.target import Access
+from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity
+from rotator.core.reasons import TargetState
+from rotator.core.target import AccessState
 from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
-from rotator.engine.rate_limiter import Gate
-from rotator.services.health_check.served_keys import application_checks
-from rotator.services.status_query import look_at_all
+from rotator.engine.rate_limiter import RateLimiter
+from rotator.services.health_check.served_keys import check_served_keys
+from rotator.services.status_query import observe_targets
 from tests.simulation.run import INSTALLATION, Simulation
 from tests.simulation.scenario import scenario
 from tests.support.fakes.audit import FakeAudit
@@ -66,10 +66,10 @@ def onlooker(sim: Simulation) -> Context:
         secrets=FakeSecrets(sim.vault, faults),
         ledgers=FakeLedgers(sim.vault, faults),
         audit=FakeAudit(sim.trail, faults, "nobody"),
-        identity=Identity("sim", INSTALLATION, "nobody"),
-        settings=Settings(sim.scenario.claim_timeout, timedelta(days=7), 3),
-        gate=Gate(clock, 60),
-        draw=lambda: "0" * 16,
+        identity=ProcessIdentity("sim", INSTALLATION, "nobody"),
+        settings=PlannerSettings(sim.scenario.claim_timeout, timedelta(days=7), 3),
+        rate_limiter=RateLimiter(clock, 60),
+        new_id=lambda: "0" * 16,
         fleet=Fleet.for_targets(sim.targets),
     )
 
@@ -77,14 +77,18 @@ def onlooker(sim: Simulation) -> Context:
 def compare(sim: Simulation) -> str:
     """Return how the check and the truth agree, or raise if they do not."""
     context = onlooker(sim)
-    seen = look_at_all(context, CONFIG, sim.targets, reads=True)
-    failed = [each for each in application_checks(context, seen) if not each.ok]
+    seen = observe_targets(context, CONFIG, sim.targets, read_changed_secrets=True)
+    failed = [each for each in check_served_keys(context, seen) if not each.ok]
     refused = []
     for row in seen.rows:
         name, served = row.target.name, sim.judge.served_hash(row.target.secret.path)
-        if row.target.access is not Access.ACTIVE or row.state is State.NEW:
+        if row.target.access is not AccessState.ACTIVE or row.state is TargetState.NEW:
             continue
-        if row.state is State.UNREADABLE and served is not None and served not in sim.account.keys:
+        if (
+            row.state is TargetState.UNREADABLE
+            and served is not None
+            and served not in sim.account.keys
+        ):
             continue  # without a ledger it is as good as foreign
         if served is None or not sim.account.accepts(served):
             refused.append(name)

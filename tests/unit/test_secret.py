@@ -54,11 +54,11 @@ def test_a_field_is_changed_in_a_copy_and_all_others_stay() -> None:
 
 def test_only_a_field_with_something_in_it_has_a_text() -> None:
     fields = SecretFields({"n": 0, "none": None, "placeholder": ""})
-    number = fields.text("n")
+    number = fields.get_secret("n")
     assert number is not None
     assert number.reveal() == "0"
     for nothing in ("none", "absent", "placeholder"):
-        assert fields.text(nothing) is None
+        assert fields.get_secret(nothing) is None
 
 
 A, B = (f"sk-or-v1-{digit * 64}" for digit in "ab")
@@ -84,19 +84,19 @@ TEXTS = {
 @pytest.mark.parametrize("form", TEXTS.values(), ids=TEXTS)
 def test_the_key_in_a_text_is_found_and_replaced_and_nothing_else_changes(form: str) -> None:
     text = Secret(form.format(A))
-    assert text.key().reveal() == A
+    assert text.extract_key().reveal() == A
     assert text.with_key(Secret(B)).reveal() == form.format(B)
 
 
 @pytest.mark.parametrize("text", [f"{A}\n{B}", "changeme", "{}", "desk-or-chair-for-the-office"])
 def test_a_text_without_a_single_key_stands_for_itself(text: str) -> None:
-    assert Secret(text).key().reveal() == text
+    assert Secret(text).extract_key().reveal() == text
     assert SecretFields({"KEY": text}).with_key("KEY", Secret(A)).reveal() == {"KEY": A}
 
 
 def test_a_key_of_a_form_that_nobody_knows_yet_is_one_key() -> None:
     text = Secret('KEY="sk-or-v2.abcDEF-123_456~7/8+9=="')
-    assert text.key().reveal() == "sk-or-v2.abcDEF-123_456~7/8+9=="
+    assert text.extract_key().reveal() == "sk-or-v2.abcDEF-123_456~7/8+9=="
 
 
 def test_the_key_in_a_field_that_is_no_string_is_replaced_there() -> None:

@@ -12,12 +12,12 @@ import io
 from collections.abc import Iterator
 from typing import Any, BinaryIO
 
-from rotator.adapters.audit.format import LONGEST_READ
-from rotator.core.encodings import wide_encoding
+from rotator.adapters.audit.format import MAX_READ_LINE_BYTES
+from rotator.core.encodings import detect_wide_encoding
 
-_HEAD_BYTES = 64
-_GZIP = b"\x1f\x8b"
-_UNSUPPORTED = {
+_SNIFF_BYTES = 64
+_GZIP_MAGIC = b"\x1f\x8b"
+_UNSUPPORTED_FORMATS = {
     b"\x28\xb5\x2f\xfd": "compressed with zstd: decompress it first",
     b"\xfd7zXZ": "compressed with xz: decompress it first",
     b"BZh": "compressed with bzip2: decompress it first",
@@ -26,45 +26,47 @@ _UNSUPPORTED = {
 }
 
 
-def decoded_lines(file: BinaryIO) -> Iterator[bytes]:
+def decode_lines(file: BinaryIO) -> Iterator[bytes]:
     """Yield a stream's lines with LF endings, converting UTF-16 and UTF-32 to UTF-8.
 
-    A gzip stream is decompressed. A line is truncated after `LONGEST_READ` characters.
+    A gzip stream is decompressed. A line is truncated after `MAX_READ_LINE_BYTES` characters.
 
     Raises:
         OSError, EOFError, zlib.error: the stream cannot be read or decompressed.
     """
-    head = file.read(_HEAD_BYTES)
+    head = file.read(_SNIFF_BYTES)
     source: BinaryIO | gzip.GzipFile = file
-    if head.startswith(_GZIP):
-        source = gzip.GzipFile(fileobj=io.BufferedReader(_Rewound(head, file)))
-        head = source.read(_HEAD_BYTES)
-    wide = wide_encoding(head)
-    stream = io.BufferedReader(_Rewound(head.removeprefix(codecs.BOM_UTF8), source))
+    if head.startswith(_GZIP_MAGIC):
+        source = gzip.GzipFile(fileobj=io.BufferedReader(_PrefixedStream(head, file)))
+        head = source.read(_SNIFF_BYTES)
+    wide = detect_wide_encoding(head)
+    stream = io.BufferedReader(_PrefixedStream(head.removeprefix(codecs.BOM_UTF8), source))
     # Latin-1 preserves every byte, which the hash of a sealed torn line depends on.
     text = io.TextIOWrapper(stream, wide or "latin-1", "replace")
-    while line := text.readline(LONGEST_READ):
+    while line := text.readline(MAX_READ_LINE_BYTES):
         yield line.encode("utf-8" if wide else "latin-1")
         while line and not line.endswith("\n"):
-            line = text.readline(LONGEST_READ)
+            line = text.readline(MAX_READ_LINE_BYTES)
 
 
-def unsupported_format(head: bytes) -> str | None:
+def describe_unsupported_format(head: bytes) -> str | None:
     """Return the format and the remedy if `head` begins a file that rotator cannot unpack."""
-    return next((text for magic, text in _UNSUPPORTED.items() if head.startswith(magic)), None)
+    return next(
+        (text for magic, text in _UNSUPPORTED_FORMATS.items() if head.startswith(magic)), None
+    )
 
 
-class _Rewound(io.RawIOBase):
+class _PrefixedStream(io.RawIOBase):
     """A stream with its first bytes put back, because a pipe cannot seek."""
 
     def __init__(self, head: bytes, rest: BinaryIO | gzip.GzipFile) -> None:
-        self._head, self._rest = head, rest
+        self._prefix, self._source = head, rest
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
         size = len(buffer)
-        data, self._head = self._head[:size] or self._rest.read(size), self._head[size:]
+        data, self._prefix = self._prefix[:size] or self._source.read(size), self._prefix[size:]
         buffer[: len(data)] = data
         return len(data)

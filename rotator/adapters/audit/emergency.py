@@ -8,13 +8,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import BinaryIO
 
-from rotator.adapters.audit.writer import PATIENCE, FileAuditTrail, StreamAuditTrail
-from rotator.errors import AuditUnavailable
+from rotator.adapters.audit.writer import WRITE_TIMEOUT_SECONDS, FileAuditTrail, StreamAuditTrail
+from rotator.errors import AuditUnavailableError
 from rotator.events import Event
 from rotator.ports import Clock
-from rotator.wait_budget import Patience
+from rotator.wait_budget import WaitBudget
 
-_PAUSE = 0.2
+_RETRY_DELAY_SECONDS = 0.2
 
 
 class EmergencyAuditTrail(FileAuditTrail):
@@ -31,8 +31,8 @@ class EmergencyAuditTrail(FileAuditTrail):
         instance: str,
         clock: Clock,
         stream: BinaryIO,
-        tell: Callable[[AuditUnavailable], None],
-        patience: Patience,
+        tell: Callable[[AuditUnavailableError], None],
+        patience: WaitBudget,
     ) -> None:
         """Try to open the file.
 
@@ -41,10 +41,10 @@ class EmergencyAuditTrail(FileAuditTrail):
             tell: is called once, before the first of them.
             patience: for how long the file may fail.
         """
-        self._stream, self._tell, self._failing = stream, tell, patience
-        self._switching = threading.Lock()
-        self._chain: StreamAuditTrail | None = None
-        with suppress(AuditUnavailable):  # the first event tries again
+        self._fallback_stream, self._on_fallback, self._wait_budget = stream, tell, patience
+        self._fallback_lock = threading.Lock()
+        self._fallback_trail: StreamAuditTrail | None = None
+        with suppress(AuditUnavailableError):  # the first event tries again
             super().__init__(path, instance=instance, clock=clock)
 
     def append(self, event: Event) -> str:
@@ -53,27 +53,27 @@ class EmergencyAuditTrail(FileAuditTrail):
         Raises:
             AuditUnavailable: neither takes it, so the change must not happen.
         """
-        while self._chain is None:
-            self._patience = self._failing.for_one(PATIENCE)
+        while self._fallback_trail is None:
+            self._timeout_seconds = self._wait_budget.attempt_timeout(WRITE_TIMEOUT_SECONDS)
             try:
-                with self._failing.waiting(in_vain=True):
+                with self._wait_budget.charge_wait(only_on_error=True):
                     return super().append(event)
-            except AuditUnavailable as error:
-                if self._failing.left >= _PAUSE:
-                    with self._failing.waiting():
-                        self._clock.sleep(_PAUSE)
+            except AuditUnavailableError as error:
+                if self._wait_budget.remaining_seconds >= _RETRY_DELAY_SECONDS:
+                    with self._wait_budget.charge_wait():
+                        self._clock.sleep(_RETRY_DELAY_SECONDS)
                 else:
-                    self._switch(error)
-        return self._chain.append(event)
+                    self._switch_to_fallback(error)
+        return self._fallback_trail.append(event)
 
-    def _switch(self, error: AuditUnavailable) -> None:
-        with self._switching:
-            if self._chain is None:
-                self._tell(error)
-                self._chain = StreamAuditTrail(
-                    self._stream,
+    def _switch_to_fallback(self, error: AuditUnavailableError) -> None:
+        with self._fallback_lock:
+            if self._fallback_trail is None:
+                self._on_fallback(error)
+                self._fallback_trail = StreamAuditTrail(
+                    self._fallback_stream,
                     instance=self._instance,
                     clock=self._clock,
                     where="on standard error",
-                    after=self._last.head,
+                    after=self._position.head,
                 )

@@ -9,12 +9,18 @@ from dataclasses import replace
 from itertools import accumulate, takewhile
 from typing import Any
 
-from rotator.adapters.audit.decoding import unsupported_format
-from rotator.adapters.audit.findings import Finding, Kind
-from rotator.adapters.audit.format import BEGINNING, LONGEST_READ, digest, is_torn, parse
+from rotator.adapters.audit.decoding import describe_unsupported_format
+from rotator.adapters.audit.findings import AuditFinding, AuditFindingKind
+from rotator.adapters.audit.format import (
+    LINE_PREFIX,
+    MAX_READ_LINE_BYTES,
+    hash_line,
+    is_torn,
+    parse_event,
+)
 from rotator.adapters.audit.recording import (
-    claimed_place,
     join_partial_lines,
+    parse_fragment_position,
     resembles_event,
     split_log_line,
 )
@@ -26,78 +32,91 @@ NumberedEvent = tuple[int, bytes, dict[str, Any]]
 _MAX_TORN_LINES = 100
 """Consecutive non-event lines kept in memory, in case a later `audit.sealed` event covers them."""
 
-_USE_RECORDING = "events are inside log lines: verify logs with --recording"
-_DAMAGED = "truncated, reformatted or in mixed encodings: verify the original lines"
+_USE_RECORDING_HINT = "events are inside log lines: verify logs with --recording"
+_DAMAGED_EVENT_HINT = "truncated, reformatted or in mixed encodings: verify the original lines"
 
 
-class _Reader(ABC):
+class _EventExtractor(ABC):
     def __init__(self, name: str) -> None:
         self.event_count = 0
         self._name = name
-        self._findings: list[Finding] = []
+        self._findings: list[AuditFinding] = []
         self._first_line: bytes | None = None
-        self._cause: str | None = None
+        self._no_events_cause: str | None = None
         """The likely reason why the input has no events."""
 
     def events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
         """Yield the input's events. `findings` is complete once they are exhausted."""
-        for event in self._events(self._noting_first(lines)):
+        for event in self._extract_events(self._track_first_line(lines)):
             self.event_count += 1
             yield event
 
-    def findings(self, *, trail_has_events: bool) -> list[Finding]:
+    def findings(self, *, trail_has_events: bool) -> list[AuditFinding]:
         """Return the findings about lines that are not events.
 
         Args:
             trail_has_events: whether any input has events. If so, this input may be a new file in
                 which a crash tore the first line.
         """
-        only_torn = {finding.kind for finding in self._findings} == {Kind.TORN}
+        only_torn = {finding.kind for finding in self._findings} == {AuditFindingKind.TORN}
         if self.event_count or self._first_line is None or (only_torn and trail_has_events):
             return self._findings
-        cause = self._cause or "check that this is rotator's audit file or its standard output"
-        if file_format := unsupported_format(self._first_line):
+        cause = (
+            self._no_events_cause
+            or "check that this is rotator's audit file or its standard output"
+        )
+        if file_format := describe_unsupported_format(self._first_line):
             cause = f"the input is {file_format}"
-        return [Finding(self._name, 0, Kind.UNREADABLE, f"no audit events found; {cause}")]
+        return [
+            AuditFinding(
+                self._name, 0, AuditFindingKind.UNREADABLE, f"no audit events found; {cause}"
+            )
+        ]
 
-    def _noting_first(self, lines: Iterable[bytes]) -> Iterator[bytes]:
+    def _track_first_line(self, lines: Iterable[bytes]) -> Iterator[bytes]:
         for line in lines:
             self._first_line = self._first_line or line
             yield line
 
     @abstractmethod
-    def _events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]: ...
+    def _extract_events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]: ...
 
 
-class FileReader(_Reader):
+class AuditFileExtractor(_EventExtractor):
     """Reads an audit file, in which every line must be an event unless a crash tore it."""
 
-    def _events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
+    def _extract_events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
         strays: deque[bytes] = deque(maxlen=_MAX_TORN_LINES)
         first_stray, number, raw = 1, 0, b""
         for number, raw in enumerate(lines, 1):
             line = raw.removesuffix(b"\n")
-            record = parse(line)
+            record = parse_event(line)
             if record is None:
                 strays.append(line)
-                self._diagnose(line)
+                self._diagnose_non_event(line)
                 continue
             if strays or record["event"] == TornLineSealed.name:
-                sealed = self._sealed_lines(number, record, list(strays))
-                self._report(range(first_stray, number), sealed, sealed=True)
+                sealed = self._find_sealed_lines(number, record, list(strays))
+                self._report_non_events(range(first_stray, number), sealed, sealed=True)
                 strays.clear()
             first_stray = number + 1
             yield number, line, record
         torn = [strays.pop()] if strays and is_torn(raw) else []
         blank = list(takewhile(lambda line: not line.strip(b"\0"), reversed(strays)))
-        self._report(range(first_stray, number + 1), blank + torn, sealed=False)
+        self._report_non_events(range(first_stray, number + 1), blank + torn, sealed=False)
 
-    def _diagnose(self, line: bytes) -> None:
-        if not self.event_count and self._cause != _USE_RECORDING and resembles_event(line):
+    def _diagnose_non_event(self, line: bytes) -> None:
+        if (
+            not self.event_count
+            and self._no_events_cause != _USE_RECORDING_HINT
+            and resembles_event(line)
+        ):
             has_events = bool(split_log_line(line).events)
-            self._cause = _USE_RECORDING if has_events else f"the events are {_DAMAGED}"
+            self._no_events_cause = (
+                _USE_RECORDING_HINT if has_events else f"the events are {_DAMAGED_EVENT_HINT}"
+            )
 
-    def _sealed_lines(
+    def _find_sealed_lines(
         self, number: int, record: dict[str, Any], strays: list[bytes]
     ) -> list[bytes]:
         """Return the preceding lines that an `audit.sealed` event of the first release covers."""
@@ -107,37 +126,45 @@ class FileReader(_Reader):
         lengths = accumulate(len(line) + 1 for line in reversed(strays))
         for count, length in enumerate(lengths, 1):
             lines = strays[-count:]
-            if length - 1 == record.get("torn_bytes") and digest(b"\n".join(lines)) == seal:
+            if length - 1 == record.get("torn_bytes") and hash_line(b"\n".join(lines)) == seal:
                 return lines
         if seal != record["prev"]:  # otherwise it sealed a whole event that only lacked its newline
             detail = "the line that was sealed here was changed or removed"
-            self._findings.append(Finding(self._name, number, Kind.TAMPERED, detail))
+            self._findings.append(
+                AuditFinding(self._name, number, AuditFindingKind.TAMPERED, detail)
+            )
         return []
 
-    def _report(self, numbers: range, torn: list[bytes], *, sealed: bool) -> None:
+    def _report_non_events(self, numbers: range, torn: list[bytes], *, sealed: bool) -> None:
         """Report consecutive non-event lines, of which the last ones are `torn`."""
         if bad := numbers[: len(numbers) - len(torn)]:
             detail = "this is not an event"
             if len(bad) > 1:
                 detail = f"lines {bad[0]} to {bad[-1]} are not events"
-            self._findings.append(Finding(self._name, bad[0], Kind.TAMPERED, detail))
+            self._findings.append(
+                AuditFinding(self._name, bad[0], AuditFindingKind.TAMPERED, detail)
+            )
         if torn:
             more = {"length": len(b"\n".join(torn)), "sealed": sealed}
             detail = "a crash cut this line short"
-            self._findings.append(Finding(self._name, numbers[-len(torn)], Kind.TORN, detail, more))
+            self._findings.append(
+                AuditFinding(self._name, numbers[-len(torn)], AuditFindingKind.TORN, detail, more)
+            )
 
 
-class RecordingReader(_Reader):
+class RecordingExtractor(_EventExtractor):
     """Reads a log. Other lines are ignored, unless they may contain an event."""
 
-    def _events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
+    def _extract_events(self, lines: Iterable[bytes]) -> Iterator[NumberedEvent]:
         # By chain and sequence number: the index of an incomplete event's finding, and its length.
         incomplete: dict[tuple[str, int], tuple[int, int]] = {}
         for number, raw in join_partial_lines(lines):
-            if len(raw) >= LONGEST_READ and not raw.endswith(b"\n"):
-                size = f"longer than {LONGEST_READ // 1024} KiB"
-                self._cause = f"a line is {size}: export the log with one entry per line"
-                self._unreadable(number, f"this line is {size} and was not searched for events")
+            if len(raw) >= MAX_READ_LINE_BYTES and not raw.endswith(b"\n"):
+                size = f"longer than {MAX_READ_LINE_BYTES // 1024} KiB"
+                self._no_events_cause = f"a line is {size}: export the log with one entry per line"
+                self._report_unreadable(
+                    number, f"this line is {size} and was not searched for events"
+                )
                 continue
             line = split_log_line(raw.removesuffix(b"\n"))
             for text, record in line.events:
@@ -147,23 +174,25 @@ class RecordingReader(_Reader):
                 yield number, text, record
             if not resembles_event(line.rest):
                 continue
-            self._cause = f"the events are {_DAMAGED}"
-            index = self._unreadable(number, f"this looks like an event that is {_DAMAGED}")
-            _, beginning, rest = line.rest.partition(BEGINNING)
+            self._no_events_cause = f"the events are {_DAMAGED_EVENT_HINT}"
+            index = self._report_unreadable(
+                number, f"this looks like an event that is {_DAMAGED_EVENT_HINT}"
+            )
+            _, beginning, rest = line.rest.partition(LINE_PREFIX)
             if beginning and is_torn(fragment := beginning + rest):
                 if not raw.endswith(b"\n"):
                     self._mark_torn(index, len(fragment))
-                elif place := claimed_place(fragment):
+                elif place := parse_fragment_position(fragment):
                     incomplete[place] = index, len(fragment)
 
-    def _unreadable(self, number: int, detail: str) -> int:
-        self._findings.append(Finding(self._name, number, Kind.UNREADABLE, detail))
+    def _report_unreadable(self, number: int, detail: str) -> int:
+        self._findings.append(AuditFinding(self._name, number, AuditFindingKind.UNREADABLE, detail))
         return len(self._findings) - 1
 
     def _mark_torn(self, index: int, length: int) -> None:
         self._findings[index] = replace(
             self._findings[index],
-            kind=Kind.TORN,
+            kind=AuditFindingKind.TORN,
             detail="this event was only partly written",
-            more={"length": length, "sealed": False},
+            legacy_fields={"length": length, "sealed": False},
         )

@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import Any
 
 
-class Kind(StrEnum):
+class AuditFindingKind(StrEnum):
     """What was found. ``docs/audit.md`` explains each."""
 
     TAMPERED = "tampered"
@@ -22,23 +22,25 @@ class Kind(StrEnum):
     EARLIER = "earlier"
 
 
-IN_ORDER = frozenset({Kind.TORN, Kind.OPEN, Kind.EARLIER})
+INFORMATIONAL_KINDS = frozenset(
+    {AuditFindingKind.TORN, AuditFindingKind.OPEN, AuditFindingKind.EARLIER}
+)
 """What is worth knowing, but does not mean that something is wrong."""
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class AuditFinding:
     """Something found in a line of a file. Line 0 is the file as a whole.
 
     Attributes:
-        more: what the JSON document of the first release said of it as well.
+        legacy_fields: what the JSON document of the first release said of it as well.
     """
 
     file: str
     line: int
-    kind: Kind
+    kind: AuditFindingKind
     detail: str
-    more: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    legacy_fields: Mapping[str, Any] = field(default_factory=dict, compare=False)
 
     def __str__(self) -> str:
         """Return the finding in one line."""

@@ -17,36 +17,36 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import Any, BinaryIO, cast
 
-from rotator.errors import AuditUnavailable
-from rotator.events import CATALOGUE, Event
-from rotator.pipes import PIECE
+from rotator.errors import AuditUnavailableError
+from rotator.events import EVENT_TYPES, Event
+from rotator.pipes import ATOMIC_WRITE_BYTES
 from rotator.redaction import redact, redact_bytes
 
-GENESIS = "0" * 64
+GENESIS_DIGEST = "0" * 64
 """Stands for the line before the first one."""
 
-LONGEST = PIECE - 2
+MAX_LINE_BYTES = ATOMIC_WRITE_BYTES - 2
 """The most bytes in a line. A pipe takes that many, and a newline on each side, in one piece."""
 
-LONGEST_READ = 64 * 1024
-"""Bytes of a line that are read. Those of the first release could be longer than `LONGEST`."""
+MAX_READ_LINE_BYTES = 64 * 1024
+"""Bytes of a line that are read. Those of the first release could be longer than `MAX_LINE_BYTES`."""
 
-LEADING = (
+LEADING_FIELDS = (
     "ts", "chain", "seq", "prev", "event", "phase", "op", "instance", "target", "reason", "key_hash",
 )  # fmt: skip
 """The keys with which every line begins, in this order. The event's own fields follow."""
 
-TRAILING = ("result", "error")
+TRAILING_FIELDS = ("result", "error")
 """The keys with which every line ends."""
 
-BEGINNING = b'{"ts":"'
+LINE_PREFIX = b'{"ts":"'
 """The bytes with which every line begins."""
 
-_ENDING = re.compile(rb'(?:null|[^\\]")}\s*$')
+_LINE_END_PATTERN = re.compile(rb'(?:null|[^\\]")}\s*$')
 
 
 @dataclass(frozen=True, slots=True)
-class ChainEnd:
+class ChainPosition:
     """How far a chain of lines has got.
 
     Attributes:
@@ -60,17 +60,19 @@ class ChainEnd:
     head: str
 
 
-def new_chain(prev: str = GENESIS) -> ChainEnd:
+def new_chain(prev: str = GENESIS_DIGEST) -> ChainPosition:
     """Return the place before the first line of a new chain."""
-    return ChainEnd(secrets.token_hex(8), 0, prev)
+    return ChainPosition(secrets.token_hex(8), 0, prev)
 
 
-def digest(line: bytes) -> str:
+def hash_line(line: bytes) -> str:
     """Return the SHA-256 of a line, without its newline, as 64 hex digits."""
     return hashlib.sha256(line).hexdigest()
 
 
-def encode(event: Event, after: ChainEnd, *, at: datetime, instance: str) -> tuple[bytes, ChainEnd]:
+def encode_event(
+    event: Event, after: ChainPosition, *, at: datetime, instance: str
+) -> tuple[bytes, ChainPosition]:
     """Return an event as the line after some place, without a newline, and the place after it.
 
     Everything is escaped to ASCII, so that no text from outside can end the line or move a
@@ -91,7 +93,7 @@ def encode(event: Event, after: ChainEnd, *, at: datetime, instance: str) -> tup
     }
     values = {
         name: written[name] if name in written else getattr(event, name)
-        for name in _NAMES[type(event)]
+        for name in _FIELD_NAMES_BY_EVENT[type(event)]
     }
     # What an enumeration or this function wrote is not a stranger's text.
     texts = {
@@ -100,37 +102,41 @@ def encode(event: Event, after: ChainEnd, *, at: datetime, instance: str) -> tup
         if type(text) is str and name not in written
     }
     try:
-        while len(line := redact_bytes(dump(values | texts))) > LONGEST:
-            longest = max(texts, key=lambda name: len(dump(texts[name])))
+        while len(line := redact_bytes(dump_canonical_json(values | texts))) > MAX_LINE_BYTES:
+            longest = max(texts, key=lambda name: len(dump_canonical_json(texts[name])))
             half = len(texts[longest]) // 2
             texts[longest] = texts[longest][:half] + "\N{HORIZONTAL ELLIPSIS}"
     except (TypeError, ValueError) as error:
-        raise AuditUnavailable(f"cannot write {event.name} to the audit trail: {error}") from None
-    return line, ChainEnd(after.chain, seq, digest(line))
+        raise AuditUnavailableError(
+            f"cannot write {event.name} to the audit trail: {error}"
+        ) from None
+    return line, ChainPosition(after.chain, seq, hash_line(line))
 
 
 def field_names(event: type[Event]) -> tuple[str, ...]:
     """Return the keys of an event's line in their order."""
-    common = {*LEADING, *TRAILING}
+    common = {*LEADING_FIELDS, *TRAILING_FIELDS}
     own = (field.name for field in fields(event) if field.name not in common)
-    return (*LEADING, *own, *TRAILING)
+    return (*LEADING_FIELDS, *own, *TRAILING_FIELDS)
 
 
-_NAMES = {event: field_names(event) for event in CATALOGUE}
+_FIELD_NAMES_BY_EVENT = {event: field_names(event) for event in EVENT_TYPES}
 
 
-def dump(value: Any) -> bytes:
+def dump_canonical_json(value: Any) -> bytes:
     """Return a value in the one form that it has in the trail."""
-    return _JSON.encode(value).encode()
+    return _JSON_ENCODER.encode(value).encode()
 
 
-def parse(line: bytes) -> dict[str, Any] | None:
+def parse_event(line: bytes) -> dict[str, Any] | None:
     """Return a line as a record, or None if it is not a whole event.
 
     Every event has a time and a place in a chain. The rest is for `schema` to judge.
     """
     try:
-        record: dict[str, Any] = json.loads(line.decode("ascii"), parse_constant=_refuse)
+        record: dict[str, Any] = json.loads(
+            line.decode("ascii"), parse_constant=_reject_json_constant
+        )
         placed = datetime.fromisoformat(record["ts"]).tzinfo and type(record["seq"]) is int
         texts = [record[name] for name in ("chain", "prev", "event")]
     except (ValueError, TypeError, KeyError, RecursionError):
@@ -138,46 +144,48 @@ def parse(line: bytes) -> dict[str, Any] | None:
     return record if placed and all(isinstance(text, str) for text in texts) else None
 
 
-def opened(path: Path) -> BinaryIO:
+def open_audit_file(path: Path) -> BinaryIO:
     """Open a file of a trail to read it. One that ends in ``.gz`` is unpacked."""
     return cast("BinaryIO", gzip.open(path) if path.suffix == ".gz" else path.open("rb"))
 
 
-def lines_in(file: BinaryIO | BufferedIOBase) -> Iterator[bytes]:
+def iter_lines(file: BinaryIO | BufferedIOBase) -> Iterator[bytes]:
     """Give the lines of a file with their newlines. Of one that is too long for an event, the beginning."""
-    while line := file.readline(LONGEST_READ):
+    while line := file.readline(MAX_READ_LINE_BYTES):
         yield line
         while line and not line.endswith(b"\n"):
-            line = file.readline(LONGEST_READ)
+            line = file.readline(MAX_READ_LINE_BYTES)
 
 
-def place_of(line: bytes) -> ChainEnd | None:
+def parse_position(line: bytes) -> ChainPosition | None:
     """Return the place after a line, or None if it is not a whole event."""
-    record = parse(line)
-    return ChainEnd(record["chain"], record["seq"], digest(line)) if record else None
+    record = parse_event(line)
+    return ChainPosition(record["chain"], record["seq"], hash_line(line)) if record else None
 
 
-def may_be_cut(line: bytes) -> bool:
+def is_possible_fragment(line: bytes) -> bool:
     """Tell whether a crash can have left this of an event: its beginning, or zero bytes."""
     left = line.rstrip(b"\0\n")
-    return left[: len(BEGINNING)] == BEGINNING[: len(left)]
+    return left[: len(LINE_PREFIX)] == LINE_PREFIX[: len(left)]
 
 
 def is_torn(line: bytes) -> bool:
     """Return whether a line is the beginning of one event, without its end or its newline."""
-    is_complete = line.endswith(b"\n") or _ENDING.search(line) is not None
-    return may_be_cut(line) and not is_complete and line.count(BEGINNING) <= 1
+    is_complete = line.endswith(b"\n") or _LINE_END_PATTERN.search(line) is not None
+    return is_possible_fragment(line) and not is_complete and line.count(LINE_PREFIX) <= 1
 
 
-def timestamp(value: object) -> str:
+def format_audit_timestamp(value: object) -> str:
     """Return an instant as the lines have it."""
     if not isinstance(value, datetime) or value.tzinfo is None:
         raise TypeError(f"{type(value).__name__} without a time zone or of no use here")
     return value.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
-_JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"), default=timestamp)
+_JSON_ENCODER = json.JSONEncoder(
+    allow_nan=False, separators=(",", ":"), default=format_audit_timestamp
+)
 
 
-def _refuse(constant: str) -> None:
+def _reject_json_constant(constant: str) -> None:
     raise ValueError(f"{constant} is not JSON")

@@ -7,11 +7,18 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
-from rotator.core.formatting import limited
-from rotator.core.ledger.edits import FollowValue, Promote, TakeClaim
-from rotator.core.ledger.history import Entry, What, named, old_keys, replaced, replaced_at
+from rotator.core.formatting import format_limit
+from rotator.core.ledger.edits import AcquireClaim, PromoteKey, RecordSecretDrift
+from rotator.core.ledger.history import (
+    HistoryEntry,
+    HistoryEntryKind,
+    find_key_replaced_near,
+    format_replacement,
+    format_short_hash,
+    list_old_keys,
+)
 from rotator.core.ledger.model import Ledger
-from rotator.core.reasons import EMERGENCIES, FOR_ITS_AGE, Reason
+from rotator.core.reasons import EMERGENCY_REASONS, SCHEDULED_REASONS, Reason
 from rotator.events import (
     AccountCredit,
     KeyLimitSet,
@@ -27,31 +34,39 @@ from rotator.events import (
     TargetSpending,
 )
 
-Record = Mapping[str, Any]
+AuditRecord = Mapping[str, Any]
 
-_STEPS = {
-    "publish": What.SERVED,
-    Promote.change: What.SERVED,
-    "disable": What.DISABLED,
-    "enable": What.ENABLED,
-    "delete": What.DELETED,
-    "withdraw": What.WITHDRAWN,
-    "limit": What.LIMIT,
+_KIND_BY_STEP = {
+    "publish": HistoryEntryKind.SERVED,
+    PromoteKey.audit_name: HistoryEntryKind.SERVED,
+    "disable": HistoryEntryKind.DISABLED,
+    "enable": HistoryEntryKind.ENABLED,
+    "delete": HistoryEntryKind.DELETED,
+    "withdraw": HistoryEntryKind.WITHDRAWN,
+    "limit": HistoryEntryKind.LIMIT,
 }
 """What a step of a change means, by the end of its ``op``. The last one that succeeds tells, but a key
 that is served tells most."""
 
-_SEEN = {
-    Reason.PUT_BACK: (What.PUT_BACK, "an older key was written back into the secret"),
-    Reason.SUPERSEDED: (What.CHANGED, "took over a key that was written into the secret"),
-    Reason.WITHDRAWN: (What.WITHDRAWN, "the key was removed from the secret"),
+_EXTERNAL_CHANGES = {
+    Reason.PUT_BACK: (HistoryEntryKind.PUT_BACK, "an older key was written back into the secret"),
+    Reason.SUPERSEDED: (
+        HistoryEntryKind.CHANGED,
+        "took over a key that was written into the secret",
+    ),
+    Reason.WITHDRAWN: (HistoryEntryKind.WITHDRAWN, "the key was removed from the secret"),
 }
 """What others wrote. A value that is no key at all is shown as something that needs attention."""
 
-_AS_USUAL = {Reason.DRAINED, Reason.QUARANTINE_OVER, Reason.DISABLED_BY_US, Reason.LIMIT_DIFFERS}
+_ROUTINE_REASONS = {
+    Reason.DRAINED,
+    Reason.QUARANTINE_OVER,
+    Reason.DISABLED_BY_US,
+    Reason.LIMIT_DIFFERS,
+}
 """Reasons that nobody has to be told."""
 
-_COMMANDS = {
+_COMMAND_DESCRIPTIONS = {
     "rotate": "asked for a new key",
     "rollback": "asked for an older key",
     "hold": "put it on hold",
@@ -61,22 +76,22 @@ _COMMANDS = {
     "member": "changed its settings",
 }
 
-_FAILED = {
+_FAILURE_DESCRIPTIONS = {
     "disable": "an old key could not be disabled",
     "enable": "a key could not be enabled",
     "delete": "an old key could not be deleted",
     "limit": "the limit could not be changed",
     "withdraw": "the key could not be removed from the secret",
-    TakeClaim.change: "a change could not begin",
+    AcquireClaim.audit_name: "a change could not begin",
     "published": "a hook failed",
     "before_disable": "a hook failed",
 }
 """What a failed step prevents, if that is not a new key."""
 
-_LOST_RACE = ("check-and-set", "another writer")
-_SUCCESS = {Result.DONE, Result.FOUND}
-_PROCESS = {ProcessStart.name: "started", ProcessStop.name: "stopped"}
-_TOLD = {
+_CONFLICT_MESSAGES = ("check-and-set", "another writer")
+_SUCCESS_RESULTS = {Result.DONE, Result.FOUND}
+_PROCESS_EVENT_VERBS = {ProcessStart.name: "started", ProcessStop.name: "stopped"}
+_STANDALONE_EVENTS = {
     OperatorCommand.name,
     TargetAttention.name,
     TargetSpending.name,
@@ -85,91 +100,100 @@ _TOLD = {
 }
 
 
-LEDGER_CHANGES = (Promote.change, FollowValue.change)
+REPORTED_LEDGER_CHANGES = (PromoteKey.audit_name, RecordSecretDrift.audit_name)
 """Successful changes of ledgers that tell something."""
 
 
-def tell(records: Iterable[Record]) -> list[Entry]:
+def build_history_entries(records: Iterable[AuditRecord]) -> list[HistoryEntry]:
     """Return what lines of the trail say, the oldest first. Lines of newer versions are passed over.
 
     `joined` makes the sentences of it.
     """
-    changes: dict[str, _Change] = {}
-    found: list[Entry] = []
+    changes: dict[str, _OperationSummary] = {}
+    found: list[HistoryEntry] = []
     daemons: set[str] = set()
     for record in records:
         if record.get("phase") != Phase.OUTCOME:
             continue
-        if record["event"] in _PROCESS:
-            holder, did = _text(record, "holder"), _PROCESS[record["event"]]
+        if record["event"] in _PROCESS_EVENT_VERBS:
+            holder, did = _get_text_field(record, "holder"), _PROCESS_EVENT_VERBS[record["event"]]
             if record.get("mode") == "run" or holder in daemons:
                 daemons.add(holder)
                 at = datetime.fromisoformat(record["ts"])
-                found.append(Entry(at=at, what=What.DAEMON, sentence=f"`rotator run` {did}"))
+                found.append(
+                    HistoryEntry(
+                        at=at, what=HistoryEntryKind.DAEMON, sentence=f"`rotator run` {did}"
+                    )
+                )
             continue
-        if record["event"] in _TOLD:
-            found += [each] if (each := _told(record)) is not None else []
+        if record["event"] in _STANDALONE_EVENTS:
+            found += [each] if (each := _build_standalone_entry(record)) is not None else []
             continue
-        op, _, step = _text(record, "op").partition("/")
+        op, _, step = _get_text_field(record, "op").partition("/")
         at = datetime.fromisoformat(record["ts"])
-        change = changes.setdefault(op, _Change(at, _text(record, "target") or None))
-        change.take(record, step, at)
-    found += [each for change in changes.values() if (each := change.told()) is not None]
+        change = changes.setdefault(
+            op, _OperationSummary(at, _get_text_field(record, "target") or None)
+        )
+        change.add_outcome(record, step, at)
+    found += [each for change in changes.values() if (each := change.to_entry()) is not None]
     found.sort(key=lambda each: each.at)
     return found
 
 
 @dataclass(slots=True)
-class _Change:
+class _OperationSummary:
     """All lines whose ``op`` begins alike."""
 
     at: datetime
     target: str | None
-    what: What | None = None
+    kind: HistoryEntryKind | None = None
     key: str | None = None
     reason: str = ""
     sentence: str = ""
-    failed: str = ""
+    failure_message: str = ""
     interrupted: bool = False
 
-    def take(self, record: Record, step: str, at: datetime) -> None:
+    def add_outcome(self, record: AuditRecord, step: str, at: datetime) -> None:
         """Learn from one outcome."""
-        reason, result = _text(record, "reason"), record.get("result")
+        reason, result = _get_text_field(record, "reason"), record.get("result")
         if reason != Reason.CLAIM_EXPIRED:
             self.reason = self.reason or reason
-        if result in _SUCCESS:
-            if step == FollowValue.change and reason in _SEEN:
-                self.what, self.sentence = _SEEN[Reason(reason)]
-            elif step in _STEPS and self.what is not What.SERVED:
-                self.what, self.at = _STEPS[step], at
+        if result in _SUCCESS_RESULTS:
+            if step == RecordSecretDrift.audit_name and reason in _EXTERNAL_CHANGES:
+                self.kind, self.sentence = _EXTERNAL_CHANGES[Reason(reason)]
+            elif step in _KIND_BY_STEP and self.kind is not HistoryEntryKind.SERVED:
+                self.kind, self.at = _KIND_BY_STEP[step], at
                 if record["event"] == KeyLimitSet.name:
-                    self.sentence = f"limit changed to {_limit(record)}"
-                elif self.what is What.WITHDRAWN:
+                    self.sentence = f"limit changed to {_format_event_limit(record)}"
+                elif self.kind is HistoryEntryKind.WITHDRAWN:
                     self.sentence = "the key was removed from the secret"
-            if step in _STEPS:
-                self.key = _text(record, "key_hash") or self.key
+            if step in _KIND_BY_STEP:
+                self.key = _get_text_field(record, "key_hash") or self.key
         elif record["event"] == StepSettled.name:
             self.interrupted |= step == "publish"
-        elif not _is_ordinary(record, step):
-            cause = _text(record, "error") or "the answer was lost"
-            self.failed, self.at = f"{self._prevented(step)}: {cause}", at
+        elif not _is_expected_failure(record, step):
+            cause = _get_text_field(record, "error") or "the answer was lost"
+            self.failure_message, self.at = f"{self._describe_failed_step(step)}: {cause}", at
 
-    def _prevented(self, step: str) -> str:
+    def _describe_failed_step(self, step: str) -> str:
         if self.reason == Reason.ROLLED_BACK:
             return "the older key could not be put back"
         if self.reason == Reason.UNGUARDED:
             return "the key could not be attached"
-        return _FAILED.get(step, "the key could not be replaced")
+        return _FAILURE_DESCRIPTIONS.get(step, "the key could not be replaced")
 
-    def told(self) -> Entry | None:
+    def to_entry(self) -> HistoryEntry | None:
         """Return what came of it. The sentence of a new key follows later."""
-        what, sentence = self.what, self.sentence
-        if what is None and (self.failed or self.interrupted):
-            what = What.FAILED
-            sentence = self.failed or f"{self._prevented('')}: the process died or hung"
+        what, sentence = self.kind, self.sentence
+        if what is None and (self.failure_message or self.interrupted):
+            what = HistoryEntryKind.FAILED
+            sentence = (
+                self.failure_message
+                or f"{self._describe_failed_step('')}: the process died or hung"
+            )
         if what is None:
             return None
-        return Entry(
+        return HistoryEntry(
             at=self.at,
             target=self.target,
             what=what,
@@ -179,79 +203,97 @@ class _Change:
         )
 
 
-def _is_ordinary(record: Record, step: str) -> bool:
+def _is_expected_failure(record: AuditRecord, step: str) -> bool:
     """Tell whether a failed step is no news: another process was first, or rotator itself held it back."""
-    error = _text(record, "error")
+    error = _get_text_field(record, "error")
     if record["event"] == LedgerChange.name:
-        return step != TakeClaim.change or any(each in error for each in _LOST_RACE)
+        return step != AcquireClaim.audit_name or any(each in error for each in _CONFLICT_MESSAGES)
     return error.partition(":")[0] in set(Reason)
 
 
-def _told(record: Record) -> Entry | None:
+def _build_standalone_entry(record: AuditRecord) -> HistoryEntry | None:
     """Return an event that tells all by itself."""
-    name, by = record["event"], _text(record, "by")
-    what, sentence, detail = What.ATTENTION, "", _text(record, "detail")
+    name, by = record["event"], _get_text_field(record, "by")
+    what, sentence, detail = HistoryEntryKind.ATTENTION, "", _get_text_field(record, "detail")
     if name == OperatorCommand.name:
-        what, command = What.COMMAND, _text(record, "command")
-        did = _COMMANDS.get(command, f"typed `rotator {command}`")
+        what, command = HistoryEntryKind.COMMAND, _get_text_field(record, "command")
+        did = _COMMAND_DESCRIPTIONS.get(command, f"typed `rotator {command}`")
         sentence = f"{by} {did}: {detail}" if detail else f"{by} {did}"
     elif name == TargetAttention.name:
-        sentence = _meaning(_text(record, "reason")) or detail
+        sentence = _describe_reason(_get_text_field(record, "reason")) or detail
     elif name == TargetSpending.name:
-        what = What.SPENDING
-        sentence = f"has spent {record.get('share')} % of its limit, {_limit(record)}"
+        what = HistoryEntryKind.SPENDING
+        sentence = f"has spent {record.get('share')} % of its limit, {_format_event_limit(record)}"
     elif name == TargetByokSpending.name:
-        what = What.SPENDING
-        sentence = f"has exceeded its limit of {_limit(record)} through BYOK, which the limit does not count"
+        what = HistoryEntryKind.SPENDING
+        sentence = f"has exceeded its limit of {_format_event_limit(record)} through BYOK, which the limit does not count"
     else:
         ended = not isinstance(left := record.get("credit"), int | float) or left <= 0
         sentence = f"the account's credit {'has ended' if ended else 'ends soon'}"
-    return Entry(
+    return HistoryEntry(
         at=datetime.fromisoformat(record["ts"]),
-        target=_text(record, "target") or None,
+        target=_get_text_field(record, "target") or None,
         what=what,
         sentence=sentence,
-        key=_text(record, "key_hash") or None,
-        reason=_text(record, "reason") or None,
+        key=_get_text_field(record, "key_hash") or None,
+        reason=_get_text_field(record, "reason") or None,
         by=by or None,
     )
 
 
-def joined(found: Iterable[Entry], ledgers: Mapping[str, Ledger]) -> list[Entry]:
+def merge_related_entries(
+    found: Iterable[HistoryEntry], ledgers: Mapping[str, Ledger]
+) -> list[HistoryEntry]:
     """Join what belongs together: who asked for a key, which key it replaced, what failed again.
 
     Args:
         found: what `tell` returned.
         ledgers: by target, to name keys that the lines do not name, and when they were last used.
     """
-    told: dict[int, Entry] = {}
+    told: dict[int, HistoryEntry] = {}
     served: dict[str | None, str | None] = {}
     asked: dict[str | None, list[int]] = {}
     again: dict[tuple[str | None, str], int] = {}
     emptied: set[str | None] = set()
     for number, entry in enumerate(found):
         target, ledger = entry.target, ledgers.get(entry.target or "")
-        if entry.what is What.SERVED:
+        if entry.what is HistoryEntryKind.SERVED:
             by = None
-            if entry.reason not in FOR_ITS_AGE:
+            if entry.reason not in SCHEDULED_REASONS:
                 for each in asked.pop(target, ()):
                     by = told.pop(each).by
-            old = served.get(target) or (replaced_at(ledger, entry.at) if ledger else None)
+            old = served.get(target) or (
+                find_key_replaced_near(ledger, entry.at) if ledger else None
+            )
             entry = replace(entry, by=by, old_key=old if old != entry.key else None)  # noqa: PLW2901
-            entry = replace(entry, sentence=_of_new_key(entry))  # noqa: PLW2901
+            entry = replace(entry, sentence=_describe_new_key(entry))  # noqa: PLW2901
             served[target] = entry.key
             emptied -= {target}
             again = {place: each for place, each in again.items() if place[0] != target}
-        elif entry.what in (What.PUT_BACK, What.CHANGED, What.WITHDRAWN):
+        elif entry.what in (
+            HistoryEntryKind.PUT_BACK,
+            HistoryEntryKind.CHANGED,
+            HistoryEntryKind.WITHDRAWN,
+        ):
             served.pop(target, None)
             if entry.reason == Reason.WITHDRAWN and target in emptied:
                 continue  # rotator sees what it did itself
-            emptied = emptied | {target} if entry.what is What.WITHDRAWN else emptied - {target}
-        elif entry.what in (What.DISABLED, What.ENABLED, What.DELETED):
-            entry = _of_old_key(entry, ledger)  # noqa: PLW2901
-        elif entry.what is What.COMMAND and entry.sentence.startswith(f"{entry.by} asked for"):
+            emptied = (
+                emptied | {target}
+                if entry.what is HistoryEntryKind.WITHDRAWN
+                else emptied - {target}
+            )
+        elif entry.what in (
+            HistoryEntryKind.DISABLED,
+            HistoryEntryKind.ENABLED,
+            HistoryEntryKind.DELETED,
+        ):
+            entry = _annotate_old_key_entry(entry, ledger)  # noqa: PLW2901
+        elif entry.what is HistoryEntryKind.COMMAND and entry.sentence.startswith(
+            f"{entry.by} asked for"
+        ):
             asked.setdefault(target, []).append(number)
-        elif entry.what in (What.FAILED, What.ATTENTION):
+        elif entry.what in (HistoryEntryKind.FAILED, HistoryEntryKind.ATTENTION):
             first = again.setdefault((target, entry.sentence.partition(":")[0]), number)
             if first != number:
                 before = told[first]
@@ -262,40 +304,40 @@ def joined(found: Iterable[Entry], ledgers: Mapping[str, Ledger]) -> list[Entry]
     return list(told.values())
 
 
-def _of_new_key(entry: Entry) -> str:
-    keys, by = replaced(entry.old_key, entry.key), f" for {entry.by}" if entry.by else ""
+def _describe_new_key(entry: HistoryEntry) -> str:
+    keys, by = format_replacement(entry.old_key, entry.key), f" for {entry.by}" if entry.by else ""
     if entry.reason == Reason.FIRST_KEY:
-        return f"first key: {named(entry.key)}"
-    if entry.reason in FOR_ITS_AGE:
+        return f"first key: {format_short_hash(entry.key)}"
+    if entry.reason in SCHEDULED_REASONS:
         return f"replaced on schedule: {keys}"
     if entry.reason == Reason.ROLLED_BACK:
         return f"older key put back{by}: {keys}"
-    if entry.reason in EMERGENCIES:
+    if entry.reason in EMERGENCY_REASONS:
         return f"replaced{by} after a leak: {keys}"
     if entry.reason == Reason.REQUESTED:
         return f"replaced{by or ' on request'}: {keys}"
-    return f"replaced{by}: {keys}. {_meaning(entry.reason)}".rstrip(". ")
+    return f"replaced{by}: {keys}. {_describe_reason(entry.reason)}".rstrip(". ")
 
 
-def _of_old_key(entry: Entry, ledger: Ledger | None) -> Entry:
-    known = {each.hash: each for each in old_keys(ledger)} if ledger is not None else {}
+def _annotate_old_key_entry(entry: HistoryEntry, ledger: Ledger | None) -> HistoryEntry:
+    known = {each.hash: each for each in list_old_keys(ledger)} if ledger is not None else {}
     old = known.get(entry.key or "")
-    why = "" if entry.reason in _AS_USUAL else f". {_meaning(entry.reason)}"
-    why = " after a leak" if entry.reason in EMERGENCIES else why
-    sentence = f"key {named(entry.key)} {entry.what}{why}".rstrip(". ")
-    used = old.last_used_at if old is not None and entry.what is What.DISABLED else None
+    why = "" if entry.reason in _ROUTINE_REASONS else f". {_describe_reason(entry.reason)}"
+    why = " after a leak" if entry.reason in EMERGENCY_REASONS else why
+    sentence = f"key {format_short_hash(entry.key)} {entry.what}{why}".rstrip(". ")
+    used = old.last_used_at if old is not None and entry.what is HistoryEntryKind.DISABLED else None
     return replace(entry, sentence=sentence, last_used_at=used)
 
 
-def _meaning(reason: str | None) -> str:
+def _describe_reason(reason: str | None) -> str:
     return Reason(reason).meaning if reason in set(Reason) else ""
 
 
-def _limit(record: Record) -> str:
-    amount, reset = record.get("limit"), _text(record, "limit_reset")
-    return limited(amount, reset or None) if isinstance(amount, int | float) else "none"
+def _format_event_limit(record: AuditRecord) -> str:
+    amount, reset = record.get("limit"), _get_text_field(record, "limit_reset")
+    return format_limit(amount, reset or None) if isinstance(amount, int | float) else "none"
 
 
-def _text(record: Record, name: str) -> str:
+def _get_text_field(record: AuditRecord, name: str) -> str:
     value = record.get(name)
     return value if isinstance(value, str) else ""

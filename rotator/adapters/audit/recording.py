@@ -12,13 +12,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from rotator.adapters.audit.format import BEGINNING, LONGEST_READ, parse
+from rotator.adapters.audit.format import LINE_PREFIX, MAX_READ_LINE_BYTES, parse_event
 
-_QUOTED_BEGINNING = re.compile(rb'\{\\+"ts\\+":')
+_QUOTED_LINE_PREFIX = re.compile(rb'\{\\+"ts\\+":')
 _REST_OF_STRING = re.compile(rb'(?:[^"\\]|\\.)*+"')
-_MAX_QUOTING = 3
+_MAX_QUOTING_DEPTH = 3
 _CRI_PREFIX = re.compile(rb"\d{4}-\S+ (stdout|stderr) ([PF]) ")
-_PLACE = re.compile(rb'\{"ts":"[^"]*","chain":"(\w+)","seq":(\d{1,18}),')
+_POSITION_PATTERN = re.compile(rb'\{"ts":"[^"]*","chain":"(\w+)","seq":(\d{1,18}),')
 _EVENT_FIELD = re.compile(
     rb"chain\W{1,20}[0-9a-f]{16}\b"
     rb"|prev\W{1,20}[0-9a-f]{64}"
@@ -42,30 +42,30 @@ class LogLine:
     rest: bytes
 
 
-def split_log_line(line: bytes, quoting: int = _MAX_QUOTING) -> LogLine:
+def split_log_line(line: bytes, quoting: int = _MAX_QUOTING_DEPTH) -> LogLine:
     """Find the events in a line, including those in JSON strings, as in Docker's json-file logs."""
-    if line.startswith(BEGINNING) and line.endswith(b"}") and (record := parse(line)):
+    if line.startswith(LINE_PREFIX) and line.endswith(b"}") and (record := parse_event(line)):
         return LogLine(((line, record),), b"")
-    if quoting and (unquoted := _unquoted(line)) is not None:
+    if quoting and (unquoted := _unquote_first_event(line)) is not None:
         return split_log_line(unquoted, quoting - 1)
-    rest, *candidates = line.split(BEGINNING)
+    rest, *candidates = line.split(LINE_PREFIX)
     events = []
     for candidate in candidates:
-        text = BEGINNING + candidate
+        text = LINE_PREFIX + candidate
         with suppress(ValueError, RecursionError):
             _, end = _DECODER.raw_decode(text.decode("latin-1"))
-            if record := parse(text[:end]):
+            if record := parse_event(text[:end]):
                 events.append((text[:end], record))
                 text = text[end:]
         rest += text
     return LogLine(tuple(events), rest)
 
 
-def _unquoted(line: bytes) -> bytes | None:
+def _unquote_first_event(line: bytes) -> bytes | None:
     """Return the line with its first quoted event unquoted, or None if it has none."""
-    start = _QUOTED_BEGINNING.search(line)
+    start = _QUOTED_LINE_PREFIX.search(line)
     # An event may quote another event in its own text, for example in an operator's note.
-    if start is None or BEGINNING in line[: start.start()]:
+    if start is None or LINE_PREFIX in line[: start.start()]:
         return None
     string = _REST_OF_STRING.match(line, start.start())
     if string is None:
@@ -86,9 +86,9 @@ def resembles_event(text: bytes) -> bool:
     return any(_EVENT_FIELD.search(form.replace(b"\0", b"")) for form in forms)
 
 
-def claimed_place(text: bytes) -> tuple[str, int] | None:
+def parse_fragment_position(text: bytes) -> tuple[str, int] | None:
     """Return the chain and sequence number of an incomplete event, if it still has them."""
-    match = _PLACE.search(text)
+    match = _POSITION_PATTERN.search(text)
     return (match[1].decode(), int(match[2])) if match else None
 
 
@@ -103,7 +103,7 @@ def join_partial_lines(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
         stream, tag = prefix.groups()
         first, text = partial.pop(stream, (number, b""))
         text += line[prefix.end() :]
-        if tag == b"P" and len(text) < LONGEST_READ:
+        if tag == b"P" and len(text) < MAX_READ_LINE_BYTES:
             partial[stream] = first, text.removesuffix(b"\n")
         else:
             yield first, text

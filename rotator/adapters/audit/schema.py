@@ -10,38 +10,40 @@ from typing import Annotated, Any, Literal, get_type_hints
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, create_model
 
-from rotator.adapters.audit.format import dump, field_names
-from rotator.events import CATALOGUE, Event, Phase, Result
+from rotator.adapters.audit.format import dump_canonical_json, field_names
+from rotator.events import EVENT_TYPES, Event, Phase, Result
 
-_PLACE: dict[str, Any] = {
+_ENVELOPE_TYPES: dict[str, Any] = {
     "ts": datetime,
     "chain": str,
     "seq": Annotated[int, Field(ge=1)],
     "prev": Annotated[str, Field(pattern="^[0-9a-f]{64}$")],
     "instance": str,
 }
-_ONCE = {"phase": Literal[Phase.OUTCOME], "result": Result}
-_STRICT = ConfigDict(extra="forbid", strict=True, allow_inf_nan=False)
+_OUTCOME_ONLY_TYPES = {"phase": Literal[Phase.OUTCOME], "result": Result}
+_STRICT_MODEL_CONFIG = ConfigDict(extra="forbid", strict=True, allow_inf_nan=False)
 
 
 @cache
-def models() -> dict[str, type[BaseModel]]:
+def event_models() -> dict[str, type[BaseModel]]:
     """Return the model of each event's line, by the event's name."""
-    return {event.name: _model(event) for event in CATALOGUE}
+    return {event.name: _build_event_model(event) for event in EVENT_TYPES}
 
 
-def _model(event: type[Event]) -> type[BaseModel]:
-    types = get_type_hints(event) | _PLACE | {"event": Literal[event.name]}
-    if not event.step:
-        types |= _ONCE
+def _build_event_model(event: type[Event]) -> type[BaseModel]:
+    types = get_type_hints(event) | _ENVELOPE_TYPES | {"event": Literal[event.name]}
+    if not event.is_step:
+        types |= _OUTCOME_ONLY_TYPES
     fields: dict[str, Any] = {name: (types[name], ...) for name in field_names(event)}
-    return create_model(event.__name__, __config__=_STRICT, __doc__=inspect.getdoc(event), **fields)
+    return create_model(
+        event.__name__, __config__=_STRICT_MODEL_CONFIG, __doc__=inspect.getdoc(event), **fields
+    )
 
 
-def complaint(line: bytes, record: dict[str, Any]) -> str | None:
+def find_schema_violation(line: bytes, record: dict[str, Any]) -> str | None:
     """Return why rotator cannot have written a line, or None. The record is what the line holds."""
     name = record["event"]
-    model = models().get(name)
+    model = event_models().get(name)
     if model is None:
         return f"there is no event {name[:60]!a}"
     # A line may hold halves of surrogate pairs, which pydantic takes for an error.
@@ -54,6 +56,6 @@ def complaint(line: bytes, record: dict[str, Any]) -> str | None:
     intent = record["phase"] == Phase.INTENT
     if intent != (record["result"] is None) or (intent and record["error"] is not None):
         return f"{name}: an outcome has a result, and an intent has neither that nor an error"
-    if dump(record) != line or list(record) != list(model.model_fields):
+    if dump_canonical_json(record) != line or list(record) != list(model.model_fields):
         return f"{name}: rotator writes the same in another form"
     return None

@@ -9,25 +9,25 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from rotator.adapters.audit.decoding import decoded_lines
-from rotator.adapters.audit.event_extraction import FileReader, RecordingReader
-from rotator.adapters.audit.findings import IN_ORDER, Finding, Kind
-from rotator.adapters.audit.format import GENESIS, ChainEnd, digest, opened
-from rotator.adapters.audit.schema import complaint
-from rotator.events import CATALOGUE, Phase, Result, StepSettled
+from rotator.adapters.audit.decoding import decode_lines
+from rotator.adapters.audit.event_extraction import AuditFileExtractor, RecordingExtractor
+from rotator.adapters.audit.findings import INFORMATIONAL_KINDS, AuditFinding, AuditFindingKind
+from rotator.adapters.audit.format import GENESIS_DIGEST, ChainPosition, hash_line, open_audit_file
+from rotator.adapters.audit.schema import find_schema_violation
+from rotator.events import EVENT_TYPES, Phase, Result, StepSettled
 
-OPEN_FOR = timedelta(hours=1)
+MAX_OPEN_INTENT_AGE = timedelta(hours=1)
 """How long before the end of the trail an intent may be without an outcome."""
 
-_CLOCKS = timedelta(minutes=5)
+_MAX_CLOCK_SKEW = timedelta(minutes=5)
 """How far Vault's clock and the trail's may differ."""
 
-_PAIRED = {event.name for event in CATALOGUE if event.step} | {StepSettled.name}
-_SETTLED = {Result.FOUND, Result.NOT_FOUND, Result.INTERRUPTED}
+_PAIRED_EVENTS = {event.name for event in EVENT_TYPES if event.is_step} | {StepSettled.name}
+_RECOVERY_RESULTS = {Result.FOUND, Result.NOT_FOUND, Result.INTERRUPTED}
 
 
 @dataclass(slots=True)
-class Chain:
+class ChainSegment:
     """A chain as far as it is in one file.
 
     Attributes:
@@ -45,11 +45,11 @@ class Chain:
     prev: str
     since: datetime
     until: datetime
-    last: ChainEnd
+    last: ChainPosition
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class VerificationReport:
     """The verdict on one trail.
 
     Attributes:
@@ -59,13 +59,13 @@ class Report:
     """
 
     lines: int
-    chains: tuple[Chain, ...]
-    findings: tuple[Finding, ...]
+    chains: tuple[ChainSegment, ...]
+    findings: tuple[AuditFinding, ...]
 
     @property
-    def problems(self) -> tuple[Finding, ...]:
+    def problems(self) -> tuple[AuditFinding, ...]:
         """What should not be."""
-        return tuple(each for each in self.findings if each.kind not in IN_ORDER)
+        return tuple(each for each in self.findings if each.kind not in INFORMATIONAL_KINDS)
 
     def to_json(self) -> dict[str, Any]:
         """Return the report as JSON values."""
@@ -82,7 +82,7 @@ class Report:
                 for chain in self.chains
             ],
             "problems": [each.to_json() for each in self.problems],
-            "notes": [each.to_json() for each in self.findings if each.kind in IN_ORDER],
+            "notes": [each.to_json() for each in self.findings if each.kind in INFORMATIONAL_KINDS],
         }
 
 
@@ -94,164 +94,187 @@ def read_lines(path: Path) -> Iterator[bytes]:
         EOFError: it is packed, and cut short.
         zlib.error: it is packed, and was changed.
     """
-    with opened(path) as file:
-        yield from decoded_lines(file)
+    with open_audit_file(path) as file:
+        yield from decode_lines(file)
 
 
-def verify(
+def verify_audit_trail(
     files: Iterable[tuple[str, Iterable[bytes]]],
     *,
     expected_heads: Iterable[str] = (),
-    remembered: Mapping[str, datetime] = MappingProxyType({}),
+    ledger_heads: Mapping[str, datetime] = MappingProxyType({}),
     recording: bool = False,
-) -> Report:
+) -> VerificationReport:
     """Verify the files of one trail, given in any order as names and lines.
 
     Args:
         files: the name and the lines (bytes, with their newlines) of each.
         expected_heads: digests that were written down elsewhere, such as in the ledgers. Each has
             to be the digest of a line.
-        remembered: digests that the ledgers hold or held, each with the time at which it was
+        ledger_heads: digests that the ledgers hold or held, each with the time at which it was
             written there. Those from before the first line belong to older files.
         recording: whether these are recordings of standard output. They mix the chains of several
             processes with lines that are not events.
     """
-    missing = {*expected_heads, *remembered} - {GENESIS}
+    missing = {*expected_heads, *ledger_heads} - {GENESIS_DIGEST}
     scans = []
     for name, lines in files:
-        scan = _Scan(name, recording=recording)
+        scan = _FileScan(name, recording=recording)
         scan.read(lines, missing)
         scans.append(scan)
     chains = sorted(
         (each for scan in scans for each in scan.chains.values()), key=lambda each: each.since
     )
     if chains:
-        goes_on = chains[0].prev != GENESIS
-        first = chains[0].since + (_CLOCKS if goes_on else timedelta())
-        missing -= {each for each, at in remembered.items() if at < first} - set(expected_heads)
+        goes_on = chains[0].prev != GENESIS_DIGEST
+        first = chains[0].since + (_MAX_CLOCK_SKEW if goes_on else timedelta())
+        missing -= {each for each, at in ledger_heads.items() if at < first} - set(expected_heads)
     findings = [
         finding
         for scan in scans
-        for finding in (*scan.reader.findings(trail_has_events=bool(chains)), *scan.findings)
+        for finding in (*scan.extractor.findings(trail_has_events=bool(chains)), *scan.findings)
     ]
     if not recording:
-        findings += _links(chains)
-    findings += _pairs(scans, {each.kind for each in findings}, recording=recording)
+        findings += _check_links_between_files(chains)
+    findings += _check_intent_outcome_pairs(
+        scans, {each.kind for each in findings}, recording=recording
+    )
     newest = chains[-1].file if chains else ", ".join(scan.name for scan in scans)
     detail = "lines were cut off or changed, or a file is missing: no line has the digest"
-    findings += [Finding(newest, 0, Kind.CUT, f"{detail} {each[:64]!a}") for each in missing]
+    findings += [
+        AuditFinding(newest, 0, AuditFindingKind.CUT, f"{detail} {each[:64]!a}") for each in missing
+    ]
     order = {scan.name: index for index, scan in enumerate(scans)}
     findings.sort(key=lambda each: (order.get(each.file, 0), each.line))
-    return Report(sum(scan.reader.event_count for scan in scans), tuple(chains), tuple(findings))
+    return VerificationReport(
+        sum(scan.extractor.event_count for scan in scans), tuple(chains), tuple(findings)
+    )
 
 
-class _Scan:
+class _FileScan:
     """What one file holds by itself."""
 
     def __init__(self, name: str, *, recording: bool) -> None:
         self.name = name
         self.recording = recording
-        self.reader = RecordingReader(name) if recording else FileReader(name)
+        self.extractor = RecordingExtractor(name) if recording else AuditFileExtractor(name)
         self.line = 0
-        self.findings: list[Finding] = []
-        self.chains: dict[str, Chain] = {}
-        self.begun: set[str] = set()
+        self.findings: list[AuditFinding] = []
+        self.chains: dict[str, ChainSegment] = {}
+        self.ops_with_intent: set[str] = set()
         """Every op that has an intent."""
-        self.open: dict[str, tuple[datetime, Finding]] = {}
+        self.open_intents: dict[str, tuple[datetime, AuditFinding]] = {}
         """By op, the intents that no outcome followed."""
-        self.early: dict[str, Finding | None] = {}
+        self.unmatched_outcomes: dict[str, AuditFinding | None] = {}
         """By op, the outcomes that followed no intent. None if another process may have written it."""
 
     def read(self, lines: Iterable[bytes], missing: set[str]) -> None:
         """Read all lines, and take their digests off those that are missing."""
-        for number, line, record in self.reader.events(lines):
+        for number, line, record in self.extractor.events(lines):
             self.line = number
-            place = ChainEnd(record["chain"], record["seq"], digest(line))
+            place = ChainPosition(record["chain"], record["seq"], hash_line(line))
             missing.discard(place.head)
             at = datetime.fromisoformat(record["ts"])
-            self._link(place, record["prev"], at)
-            if why := complaint(line, record):
-                self._found(Kind.INVALID, why)
-            elif record["event"] in _PAIRED:
-                self._pair(record, at)
+            self._check_link(place, record["prev"], at)
+            if why := find_schema_violation(line, record):
+                self._add_finding(AuditFindingKind.INVALID, why)
+            elif record["event"] in _PAIRED_EVENTS:
+                self._match_intent_and_outcome(record, at)
 
-    def _found(self, kind: Kind, detail: str) -> None:
-        self.findings.append(Finding(self.name, self.line, kind, detail))
+    def _add_finding(self, kind: AuditFindingKind, detail: str) -> None:
+        self.findings.append(AuditFinding(self.name, self.line, kind, detail))
 
-    def _link(self, place: ChainEnd, prev: str, at: datetime) -> None:
+    def _check_link(self, place: ChainPosition, prev: str, at: datetime) -> None:
         """Check that a line follows the one before it in its chain."""
         chain = self.chains.get(place.chain)
         current = next(reversed(self.chains.values()), None)
         if chain is None:
             if self.recording and place.seq > 1:
-                self._found(Kind.EARLIER, f"the chain begins with its line number {place.seq}")
-            elif self.recording and prev != GENESIS:
-                self._found(Kind.EARLIER, "the chain goes on from an audit file")
+                self._add_finding(
+                    AuditFindingKind.EARLIER, f"the chain begins with its line number {place.seq}"
+                )
+            elif self.recording and prev != GENESIS_DIGEST:
+                self._add_finding(AuditFindingKind.EARLIER, "the chain goes on from an audit file")
             elif place.seq != 1:
-                self._found(Kind.TAMPERED, f"lines are missing before number {place.seq}")
+                self._add_finding(
+                    AuditFindingKind.TAMPERED, f"lines are missing before number {place.seq}"
+                )
             elif current is not None and prev != current.last.head and not self.recording:
-                self._found(Kind.TAMPERED, "another chain begins in the middle of the file")
-            self.chains[place.chain] = Chain(self.name, self.line, place.seq, prev, at, at, place)
+                self._add_finding(
+                    AuditFindingKind.TAMPERED, "another chain begins in the middle of the file"
+                )
+            self.chains[place.chain] = ChainSegment(
+                self.name, self.line, place.seq, prev, at, at, place
+            )
             return
         if chain is not current and not self.recording:
-            self._found(Kind.TAMPERED, "a chain goes on after another began")
+            self._add_finding(AuditFindingKind.TAMPERED, "a chain goes on after another began")
         elif place.seq != chain.last.seq + 1:
             what = "missing" if place.seq > chain.last.seq else "repeated or moved"
             detail = f"lines are {what}: number {place.seq} follows number {chain.last.seq}"
-            self._found(Kind.TAMPERED, detail)
+            self._add_finding(AuditFindingKind.TAMPERED, detail)
         elif prev != chain.last.head:
-            self._found(Kind.TAMPERED, "this line or the one before it was changed")
+            self._add_finding(
+                AuditFindingKind.TAMPERED, "this line or the one before it was changed"
+            )
         chain.last, chain.until = place, at
 
-    def _pair(self, record: dict[str, Any], at: datetime) -> None:
+    def _match_intent_and_outcome(self, record: dict[str, Any], at: datetime) -> None:
         op = record["op"]
         if record["phase"] == Phase.INTENT:
             detail = f"{op[:80]!a} has an intent, but no outcome"
-            self.begun.add(op)
+            self.ops_with_intent.add(op)
             more = {name: record[name] for name in ("event", "op", "target", "key_hash")}
             more["at"] = record["ts"]
-            self.open.setdefault(op, (at, Finding(self.name, self.line, Kind.OPEN, detail, more)))
-        elif self.open.pop(op, None) is None and op not in self.begun:
+            self.open_intents.setdefault(
+                op, (at, AuditFinding(self.name, self.line, AuditFindingKind.OPEN, detail, more))
+            )
+        elif self.open_intents.pop(op, None) is None and op not in self.ops_with_intent:
             detail = f"{op[:80]!a} has an outcome before any intent"
-            finding = Finding(self.name, self.line, Kind.UNPAIRED, detail)
-            self.early[op] = None if record["result"] in _SETTLED else finding
+            finding = AuditFinding(self.name, self.line, AuditFindingKind.UNPAIRED, detail)
+            self.unmatched_outcomes[op] = None if record["result"] in _RECOVERY_RESULTS else finding
 
 
-def _links(chains: list[Chain]) -> Iterator[Finding]:
+def _check_links_between_files(chains: list[ChainSegment]) -> Iterator[AuditFinding]:
     """Check that each file goes on from another one."""
     heads = {chain.last.head for chain in chains}
-    names: dict[str, Chain] = {}
-    followed: dict[str, Chain] = {}
+    names: dict[str, ChainSegment] = {}
+    followed: dict[str, ChainSegment] = {}
     for chain in chains:
         twin = names.setdefault(chain.last.chain, chain)
         rival = followed.setdefault(chain.prev, chain)
         if twin is not chain:
-            kind, detail = Kind.TAMPERED, f"{twin.file} has the same chain: one of them is a copy"
-        elif chain.prev == GENESIS:
+            kind, detail = (
+                AuditFindingKind.TAMPERED,
+                f"{twin.file} has the same chain: one of them is a copy",
+            )
+        elif chain.prev == GENESIS_DIGEST:
             continue
         elif rival is not chain:
-            kind = Kind.TAMPERED
+            kind = AuditFindingKind.TAMPERED
             detail = (
                 f"{rival.file} goes on from the same line: one is forged, or did not see the other"
             )
         elif chain.prev in heads:
             continue
         elif chain is chains[0]:
-            kind, detail = Kind.EARLIER, "it goes on from an older file"
+            kind, detail = AuditFindingKind.EARLIER, "it goes on from an older file"
         else:
-            kind, detail = Kind.GAP, "it goes on from a file that is missing or was cut"
-        yield Finding(chain.file, chain.line, kind, detail)
+            kind, detail = AuditFindingKind.GAP, "it goes on from a file that is missing or was cut"
+        yield AuditFinding(chain.file, chain.line, kind, detail)
 
 
-def _pairs(scans: list[_Scan], found: set[Kind], *, recording: bool) -> Iterator[Finding]:
+def _check_intent_outcome_pairs(
+    scans: list[_FileScan], found: set[AuditFindingKind], *, recording: bool
+) -> Iterator[AuditFinding]:
     """Check that each change has an intent and then an outcome, maybe in another file."""
     for scan in scans:
-        for op, finding in scan.early.items():
-            others = [each.open.pop(op, None) for each in scans if each is not scan]
-            if finding is not None and not any(others) and Kind.EARLIER not in found:
+        for op, finding in scan.unmatched_outcomes.items():
+            others = [each.open_intents.pop(op, None) for each in scans if each is not scan]
+            if finding is not None and not any(others) and AuditFindingKind.EARLIER not in found:
                 yield finding
     end = max((each.until for scan in scans for each in scan.chains.values()), default=None)
-    for at, finding in (each for scan in scans for each in scan.open.values()):
+    for at, finding in (each for scan in scans for each in scan.open_intents.values()):
         # Nobody can read a stream again, to settle what a process left open there.
-        late = end is not None and end - at > OPEN_FOR and not recording
-        yield replace(finding, kind=Kind.UNPAIRED) if late else finding
+        late = end is not None and end - at > MAX_OPEN_INTENT_AGE and not recording
+        yield replace(finding, kind=AuditFindingKind.UNPAIRED) if late else finding

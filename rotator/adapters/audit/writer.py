@@ -18,87 +18,91 @@ from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 from rotator.adapters.audit.format import (
-    GENESIS,
-    LONGEST,
-    LONGEST_READ,
-    digest,
-    encode,
-    lines_in,
-    may_be_cut,
+    GENESIS_DIGEST,
+    MAX_LINE_BYTES,
+    MAX_READ_LINE_BYTES,
+    encode_event,
+    hash_line,
+    is_possible_fragment,
+    iter_lines,
     new_chain,
-    parse,
-    place_of,
+    parse_event,
+    parse_position,
 )
-from rotator.adapters.audit.reader import head_of_renamed
+from rotator.adapters.audit.reader import find_rotated_file_head
 from rotator.core.ledger.model import AuditHead
-from rotator.errors import AuditUnavailable
+from rotator.errors import AuditUnavailableError
 from rotator.events import Event, Phase
-from rotator.pipes import has_room
+from rotator.pipes import wait_until_writable
 from rotator.ports import Clock, UnsettledIntent
 
-PATIENCE = 10.0
+WRITE_TIMEOUT_SECONDS = 10.0
 """Seconds to wait for a lock or a reader before a change is refused."""
 
-_LOCK_POLL = 0.005
-_SEARCHED = 64 * 1024 * 1024
+_LOCK_POLL_SECONDS = 0.005
+_MAX_INTENT_SCAN_BYTES = 64 * 1024 * 1024
 
 _log = logging.getLogger(__name__)
 
 
-def name_of(path: Path) -> str:
+def file_trail_name(path: Path) -> str:
     """Return the name of this machine's trail in a file."""
     return f"{socket.gethostname()}:{path.absolute()}"
 
 
-def is_full(file: int | Path) -> bool:
+def is_disk_full(file: int | Path) -> bool:
     """Tell whether the disk that has a file has no room left for this account."""
     disk = os.statvfs(file)
     return disk.f_blocks > 0 and not (disk.f_bavail if os.geteuid() else disk.f_bfree)
 
 
-class _Trail:
+class _BaseAuditTrail:
     """What both kinds of trail have in common."""
 
     _name: str
-    _told = ""
+    _last_failure = ""
     """Why the last event could not be written, if so."""
 
-    def __init__(self, where: str, instance: str, clock: Clock, after: str = GENESIS) -> None:
-        self._where = where
+    def __init__(
+        self, where: str, instance: str, clock: Clock, after: str = GENESIS_DIGEST
+    ) -> None:
+        self._location = where
         self._instance = instance
         self._clock = clock
-        self._patience = PATIENCE
+        self._timeout_seconds = WRITE_TIMEOUT_SECONDS
         self._mutex = threading.Lock()
-        self._last = new_chain(after)
+        self._position = new_chain(after)
 
     def head(self) -> AuditHead:
         """Return the trail's name, and the digest of the last line that this process saw in it.
 
         64 zeros if it saw none.
         """
-        return AuditHead(self._name, self._last.head)
+        return AuditHead(self._name, self._position.head)
 
     @contextmanager
-    def _turn(self) -> Iterator[float]:
+    def _hold_thread_lock(self) -> Iterator[float]:
         """Wait for the other threads, and give the time until which this one may wait.
 
         All threads wait together. One after the other, the last would wait many times as long.
         """
-        deadline = self._clock.monotonic() + self._patience
-        if not self._mutex.acquire(timeout=self._patience):
-            raise self._unavailable(f"other threads have waited for it for {self._patience:.0f} s")
+        deadline = self._clock.monotonic() + self._timeout_seconds
+        if not self._mutex.acquire(timeout=self._timeout_seconds):
+            raise self._record_failure(
+                f"other threads have waited for it for {self._timeout_seconds:.0f} s"
+            )
         try:
             yield deadline
         finally:
             self._mutex.release()
 
-    def _unavailable(self, why: str) -> AuditUnavailable:
-        error = AuditUnavailable(f"{self._where}: {why}")
-        error.told, self._told = why == self._told, why
+    def _record_failure(self, why: str) -> AuditUnavailableError:
+        error = AuditUnavailableError(f"{self._location}: {why}")
+        error.already_logged, self._last_failure = why == self._last_failure, why
         return error
 
 
-class FileAuditTrail(_Trail):
+class FileAuditTrail(_BaseAuditTrail):
     """Appends events to a file, and returns once they are on the disk.
 
     Processes may share the file. Each takes its lock and goes on from its last line. An append
@@ -118,11 +122,11 @@ class FileAuditTrail(_Trail):
         """
         self._path = Path(path).absolute()
         super().__init__(str(self._path), instance, clock)
-        self._name = name_of(self._path)
+        self._name = file_trail_name(self._path)
         self._fd: int | None = None
-        self._known = (0, 0, 0)
+        self._known_file_state = (0, 0, 0)
         """Inode, size and time of the file when we last knew its last line, which ends at that size."""
-        self._waiting: deque[tuple[Event, Future[str]]] = deque()
+        self._pending_events: deque[tuple[Event, Future[str]]] = deque()
         self._open()
 
     def append(self, event: Event) -> str:
@@ -132,13 +136,13 @@ class FileAuditTrail(_Trail):
             AuditUnavailable: it could not be written, so the change must not happen.
         """
         head: Future[str] = Future()
-        self._waiting.append((event, head))
+        self._pending_events.append((event, head))
         try:
-            with self._turn() as deadline:
+            with self._hold_thread_lock() as deadline:
                 if not head.done():  # else the thread before this one has written it
-                    with self._locked(deadline) as fd:
-                        self._write_waiting(fd)
-        except AuditUnavailable:
+                    with self._hold_file_lock(deadline) as fd:
+                        self._write_pending_events(fd)
+        except AuditUnavailableError:
             head.cancel()
             raise
         return head.result(0)
@@ -149,9 +153,9 @@ class FileAuditTrail(_Trail):
         Raises:
             AuditUnavailable: it cannot.
         """
-        with self._turn() as deadline, self._locked(deadline) as fd:
-            if is_full(fd):
-                raise self._unavailable(os.strerror(errno.ENOSPC))
+        with self._hold_thread_lock() as deadline, self._hold_file_lock(deadline) as fd:
+            if is_disk_full(fd):
+                raise self._record_failure(os.strerror(errno.ENOSPC))
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
         """Return the intents without an outcome in the file's last 64 MiB, oldest first.
@@ -161,33 +165,35 @@ class FileAuditTrail(_Trail):
         Raises:
             AuditUnavailable: the file cannot be read.
         """
-        with self._turn() as deadline, self._locked(deadline) as fd:
+        with self._hold_thread_lock() as deadline, self._hold_file_lock(deadline) as fd:
             size = os.fstat(fd).st_size
             file = self._path.open("rb")
         try:
             with file:
-                return _unsettled(file, size)
+                return _scan_unsettled_intents(file, size)
         except OSError as error:
-            raise self._unavailable(error.strerror or type(error).__name__) from None
+            raise self._record_failure(error.strerror or type(error).__name__) from None
 
     def close(self) -> None:
         """Close the file, unless a thread still waits for it. A later append opens it again."""
-        with suppress(AuditUnavailable), self._turn():
+        with suppress(AuditUnavailableError), self._hold_thread_lock():
             self._close()
 
     # --- the file, while this thread has its turn ------------------------------------------------
 
-    def _write_waiting(self, fd: int) -> None:
+    def _write_pending_events(self, fd: int) -> None:
         """Write the events of all waiting threads, and tell each its digest or what went wrong."""
-        size, last, lines = os.fstat(fd).st_size, self._last, b""
+        size, last, lines = os.fstat(fd).st_size, self._position, b""
         written: list[tuple[Future[str], str]] = []
-        for _ in range(len(self._waiting)):
-            event, head = self._waiting.popleft()
+        for _ in range(len(self._pending_events)):
+            event, head = self._pending_events.popleft()
             if not head.set_running_or_notify_cancel():
                 continue
             try:
-                line, last = encode(event, last, at=self._clock.now(), instance=self._instance)
-            except AuditUnavailable as error:
+                line, last = encode_event(
+                    event, last, at=self._clock.now(), instance=self._instance
+                )
+            except AuditUnavailableError as error:
                 head.set_exception(error)
                 continue
             lines += line + b"\n"
@@ -201,53 +207,53 @@ class FileAuditTrail(_Trail):
                 os.ftruncate(fd, size)
                 os.fsync(fd)
             for head, _ in written:
-                head.set_exception(self._unavailable(error.strerror or type(error).__name__))
+                head.set_exception(self._record_failure(error.strerror or type(error).__name__))
             return
-        self._last, self._told = last, ""
-        self._known = _state(fd)
+        self._position, self._last_failure = last, ""
+        self._known_file_state = _file_state(fd)
         for head, result in written:
             head.set_result(result)
 
     @contextmanager
-    def _locked(self, deadline: float) -> Iterator[int]:
+    def _hold_file_lock(self, deadline: float) -> Iterator[int]:
         """Lock the file that the path names now, and learn how it ends."""
         while True:
             fd = self._open() if self._fd is None else self._fd
             try:
-                self._lock(fd, deadline)
+                self._acquire_file_lock(fd, deadline)
                 # All writers look at this under the lock: nobody writes to a renamed file any more.
-                current = self._is_current(fd)
-                if _state(fd) != self._known:
-                    self._read_end(fd)
-                    self._known = _state(fd)
+                current = self._is_current_file(fd)
+                if _file_state(fd) != self._known_file_state:
+                    self._recover_tail(fd)
+                    self._known_file_state = _file_state(fd)
                 if current:
                     yield fd
                     return
             except OSError as error:
-                raise self._unavailable(error.strerror or type(error).__name__) from None
+                raise self._record_failure(error.strerror or type(error).__name__) from None
             finally:
                 with suppress(OSError):
                     fcntl.flock(fd, fcntl.LOCK_UN)
             self._close()
 
-    def _lock(self, fd: int, deadline: float) -> None:
+    def _acquire_file_lock(self, fd: int, deadline: float) -> None:
         while True:
             try:
                 fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 return
             except BlockingIOError:
                 if self._clock.monotonic() >= deadline:
-                    why = f"another process has held its lock for {self._patience:.0f} s"
-                    raise self._unavailable(why) from None
-            self._clock.sleep(_LOCK_POLL)
+                    why = f"another process has held its lock for {self._timeout_seconds:.0f} s"
+                    raise self._record_failure(why) from None
+            self._clock.sleep(_LOCK_POLL_SECONDS)
 
-    def _is_current(self, fd: int) -> bool:
+    def _is_current_file(self, fd: int) -> bool:
         try:
             return os.path.samestat(os.fstat(fd), self._path.stat())
         except FileNotFoundError:
             return False
 
-    def _read_end(self, fd: int) -> None:
+    def _recover_tail(self, fd: int) -> None:
         """Find the last event, and remove what a crash left after it.
 
         Nothing was changed on the strength of that: its writer never learnt that it was saved. If
@@ -255,32 +261,38 @@ class FileAuditTrail(_Trail):
         the file. A new chain then names the event that is gone, and the verification shows that.
         """
         size = os.fstat(fd).st_size
-        *lines, rest = os.pread(fd, LONGEST_READ, max(0, size - LONGEST_READ)).split(b"\n")
+        *lines, rest = os.pread(fd, MAX_READ_LINE_BYTES, max(0, size - MAX_READ_LINE_BYTES)).split(
+            b"\n"
+        )
         last = None
-        while lines and (last := place_of(lines[-1])) is None:
+        while lines and (last := parse_position(lines[-1])) is None:
             rest = lines.pop() + b"\n" + rest
-        if len(rest) > LONGEST + 1 or (last is None and not may_be_cut(rest)):
-            raise self._unavailable("this is not an audit trail; move the file away")
+        if len(rest) > MAX_LINE_BYTES + 1 or (last is None and not is_possible_fragment(rest)):
+            raise self._record_failure("this is not an audit trail; move the file away")
         if rest:
             os.ftruncate(fd, size - len(rest))
             _log.warning(
                 "removed an unfinished line from the audit trail",
-                extra={"path": self._where, "line": rest},
+                extra={"path": self._location, "line": rest},
             )
-        if last is not None and last.chain == self._last.chain and not self._is_there(fd):
-            _log.error("the audit trail was changed", extra={"path": self._where})
+        if (
+            last is not None
+            and last.chain == self._position.chain
+            and not self._is_last_event_intact(fd)
+        ):
+            _log.error("the audit trail was changed", extra={"path": self._location})
             last = None
-        before = self._last.head
-        if last is None and before == GENESIS:  # this process has seen no line yet
-            before = head_of_renamed(self._path)
-        self._last = last or new_chain(before)
+        before = self._position.head
+        if last is None and before == GENESIS_DIGEST:  # this process has seen no line yet
+            before = find_rotated_file_head(self._path)
+        self._position = last or new_chain(before)
 
-    def _is_there(self, fd: int) -> bool:
+    def _is_last_event_intact(self, fd: int) -> bool:
         """Tell whether the last event that we knew is where it was."""
-        _, end, _ = self._known
-        begin = max(0, end - LONGEST_READ)
+        _, end, _ = self._known_file_state
+        begin = max(0, end - MAX_READ_LINE_BYTES)
         lines = os.pread(fd, end - begin, begin).split(b"\n")
-        return len(lines) > 1 and lines[-1] == b"" and digest(lines[-2]) == self._last.head
+        return len(lines) > 1 and lines[-1] == b"" and hash_line(lines[-2]) == self._position.head
 
     def _open(self) -> int:
         flags = os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOCTTY | os.O_NONBLOCK
@@ -290,18 +302,18 @@ class FileAuditTrail(_Trail):
                 # Without this, a power cut could take a new file as a whole.
                 directory = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
                 try:
-                    self._give_away(fd, os.fstat(directory))
+                    self._chown_to_directory_owner(fd, os.fstat(directory))
                     os.fsync(directory)
                 finally:
                     os.close(directory)
                 return fd
         except OSError as error:
             self._close()
-            raise self._unavailable(error.strerror or type(error).__name__) from None
+            raise self._record_failure(error.strerror or type(error).__name__) from None
         self._close()
-        raise self._unavailable('not a regular file (for standard output set path = "-")')
+        raise self._record_failure('not a regular file (for standard output set path = "-")')
 
-    def _give_away(self, fd: int, folder: os.stat_result) -> None:
+    def _chown_to_directory_owner(self, fd: int, folder: os.stat_result) -> None:
         """Give a new file of root's to its folder's owner: else one `sudo rotator` stops the service.
 
         Not what a link in that folder leads to: its owner would get any file that way.
@@ -319,7 +331,7 @@ class FileAuditTrail(_Trail):
             self._fd = None
 
 
-class StreamAuditTrail(_Trail):
+class StreamAuditTrail(_BaseAuditTrail):
     """Writes events to a stream such as standard output, as a chain of its own for each process.
 
     Several processes may write to one pipe, since it takes each line in one piece. Whether a line
@@ -333,7 +345,7 @@ class StreamAuditTrail(_Trail):
         instance: str,
         clock: Clock,
         where: str = "on standard output",
-        after: str = GENESIS,
+        after: str = GENESIS_DIGEST,
     ) -> None:
         """Take a binary stream such as ``sys.stdout.buffer``.
 
@@ -344,10 +356,10 @@ class StreamAuditTrail(_Trail):
             after: the digest of the line from which the chain goes on.
         """
         super().__init__(where, instance, clock, after)
-        self._name = f"{socket.gethostname()}:stdout:{self._last.chain}"
+        self._name = f"{socket.gethostname()}:stdout:{self._position.chain}"
         stream.flush()
         self._stream = cast("BinaryIO", getattr(stream, "raw", stream))
-        self._cut = False
+        self._last_line_torn = False
 
     def append(self, event: Event) -> str:
         """Write one event and return its digest.
@@ -355,21 +367,21 @@ class StreamAuditTrail(_Trail):
         Raises:
             AuditUnavailable: it could not be written, so the change must not happen.
         """
-        with self._turn() as deadline:
+        with self._hold_thread_lock() as deadline:
             now = self._clock.now()
-            line, place = encode(event, self._last, at=now, instance=self._instance)
-            data = b"\n" * self._cut + line + b"\n"
+            line, place = encode_event(event, self._position, at=now, instance=self._instance)
+            data = b"\n" * self._last_line_torn + line + b"\n"
             try:
-                room = has_room(self._stream, deadline - self._clock.monotonic())
+                room = wait_until_writable(self._stream, deadline - self._clock.monotonic())
                 count = self._stream.write(data) if room else 0
             except (OSError, ValueError) as error:  # ValueError: the stream is closed
-                raise self._unavailable(getattr(error, "strerror", None) or str(error)) from None
+                raise self._record_failure(getattr(error, "strerror", None) or str(error)) from None
             if not count:  # also None, from a stream that would block
-                raise self._unavailable("its reader takes nothing")
-            self._cut = count < len(data)
+                raise self._record_failure("its reader takes nothing")
+            self._last_line_torn = count < len(data)
             if count < len(data) - 1:
-                raise self._unavailable("only a part of a line could be written")
-            self._last, self._told = place, ""
+                raise self._record_failure("only a part of a line could be written")
+            self._position, self._last_failure = place, ""
             return place.head
 
     def check(self) -> None:
@@ -378,28 +390,28 @@ class StreamAuditTrail(_Trail):
         Raises:
             AuditUnavailable: it does not.
         """
-        with self._turn() as deadline:
-            if not has_room(self._stream, deadline - self._clock.monotonic()):
-                raise self._unavailable("its reader takes nothing")
+        with self._hold_thread_lock() as deadline:
+            if not wait_until_writable(self._stream, deadline - self._clock.monotonic()):
+                raise self._record_failure("its reader takes nothing")
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
         """Return nothing: a stream cannot be read again."""
         return ()
 
 
-def _state(fd: int) -> tuple[int, int, int]:
+def _file_state(fd: int) -> tuple[int, int, int]:
     file = os.fstat(fd)
     return file.st_ino, file.st_size, file.st_mtime_ns
 
 
-def _unsettled(file: BinaryIO, size: int) -> tuple[UnsettledIntent, ...]:
-    lines = lines_in(file)
-    if size > _SEARCHED:
-        file.seek(size - _SEARCHED - 1)
+def _scan_unsettled_intents(file: BinaryIO, size: int) -> tuple[UnsettledIntent, ...]:
+    lines = iter_lines(file)
+    if size > _MAX_INTENT_SCAN_BYTES:
+        file.seek(size - _MAX_INTENT_SCAN_BYTES - 1)
         next(lines)
     waiting: dict[str, dict[str, Any]] = {}
     while file.tell() < size and (line := next(lines, b"")):
-        record = parse(line.rstrip(b"\n")) or {}
+        record = parse_event(line.rstrip(b"\n")) or {}
         op = str(record.get("op"))
         if record.get("phase") == Phase.INTENT:
             waiting.setdefault(op, record)

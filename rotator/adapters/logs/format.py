@@ -16,18 +16,18 @@ import structlog
 from structlog.contextvars import bound_contextvars as log_context
 from structlog.typing import EventDict, WrappedLogger
 
-from rotator.redaction import MASK, printable, redact
+from rotator.redaction import MASK, escape_control_characters, redact
 
-__all__ = ["log_context", "rendering"]
+__all__ = ["create_formatter", "log_context"]
 
-_LONGEST = 16_384
-_DEEPEST = 6
+_MAX_VALUE_CHARS = 16_384
+_MAX_VALUE_DEPTH = 6
 
 
-def rendering(*, as_json: bool, colours: bool) -> logging.Formatter:
+def create_formatter(*, as_json: bool, colours: bool) -> logging.Formatter:
     """Return what turns a record into a line: a JSON object, or text for people."""
     if as_json:
-        render: list[Any] = [_as_json]
+        render: list[Any] = [_render_json]
     else:
         plain = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
         renderer = structlog.dev.ConsoleRenderer(
@@ -36,18 +36,18 @@ def rendering(*, as_json: bool, colours: bool) -> logging.Formatter:
             repr_native_str=True,
             exception_formatter=structlog.dev.plain_traceback,
         )
-        render = [_for_people, renderer]
+        render = [_escape_for_console, renderer]
     return structlog.stdlib.ProcessorFormatter(
-        processors=[_assemble, structlog.processors.format_exc_info, _clean, *render]
+        processors=[_collect_fields, structlog.processors.format_exc_info, _redact_fields, *render]
     )
 
 
 # --- from a record to fields ---------------------------------------------------------------------
 
-_extra = structlog.stdlib.ExtraAdder()
+_add_extra_fields = structlog.stdlib.ExtraAdder()
 
 
-def _assemble(logger: WrappedLogger, method: str, event: EventDict) -> EventDict:
+def _collect_fields(logger: WrappedLogger, method: str, event: EventDict) -> EventDict:
     """Put a record's own fields first. Nothing can replace them."""
     record: logging.LogRecord = event["_record"]
     at = datetime.fromtimestamp(record.created, UTC)
@@ -57,7 +57,7 @@ def _assemble(logger: WrappedLogger, method: str, event: EventDict) -> EventDict
         "logger": record.name,
         "event": event["event"],
     }
-    given = _extra(logger, method, {"_record": record})
+    given = _add_extra_fields(logger, method, {"_record": record})
     del given["_record"]
     more = {"exc_info": event.get("exc_info"), "stack": event.get("stack_info")}
     # The first `own` puts them in front, the last one keeps their values.
@@ -65,29 +65,29 @@ def _assemble(logger: WrappedLogger, method: str, event: EventDict) -> EventDict
     return {name: value for name, value in fields.items() if name not in more or value}
 
 
-def _clean(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
-    return {_text(name): _masked(name, value) for name, value in event.items()}
+def _redact_fields(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
+    return {_to_redacted_text(name): _redact_field(name, value) for name, value in event.items()}
 
 
-def _as_json(_: WrappedLogger, __: str, event: EventDict) -> str:
+def _render_json(_: WrappedLogger, __: str, event: EventDict) -> str:
     # Google Cloud reads this, and takes a line on standard error without it for an error.
     event["severity"] = str(event["level"]).upper()
     return json.dumps(event, separators=(",", ":"))
 
 
-def _for_people(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
+def _escape_for_console(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
     """Escape what the renderer prints as it is, so that no text can pass for a line of the log."""
     for name in ("exception", "stack"):
         if name in event:
             lines = str(event[name]).split("\n")
-            event[name] = "\n".join(f"  | {printable(line)}" for line in lines)
-    event["event"] = printable(str(event["event"]))
-    return {printable(name): value for name, value in event.items()}
+            event[name] = "\n".join(f"  | {escape_control_characters(line)}" for line in lines)
+    event["event"] = escape_control_characters(str(event["event"]))
+    return {escape_control_characters(name): value for name, value in event.items()}
 
 
 # --- what a value may look like ------------------------------------------------------------------
 
-_SECRET = re.compile(
+_SENSITIVE_FIELD_PATTERN = re.compile(
     r"(.*[_\W])?(authorization|cookie|key|token|secret|password|jwt)"
     r"|api_?key|keys|tokens|secrets|secret_?id|passwd|passphrase|plaintext|credentials?|headers",
     re.IGNORECASE,
@@ -95,35 +95,46 @@ _SECRET = re.compile(
 """Names of fields that may hold plaintext. ``key_hash`` and the like are not among them."""
 
 
-def _masked(name: object, value: object, depth: int = 0) -> Any:
+def _redact_field(name: object, value: object, depth: int = 0) -> Any:
     """Return a field's value as JSON can hold it, without credentials."""
-    if value is not None and not isinstance(value, bool) and _SECRET.fullmatch(_text(name)):
+    if (
+        value is not None
+        and not isinstance(value, bool)
+        and _SENSITIVE_FIELD_PATTERN.fullmatch(_to_redacted_text(name))
+    ):
         return MASK
-    return _plain(value, depth)
+    return _to_json_value(value, depth)
 
 
-def _plain(value: object, depth: int) -> Any:
+def _to_json_value(value: object, depth: int) -> Any:
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, Enum):
-        return _plain(value.value, depth)
+        return _to_json_value(value.value, depth)
     if isinstance(value, int) and abs(value) < 2**63:
         return value
     if isinstance(value, float) and value - value == 0:  # neither infinite nor NaN
         return value
-    if depth < _DEEPEST and not isinstance(value, str | bytes | bytearray):
+    if depth < _MAX_VALUE_DEPTH and not isinstance(value, str | bytes | bytearray):
         if isinstance(value, Mapping):
-            return {_text(name): _masked(name, item, depth + 1) for name, item in value.items()}
+            return {
+                _to_redacted_text(name): _redact_field(name, item, depth + 1)
+                for name, item in value.items()
+            }
         if isinstance(value, Sequence | AbstractSet):
-            return [_plain(item, depth + 1) for item in value]
-    return _text(value)
+            return [_to_json_value(item, depth + 1) for item in value]
+    return _to_redacted_text(value)
 
 
-def _text(value: object) -> str:
+def _to_redacted_text(value: object) -> str:
     """Return a value as text of a limited length, without credentials."""
     try:
         text = str(value) if isinstance(value, str | BaseException | date) else repr(value)
     except Exception:  # noqa: BLE001 - a library's __repr__ may raise anything
         text = f"<{type(value).__name__}>"
     text = redact(text)
-    return text if len(text) <= _LONGEST else text[:_LONGEST] + "\N{HORIZONTAL ELLIPSIS}"
+    return (
+        text
+        if len(text) <= _MAX_VALUE_CHARS
+        else text[:_MAX_VALUE_CHARS] + "\N{HORIZONTAL ELLIPSIS}"
+    )

@@ -12,45 +12,45 @@ from functools import partial
 from threading import Lock
 from typing import Any, Protocol, TypeGuard, TypeVar
 
-from rotator.adapters.openrouter.errors import SERVICE, Exchange
+from rotator.adapters.openrouter.errors import SERVICE, RequestResult
 from rotator.adapters.openrouter.key_names import uses_key_name
-from rotator.adapters.openrouter.listing import FULL
-from rotator.core.keys.attachments import MOST, Attachable, Attachment
+from rotator.adapters.openrouter.listing import PAGE_SIZE
+from rotator.core.keys.attachments import MAX_ALLOWLIST_KEYS, Attachment, AttachmentKind
 from rotator.core.keys.model import IssuedKey
-from rotator.errors import Refused, TooLarge, Transient
+from rotator.errors import RejectedError, TooLargeError, TransientError
 from rotator.ports import Clock
 
 T = TypeVar("T")
-_Row = tuple[Attachment, list[str], Mapping[str, Any]]
+_AttachmentRow = tuple[Attachment, list[str], Mapping[str, Any]]
 """What a row of a listing stands for, the keys attached to it, and the row itself."""
 
-_FULL = f"its list has {MOST} keys, which is all it takes\nremove some, or open it to all keys"
-_UNKNOWN = "the key is not known there yet"
-_ID = re.compile(r"[\w-]{1,64}")
+_ALLOWLIST_FULL_MESSAGE = f"its list has {MAX_ALLOWLIST_KEYS} keys, which is all it takes\nremove some, or open it to all keys"
+_KEY_NOT_VISIBLE_MESSAGE = "the key is not known there yet"
+_ID_PATTERN = re.compile(r"[\w-]{1,64}")
 """What may become a part of a path."""
 
-_OVERLAP = 10
+_PAGE_OVERLAP_ROWS = 10
 """Rows that two pages share, since one that is removed meanwhile moves the others up."""
 
-LISTED_AT = {
-    Attachable.GUARDRAIL: "/guardrails/assignments/keys",
-    Attachable.PROVIDER_KEY: "/byok",
-    Attachable.LOG_DESTINATION: "/observability/destinations",
+LISTING_PATHS = {
+    AttachmentKind.GUARDRAIL: "/guardrails/assignments/keys",
+    AttachmentKind.PROVIDER_KEY: "/byok",
+    AttachmentKind.LOG_DESTINATION: "/observability/destinations",
 }
-_FIELD = {
-    Attachable.PROVIDER_KEY: "allowed_api_key_hashes",
-    Attachable.LOG_DESTINATION: "api_key_hashes",
+_ALLOWLIST_FIELDS = {
+    AttachmentKind.PROVIDER_KEY: "allowed_api_key_hashes",
+    AttachmentKind.LOG_DESTINATION: "api_key_hashes",
 }
 
 
-class Ask(Protocol):
+class RequestSender(Protocol):
     """Sends a call that may be repeated, and returns what `read` makes of its answer."""
 
     def __call__(
         self,
         operation: str,
         path: str,
-        read: Callable[[Exchange], T | None],
+        read: Callable[[RequestResult], T | None],
         query: Mapping[str, str] = ...,
         seconds: float = ...,
         *,
@@ -59,17 +59,17 @@ class Ask(Protocol):
     ) -> T: ...
 
 
-class Attachments:
+class AttachmentsApi:
     """Reads and changes what keys are attached to; threads may share one."""
 
     def __init__(
-        self, ask: Ask, get: Callable[[str, float], IssuedKey | None], clock: Clock
+        self, ask: RequestSender, get: Callable[[str, float], IssuedKey | None], clock: Clock
     ) -> None:
         """Take what sends a call, and what returns a key within some seconds, or None if it is deleted."""
-        self._ask = ask
-        self._get = get
+        self._request = ask
+        self._get_key = get
         self._clock = clock
-        self._writing = Lock()
+        self._allowlist_lock = Lock()
         self._uses_key_name: dict[str, bool] = {}
 
     def destinations_using_key_names(self) -> list[str]:
@@ -77,126 +77,150 @@ class Attachments:
         return sorted(identity for identity, uses in self._uses_key_name.copy().items() if uses)
 
     def read(
-        self, kind: Attachable, workspace: str | None, seconds: float, *, glance: bool = False
+        self, kind: AttachmentKind, workspace: str | None, seconds: float, *, glance: bool = False
     ) -> dict[str, frozenset[Attachment]]:
         """Return what keys are attached to; see the port.
 
         A page may be short before the end, since deleted keys are left out of it.
         """
         operation = f"read which keys have a {kind.replace('_', ' ')}"
-        left, found = countdown(self._clock, operation, seconds), dict[str, frozenset[Attachment]]()
-        scope = {"workspace_id": workspace} if workspace and kind.is_list else {}
+        left, found = (
+            start_countdown(self._clock, operation, seconds),
+            dict[str, frozenset[Attachment]](),
+        )
+        scope = {"workspace_id": workspace} if workspace and kind.is_allowlist else {}
         offset, count = 0, 1
         while offset < count:
-            query = {"limit": str(FULL), "offset": str(offset), **scope}
-            rows, count = self._ask(operation, LISTED_AT[kind], partial(_page, kind), query, left())
+            query = {"limit": str(PAGE_SIZE), "offset": str(offset), **scope}
+            rows, count = self._request(
+                operation, LISTING_PATHS[kind], partial(_parse_attachment_page, kind), query, left()
+            )
             for place, keys, row in rows:
-                if kind is Attachable.LOG_DESTINATION:
+                if kind is AttachmentKind.LOG_DESTINATION:
                     self._uses_key_name[place.id] = uses_key_name(row)
                 for key in keys:
                     found[key] = found.get(key, frozenset()) | {place}
             if glance:
                 break
-            offset += FULL if count <= offset + FULL else FULL - _OVERLAP
+            offset += PAGE_SIZE if count <= offset + PAGE_SIZE else PAGE_SIZE - _PAGE_OVERLAP_ROWS
         return found
 
     def attach(self, key_hash: str, place: Attachment, seconds: float) -> None:
         """Attach a key; see the port. OpenRouter passes over keys that it does not know yet."""
-        if place.kind.is_list:
-            self._change(place, lambda listed: listed | {key_hash}, seconds)
+        if place.kind.is_allowlist:
+            self._update_allowlist(place, lambda listed: listed | {key_hash}, seconds)
             return
         operation, path = f"give a key the {place}", f"/guardrails/{place.id}/assignments/keys"
         body = {"key_hashes": [key_hash]}
-        done = self._ask(operation, path, _success, seconds=seconds, method="POST", body=body)
+        done = self._request(
+            operation, path, _parse_success_body, seconds=seconds, method="POST", body=body
+        )
         if done.get("assigned_count") != 1:
-            raise Transient(SERVICE, operation, _UNKNOWN)
+            raise TransientError(SERVICE, operation, _KEY_NOT_VISIBLE_MESSAGE)
 
     def detach(self, key_hash: str, place: Attachment, new: str | None, seconds: float) -> None:
         """Take a key out of a guardrail, or off a list; see the port."""
-        if not place.kind.is_list:
+        if not place.kind.is_allowlist:
             operation, body = f"take a key out of the {place}", {"key_hashes": [key_hash]}
             path = f"/guardrails/{place.id}/assignments/keys/remove"
-            self._ask(operation, path, _success, seconds=seconds, method="POST", body=body)
+            self._request(
+                operation, path, _parse_success_body, seconds=seconds, method="POST", body=body
+            )
             return
         rest = frozenset({new} if new is not None else ())
 
         def replaced(listed: frozenset[str]) -> frozenset[str]:
             return (listed - {key_hash}) | rest if key_hash in listed else listed
 
-        self._change(place, replaced, seconds)
+        self._update_allowlist(place, replaced, seconds)
 
-    def _change(
+    def _update_allowlist(
         self, place: Attachment, change: Callable[[frozenset[str]], frozenset[str]], seconds: float
     ) -> None:
         """Write a list until nothing has to change. Deleted keys leave it if they are in the way."""
         operation = f"change the keys of the {place}"
-        left, gone = countdown(self._clock, operation, seconds), frozenset[str]()
-        path, field = f"{LISTED_AT[place.kind]}/{place.id}", _FIELD[place.kind]
-        if not self._writing.acquire(timeout=seconds):
-            raise Transient(SERVICE, operation, "another worker changes a list")
+        left, gone = start_countdown(self._clock, operation, seconds), frozenset[str]()
+        path, field = f"{LISTING_PATHS[place.kind]}/{place.id}", _ALLOWLIST_FIELDS[place.kind]
+        if not self._allowlist_lock.acquire(timeout=seconds):
+            raise TransientError(SERVICE, operation, "another worker changes a list")
         try:
             while True:
-                listed = self._ask(operation, path, partial(_keys, field), seconds=left())
+                listed = self._request(
+                    operation, path, partial(_parse_allowlist, field), seconds=left()
+                )
                 wanted = change(listed)
                 if not listed or not wanted or wanted == listed:
                     return  # it is for all keys, or would be
                 wanted -= gone
                 if not wanted or wanted == listed:
-                    raise Transient(SERVICE, operation, _UNKNOWN)
+                    raise TransientError(SERVICE, operation, _KEY_NOT_VISIBLE_MESSAGE)
                 try:
                     body = {field: sorted(wanted)}
-                    self._ask(operation, path, _success, seconds=left(), method="PATCH", body=body)
-                except Refused as error:
+                    self._request(
+                        operation,
+                        path,
+                        _parse_success_body,
+                        seconds=left(),
+                        method="PATCH",
+                        body=body,
+                    )
+                except RejectedError as error:
                     refused = error.status == 400
-                    found = {each for each in wanted if refused and self._get(each, left()) is None}
-                    if not found and refused and len(wanted) > MOST:
-                        raise TooLarge(SERVICE, operation, _FULL, status=400) from None
+                    found = {
+                        each for each in wanted if refused and self._get_key(each, left()) is None
+                    }
+                    if not found and refused and len(wanted) > MAX_ALLOWLIST_KEYS:
+                        raise TooLargeError(
+                            SERVICE, operation, _ALLOWLIST_FULL_MESSAGE, status=400
+                        ) from None
                     if not found:
                         raise
                     gone |= found
         finally:
-            self._writing.release()
+            self._allowlist_lock.release()
 
 
-def countdown(clock: Clock, operation: str, seconds: float) -> Callable[[], float]:
-    """Return a function that returns the remaining seconds, and raises `Transient` after the last."""
+def start_countdown(clock: Clock, operation: str, seconds: float) -> Callable[[], float]:
+    """Return a function that returns the remaining seconds, and raises `TransientError` after the last."""
     ends = clock.monotonic() + seconds
 
     def left() -> float:
         if (rest := ends - clock.monotonic()) <= 0:
-            raise Transient(SERVICE, operation, "it takes too long")
+            raise TransientError(SERVICE, operation, "it takes too long")
         return rest
 
     return left
 
 
-def _success(answer: Exchange) -> Mapping[str, Any] | None:
-    return answer.success
+def _parse_success_body(answer: RequestResult) -> Mapping[str, Any] | None:
+    return answer.success_body
 
 
-def _page(kind: Attachable, answer: Exchange) -> tuple[list[_Row], int] | None:
+def _parse_attachment_page(
+    kind: AttachmentKind, answer: RequestResult
+) -> tuple[list[_AttachmentRow], int] | None:
     """Return the rows of a page, and how many there are in all, or None if that is malformed."""
-    body = answer.success or {}
-    found: list[_Row] = []
+    body = answer.success_body or {}
+    found: list[_AttachmentRow] = []
     rows, count = body.get("data"), body.get("total_count")
     if not isinstance(rows, list) or type(count) is not int:
         return None
     for row in rows:
         entry = row if isinstance(row, dict) else {}
-        if kind.is_list:
-            identity, keys = entry.get("id"), _allowlist(entry, _FIELD[kind])
+        if kind.is_allowlist:
+            identity, keys = entry.get("id"), _get_allowlist_field(entry, _ALLOWLIST_FIELDS[kind])
         else:
             identity, keys = entry.get("guardrail_id"), [entry.get("key_hash")]
-        if not is_id(identity) or not is_text_list(keys):
+        if not is_valid_id(identity) or not is_text_list(keys):
             return None
         found.append((Attachment(kind, identity), keys, entry))
     return found, count
 
 
-def _keys(field: str, answer: Exchange) -> frozenset[str] | None:
+def _parse_allowlist(field: str, answer: RequestResult) -> frozenset[str] | None:
     """Return the keys on a list, none if it is for all keys, or None if that is malformed."""
-    row = (answer.success or {}).get("data")
-    keys = _allowlist(row, field) if isinstance(row, dict) else None
+    row = (answer.success_body or {}).get("data")
+    keys = _get_allowlist_field(row, field) if isinstance(row, dict) else None
     return frozenset(keys) if is_text_list(keys) else None
 
 
@@ -204,10 +228,10 @@ def is_text_list(keys: object) -> TypeGuard[list[str]]:
     return isinstance(keys, list) and all(isinstance(each, str) for each in keys)
 
 
-def is_id(text: object) -> TypeGuard[str]:
-    return isinstance(text, str) and _ID.fullmatch(text) is not None
+def is_valid_id(text: object) -> TypeGuard[str]:
+    return isinstance(text, str) and _ID_PATTERN.fullmatch(text) is not None
 
 
-def _allowlist(row: Mapping[str, Any], field: str) -> object:
+def _get_allowlist_field(row: Mapping[str, Any], field: str) -> object:
     """Return a row's list of keys. Null means all keys; a missing field is malformed (None)."""
     return [] if field in row and row[field] is None else row.get(field)

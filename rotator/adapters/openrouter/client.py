@@ -20,23 +20,23 @@ import httpx
 from httpcore._backends.sync import SyncStream
 
 from rotator import __version__
-from rotator.adapters.openrouter.errors import Answer, Exchange, NoAnswer
+from rotator.adapters.openrouter.errors import NoResponse, OpenRouterResponse, RequestResult
 from rotator.network.connector import TCP_NODELAY, connect
-from rotator.network.failures import why
-from rotator.network.proxy import WayOut
+from rotator.network.failures import describe_network_error
+from rotator.network.transport_config import TransportConfig
 from rotator.secret import Secret
 
-LONGEST_ANSWER = 1024 * 1024
+MAX_RESPONSE_BYTES = 1024 * 1024
 """Bytes that are read of an answer; a page of 100 keys has about 100 KiB."""
 
-KEPT_OPEN = 3.0
+KEEPALIVE_SECONDS = 3.0
 """Seconds for which an idle connection is used again.
 
 Servers close them later than that. A create that met a connection just closed by the server
 would be of unknown outcome.
 """
 
-_BEFORE_SENDING = (
+_NOT_SENT_ERRORS = (
     httpx.ConnectError,
     httpx.ConnectTimeout,
     httpx.PoolTimeout,
@@ -55,11 +55,13 @@ _BEFORE_SENDING = (
 class OpenRouterClient:
     """Sends each call once and follows no redirect; threads share its connections."""
 
-    def __init__(self, base_url: str, way: WayOut, transport: httpx.BaseTransport | None) -> None:
+    def __init__(
+        self, base_url: str, way: TransportConfig, transport: httpx.BaseTransport | None
+    ) -> None:
         _silence_library_logs()
-        self._base, self._where = base_url.rstrip("/"), way.where
+        self._base_url, self._endpoint_description = base_url.rstrip("/"), way.description
         self._client = httpx.Client(
-            transport=transport or _Transport(way),
+            transport=transport or _DeadlineTransport(way),
             trust_env=False,
             cookies=CookieJar(DefaultCookiePolicy(allowed_domains=())),
             headers={
@@ -70,7 +72,7 @@ class OpenRouterClient:
         )
 
     def close(self) -> None:
-        """Close the connections; a later call is a `NoAnswer`."""
+        """Close the connections; a later call is a `NoResponse`."""
         self._client.close()
 
     def send(
@@ -82,14 +84,14 @@ class OpenRouterClient:
         *,
         query: Mapping[str, str] | None = None,
         body: Mapping[str, Any] | None = None,
-    ) -> Exchange:
+    ) -> RequestResult:
         """Send a call once and return what came back within the given time; never raises."""
-        _call.ends, _call.connecting = time.monotonic() + seconds, False  # noqa: TID251 - as sockets do
+        _current_request.deadline, _current_request.connecting = time.monotonic() + seconds, False  # noqa: TID251 - as sockets do
         status, headers, text, whole = 0, httpx.Headers(), bytearray(), False
         try:
             with self._client.stream(
                 method,
-                self._base + path,
+                self._base_url + path,
                 params=query,
                 json=body,
                 headers={"Authorization": f"Bearer {credential.reveal()}"},
@@ -100,18 +102,23 @@ class OpenRouterClient:
                 readable = headers.get("content-encoding", "identity") == "identity"
                 for chunk in response.iter_bytes() if readable else ():
                     text += chunk
-                    if len(text) > LONGEST_ANSWER:
+                    if len(text) > MAX_RESPONSE_BYTES:
                         break
                 else:
                     whole = True
         except Exception as error:  # noqa: BLE001 - whatever it is, the call may have been sent
             if not status:
-                sent = not (_call.connecting or isinstance(error, _BEFORE_SENDING))
-                return NoAnswer(why(error, seconds, self._where, "openrouter"), sent)
-        value = _json(text)
+                sent = not (_current_request.connecting or isinstance(error, _NOT_SENT_ERRORS))
+                return NoResponse(
+                    describe_network_error(
+                        error, seconds, self._endpoint_description, "openrouter"
+                    ),
+                    sent,
+                )
+        value = _parse_json_leniently(text)
         # A body that only the end of the connection delimits looks the same when it is cut.
         ends = status in {204, 304} or "content-length" in headers or "transfer-encoding" in headers
-        return Answer(status, headers, value, whole and (ends or value is not None))
+        return OpenRouterResponse(status, headers, value, whole and (ends or value is not None))
 
 
 def _silence_library_logs() -> None:
@@ -124,54 +131,56 @@ def _silence_library_logs() -> None:
         logger.setLevel(max(logger.level, logging.WARNING))
 
 
-def _json(text: bytes | bytearray) -> Any:
+def _parse_json_leniently(text: bytes | bytearray) -> Any:
     """Return a JSON value, or None. Bad bytes and endless numbers do not cost the rest of it."""
     try:
-        return json.loads(text.decode("utf-8-sig", "replace"), parse_int=_integer)
+        return json.loads(text.decode("utf-8-sig", "replace"), parse_int=_parse_json_integer)
     except (ValueError, RecursionError):
         return None
 
 
-def _integer(digits: str) -> int | float:
+def _parse_json_integer(digits: str) -> int | float:
     """Read a JSON integer; Python refuses thousands of digits, which are infinite here."""
     return int(digits) if len(digits) < 400 else float(digits)
 
 
-class _Transport(httpx.BaseTransport):
-    """Sends requests through `_Backend`, for which httpx's own transport has no parameter."""
+class _DeadlineTransport(httpx.BaseTransport):
+    """Sends requests through `_DeadlineBackend`, for which httpx's own transport has no parameter."""
 
-    def __init__(self, way: WayOut) -> None:
+    def __init__(self, way: TransportConfig) -> None:
         proxy = None
-        if way.proxy is not None:
+        if way.proxy_origin is not None:
             # A proxy that is itself reached by TLS is verified as OpenRouter is.
-            tls = way.tls if way.proxy.startswith("https://") else None
-            url = _httpcore_url(httpx.URL(way.proxy))
-            proxy = httpcore.Proxy(url, headers=[*way.headers.items()], ssl_context=tls)
+            tls = way.tls_context if way.proxy_origin.startswith("https://") else None
+            url = _to_httpcore_url(httpx.URL(way.proxy_origin))
+            proxy = httpcore.Proxy(url, headers=[*way.proxy_headers.items()], ssl_context=tls)
         self._pool = httpcore.ConnectionPool(
-            ssl_context=way.tls,
+            ssl_context=way.tls_context,
             proxy=proxy,
             max_connections=None,
-            keepalive_expiry=KEPT_OPEN,
-            network_backend=_Backend(),
+            keepalive_expiry=KEEPALIVE_SECONDS,
+            network_backend=_DeadlineBackend(),
         )
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         response = self._pool.handle_request(
             httpcore.Request(
                 request.method,
-                _httpcore_url(request.url),
+                _to_httpcore_url(request.url),
                 headers=request.headers.raw,
                 content=request.read(),
                 extensions=request.extensions,
             )
         )
-        return httpx.Response(response.status, headers=response.headers, stream=_Body(response))
+        return httpx.Response(
+            response.status, headers=response.headers, stream=_ResponseBodyStream(response)
+        )
 
     def close(self) -> None:
         self._pool.close()
 
 
-class _Body(httpx.SyncByteStream):
+class _ResponseBodyStream(httpx.SyncByteStream):
     def __init__(self, response: httpcore.Response) -> None:
         self._response = response
 
@@ -182,7 +191,7 @@ class _Body(httpx.SyncByteStream):
         self._response.close()
 
 
-def _httpcore_url(url: httpx.URL) -> httpcore.URL:
+def _to_httpcore_url(url: httpx.URL) -> httpcore.URL:
     return httpcore.URL(scheme=url.scheme, host=url.raw_host, port=url.port, target=url.raw_path)
 
 
@@ -190,35 +199,35 @@ def _httpcore_url(url: httpx.URL) -> httpcore.URL:
 # httpx's time-outs start again with every byte that arrives, so they limit no call.
 
 
-class _Call(threading.local):
+class _RequestState(threading.local):
     """A thread's call: when it must be over, and whether its connection is still being made."""
 
-    ends: float = 0.0
+    deadline: float = 0.0
     connecting: bool = False
 
-    def left(self) -> float:
-        left = self.ends - time.monotonic()  # noqa: TID251 - as sockets do
+    def remaining_seconds(self) -> float:
+        left = self.deadline - time.monotonic()  # noqa: TID251 - as sockets do
         if left <= 0:
             raise TimeoutError
         return left
 
 
-_call = _Call()
+_current_request = _RequestState()
 
 
-class _Stream(httpcore.NetworkStream):
+class _DeadlineStream(httpcore.NetworkStream):
     """A connection that gives each read and write only what is left of the call's time."""
 
     def __init__(self, stream: httpcore.NetworkStream) -> None:
         self._stream = stream
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:  # noqa: ARG002
-        return self._stream.read(max_bytes, _call.left())
+        return self._stream.read(max_bytes, _current_request.remaining_seconds())
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:  # noqa: ARG002
-        left = _call.left()
+        left = _current_request.remaining_seconds()
         if buffer and not buffer.startswith(b"CONNECT "):  # which only a proxy gets
-            _call.connecting = False
+            _current_request.connecting = False
         self._stream.write(buffer, left)
 
     def close(self) -> None:
@@ -230,13 +239,17 @@ class _Stream(httpcore.NetworkStream):
         server_hostname: str | None = None,
         timeout: float | None = None,  # noqa: ARG002
     ) -> httpcore.NetworkStream:
-        return _Stream(self._stream.start_tls(ssl_context, server_hostname, _call.left()))
+        return _DeadlineStream(
+            self._stream.start_tls(
+                ssl_context, server_hostname, _current_request.remaining_seconds()
+            )
+        )
 
     def get_extra_info(self, info: str) -> Any:
         return self._stream.get_extra_info(info)
 
 
-class _Backend(httpcore.SyncBackend):
+class _DeadlineBackend(httpcore.SyncBackend):
     """Opens the sockets to OpenRouter or to the proxy with rotator's connector."""
 
     def connect_tcp(
@@ -247,7 +260,7 @@ class _Backend(httpcore.SyncBackend):
         local_address: str | None = None,
         socket_options: Iterable[Any] | None = None,
     ) -> httpcore.NetworkStream:
-        _call.connecting = True
+        _current_request.connecting = True
         source = None if local_address is None else (local_address, 0)
         try:
             sock = connect((host, port), timeout, source, (*(socket_options or ()), TCP_NODELAY))
@@ -256,4 +269,4 @@ class _Backend(httpcore.SyncBackend):
         except OSError as error:
             raise httpcore.ConnectError from error
         # httpcore has no public way to wrap a socket, and its class also handles TLS inside TLS.
-        return _Stream(SyncStream(sock))
+        return _DeadlineStream(SyncStream(sock))

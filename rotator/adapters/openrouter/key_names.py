@@ -6,18 +6,23 @@ from collections.abc import Mapping
 from typing import Any
 
 _MARKER_PREFIX = "rotator/"
-_BY_PREFIX = ("starts_with", "contains", "not_contains")
+_PREFIX_SAFE_OPERATORS = ("starts_with", "contains", "not_contains")
 
 
 def uses_key_name(destination: Mapping[str, Any]) -> bool:
     """Check whether a destination filters by key name, or has the name in its S3 path."""
     if destination.get("enabled") is False:
         return False
-    config, filters = _object(destination.get("config")), _object(destination.get("filter_rules"))
+    config, filters = (
+        _as_object(destination.get("config")),
+        _as_object(destination.get("filter_rules")),
+    )
     if "{apiKeyName}" in str(config.get("pathTemplate")):
         return True
-    groups = _objects(filters.get("groups")) if filters.get("enabled") is not False else []
-    return any(_depends_on_name(rule) for group in groups for rule in _objects(group.get("rules")))
+    groups = _as_object_list(filters.get("groups")) if filters.get("enabled") is not False else []
+    return any(
+        _depends_on_name(rule) for group in groups for rule in _as_object_list(group.get("rules"))
+    )
 
 
 def _depends_on_name(rule: Mapping[str, Any]) -> bool:
@@ -26,12 +31,12 @@ def _depends_on_name(rule: Mapping[str, Any]) -> bool:
         return False
     # Only the last part of a name that rotator gives changes from key to key.
     is_stable_prefix = value.startswith(_MARKER_PREFIX) and value.endswith("/")
-    return not (is_stable_prefix and operator in _BY_PREFIX)
+    return not (is_stable_prefix and operator in _PREFIX_SAFE_OPERATORS)
 
 
-def _object(value: object) -> Mapping[str, Any]:
+def _as_object(value: object) -> Mapping[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
-def _objects(value: object) -> list[Mapping[str, Any]]:
-    return [_object(item) for item in value] if isinstance(value, list) else []
+def _as_object_list(value: object) -> list[Mapping[str, Any]]:
+    return [_as_object(item) for item in value] if isinstance(value, list) else []

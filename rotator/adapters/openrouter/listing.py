@@ -13,15 +13,15 @@ from collections.abc import Callable
 
 from rotator.core.keys.model import IssuedKey
 
-FULL = 100
+PAGE_SIZE = 100
 """Entries of a page that is not the last."""
-MOST_PAGES = 1000
+MAX_PAGES = 1000
 """Pages of one workspace that are read at most."""
 
-Page = tuple[IssuedKey, ...]
+KeyPage = tuple[IssuedKey, ...]
 
 
-def gather(page_at: Callable[[int], Page]) -> dict[str, IssuedKey] | str:
+def collect_key_pages(page_at: Callable[[int], KeyPage]) -> dict[str, IssuedKey] | str:
     """Return every key of one workspace by its hash, or why they could not be told.
 
     Args:
@@ -29,15 +29,15 @@ def gather(page_at: Callable[[int], Page]) -> dict[str, IssuedKey] | str:
     """
     found: dict[str, IssuedKey] = {}
     offset = 0
-    for _ in range(MOST_PAGES):
+    for _ in range(MAX_PAGES):
         page = page_at(offset)
         if offset and (not page or page[0].hash not in found):
-            offset = max(0, offset - FULL // 2)
+            offset = max(0, offset - PAGE_SIZE // 2)
             continue
         if offset and page[0].hash == next(iter(found)):
             return "the pages of the listing repeat themselves"
         found.update((key.hash, key) for key in page)
-        if len(page) < FULL:
+        if len(page) < PAGE_SIZE:
             return found
         offset += len(page) - 1
-    return f"the listing does not end within {MOST_PAGES} pages"
+    return f"the listing does not end within {MAX_PAGES} pages"

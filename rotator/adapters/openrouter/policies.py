@@ -7,28 +7,33 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from rotator.adapters.openrouter.attachments import Ask, countdown, is_id, is_text_list
-from rotator.adapters.openrouter.errors import SERVICE, Exchange
-from rotator.adapters.openrouter.listing import FULL
-from rotator.core.keys.attachments import Attachable, Attachment
+from rotator.adapters.openrouter.attachments import (
+    RequestSender,
+    is_text_list,
+    is_valid_id,
+    start_countdown,
+)
+from rotator.adapters.openrouter.errors import SERVICE, RequestResult
+from rotator.adapters.openrouter.listing import PAGE_SIZE
+from rotator.core.keys.attachments import Attachment, AttachmentKind
+from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
 from rotator.core.keys.model import IssuedKey
-from rotator.core.keys.policies import PolicyAssignment, PolicySummary
-from rotator.errors import Refused, Transient
+from rotator.errors import RejectedError, TransientError
 from rotator.ports import Clock
 
-_ROOT = "/guardrails/policies"
+_POLICIES_PATH = "/guardrails/policies"
 _ROUTES = {
-    Attachable.BUDGET_POLICY: "budget",
-    Attachable.MODEL_AVAILABILITY_POLICY: "model-availability",
-    Attachable.MODERATION_POLICY: "moderation",
-    Attachable.RATE_LIMIT_POLICY: "capacity",
+    AttachmentKind.BUDGET_POLICY: "budget",
+    AttachmentKind.MODEL_AVAILABILITY_POLICY: "model-availability",
+    AttachmentKind.MODERATION_POLICY: "moderation",
+    AttachmentKind.RATE_LIMIT_POLICY: "capacity",
 }
-_OVERLAP = 10
+_PAGE_OVERLAP_ROWS = 10
 """Rows that two pages share, because a concurrent deletion moves later rows up."""
 
 
 @dataclass(frozen=True, slots=True)
-class _State:
+class _AssignmentState:
     """A key's assignment state for one policy type. A change must quote it."""
 
     policy_ids: list[str]
@@ -43,62 +48,64 @@ class _State:
         }
 
 
-class Policies:
+class PoliciesApi:
     """The guardrail policy endpoints. Threads may share an instance."""
 
     def __init__(
-        self, ask: Ask, get: Callable[[str, float], IssuedKey | None], clock: Clock
+        self, ask: RequestSender, get: Callable[[str, float], IssuedKey | None], clock: Clock
     ) -> None:
         """Take a function that sends a request, and one that returns a key or None if it is deleted."""
-        self._ask = ask
-        self._get = get
+        self._request = ask
+        self._get_key = get
         self._clock = clock
 
     def list_policies(self, workspace: str | None, seconds: float) -> tuple[PolicySummary, ...]:
         """Return the policies of a workspace; see the port."""
-        left = countdown(self._clock, "list guardrail policies", seconds)
+        left = start_countdown(self._clock, "list guardrail policies", seconds)
         summaries: list[PolicySummary] = []
         for kind in _ROUTES:
             try:
-                summaries += self._list(kind, workspace, left)
-            except Refused as error:
-                if kind is Attachable.RATE_LIMIT_POLICY:
+                summaries += self._list_policies_of_kind(kind, workspace, left)
+            except RejectedError as error:
+                if kind is AttachmentKind.RATE_LIMIT_POLICY:
                     continue  # a private beta, which most organizations are refused
                 if error.status != 404:
                     raise
-                if kind is Attachable.BUDGET_POLICY:
+                if kind is AttachmentKind.BUDGET_POLICY:
                     return ()  # the organization does not have guardrail policies
         return tuple(dict.fromkeys(summaries))
 
-    def _list(
-        self, kind: Attachable, workspace: str | None, left: Callable[[], float]
+    def _list_policies_of_kind(
+        self, kind: AttachmentKind, workspace: str | None, left: Callable[[], float]
     ) -> list[PolicySummary]:
-        operation, path = f"list {_ROUTES[kind]} policies", f"{_ROOT}/{_ROUTES[kind]}"
+        operation, path = f"list {_ROUTES[kind]} policies", f"{_POLICIES_PATH}/{_ROUTES[kind]}"
         summaries: list[PolicySummary] = []
         offset = 0
         while True:
-            query = {"limit": str(FULL), "offset": str(offset), **_scope(workspace)}
-            page, total = self._ask(operation, path, partial(_page, kind), query, left())
+            query = {"limit": str(PAGE_SIZE), "offset": str(offset), **_workspace_params(workspace)}
+            page, total = self._request(
+                operation, path, partial(_parse_policy_page, kind), query, left()
+            )
             summaries += page
-            if total <= offset + FULL:
+            if total <= offset + PAGE_SIZE:
                 return summaries
-            offset += FULL - _OVERLAP
+            offset += PAGE_SIZE - _PAGE_OVERLAP_ROWS
 
-    def assignment(
-        self, key_hash: str, kind: Attachable, workspace: str | None, seconds: float
+    def get_assignment(
+        self, key_hash: str, kind: AttachmentKind, workspace: str | None, seconds: float
     ) -> PolicyAssignment:
         """Return a key's assignment for one policy type; see the port."""
         operation = f"read the {kind.replace('_', ' ')} of a key"
-        left = countdown(self._clock, operation, seconds)
+        left = start_countdown(self._clock, operation, seconds)
         try:
-            state = self._state(operation, key_hash, kind, workspace, left())
-        except Refused as error:
+            state = self._fetch_assignment_state(operation, key_hash, kind, workspace, left())
+        except RejectedError as error:
             if error.status == 403:
                 raise
             # 400 is the response for a deleted key, but also for one that was just created.
-            if error.status == 404 or self._get(key_hash, left()) is None:
+            if error.status == 404 or self._get_key(key_hash, left()) is None:
                 return PolicyAssignment()
-            raise Transient(SERVICE, operation, error.detail, status=error.status) from None
+            raise TransientError(SERVICE, operation, error.detail, status=error.status) from None
         policies = frozenset(Attachment(kind, policy_id) for policy_id in state.policy_ids)
         return PolicyAssignment(policies, opted_out=state.opted_out and not policies)
 
@@ -107,8 +114,8 @@ class Policies:
     ) -> None:
         """Assign a policy to a key; see the port. After a 409 the caller retries, which reads again."""
         operation = f"assign the {policy} to a key"
-        left = countdown(self._clock, operation, seconds)
-        state = self._state(operation, key_hash, policy.kind, workspace, left())
+        left = start_countdown(self._clock, operation, seconds)
+        state = self._fetch_assignment_state(operation, key_hash, policy.kind, workspace, left())
         if policy.id in state.policy_ids:
             return
         body = {
@@ -116,50 +123,63 @@ class Policies:
             "policy_id": policy.id,
             "assigned": True,
             "expected_assignment": state.to_json(),
-            **_scope(workspace),
+            **_workspace_params(workspace),
         }
         path = _assignment_path(key_hash)
-        response = self._ask(operation, path, _success, seconds=left(), method="PUT", body=body)
+        response = self._request(
+            operation, path, _parse_success_body, seconds=left(), method="PUT", body=body
+        )
         if response.get("data") is True:
             return
-        state = self._state(operation, key_hash, policy.kind, workspace, left())
+        state = self._fetch_assignment_state(operation, key_hash, policy.kind, workspace, left())
         if policy.id not in state.policy_ids:
-            raise Transient(SERVICE, operation, "OpenRouter did not confirm the assignment")
+            raise TransientError(SERVICE, operation, "OpenRouter did not confirm the assignment")
 
-    def _state(
-        self, operation: str, key_hash: str, kind: Attachable, workspace: str | None, seconds: float
-    ) -> _State:
-        query = {"policy_type": _policy_type(kind), **_scope(workspace)}
-        return self._ask(operation, _assignment_path(key_hash), _state_in, query, seconds)
+    def _fetch_assignment_state(
+        self,
+        operation: str,
+        key_hash: str,
+        kind: AttachmentKind,
+        workspace: str | None,
+        seconds: float,
+    ) -> _AssignmentState:
+        query = {"policy_type": _policy_type(kind), **_workspace_params(workspace)}
+        return self._request(
+            operation, _assignment_path(key_hash), _parse_assignment_state, query, seconds
+        )
 
 
 def _assignment_path(key_hash: str) -> str:
-    if not is_id(key_hash):
-        raise Refused(SERVICE, "read the policies of a key", "not sent: not the hash of a key")
-    return f"{_ROOT}/assignments/api-keys/{key_hash}"
+    if not is_valid_id(key_hash):
+        raise RejectedError(
+            SERVICE, "read the policies of a key", "not sent: not the hash of a key"
+        )
+    return f"{_POLICIES_PATH}/assignments/api-keys/{key_hash}"
 
 
-def _policy_type(kind: Attachable) -> str:
+def _policy_type(kind: AttachmentKind) -> str:
     return kind.removesuffix("_policy")
 
 
-def _scope(workspace: str | None) -> dict[str, str]:
+def _workspace_params(workspace: str | None) -> dict[str, str]:
     return {"workspace_id": workspace} if workspace else {}
 
 
-def _success(exchange: Exchange) -> Mapping[str, Any] | None:
-    return exchange.success
+def _parse_success_body(exchange: RequestResult) -> Mapping[str, Any] | None:
+    return exchange.success_body
 
 
-def _page(kind: Attachable, exchange: Exchange) -> tuple[list[PolicySummary], int] | None:
+def _parse_policy_page(
+    kind: AttachmentKind, exchange: RequestResult
+) -> tuple[list[PolicySummary], int] | None:
     """Return a page of policies and the total count, or None if the response is malformed."""
-    body = exchange.success or {}
+    body = exchange.success_body or {}
     rows, total = body.get("data"), body.get("total_count")
     if not isinstance(rows, list) or type(total) is not int:
         return None
     summaries = []
     for row in rows:
-        if not isinstance(row, dict) or not is_id(row.get("id")):
+        if not isinstance(row, dict) or not is_valid_id(row.get("id")):
             return None
         # Without a count, assume that keys have the policy.
         affects_keys = row.get("api_key_count") != 0 or bool(row.get("is_workspace_default"))
@@ -170,13 +190,15 @@ def _page(kind: Attachable, exchange: Exchange) -> tuple[list[PolicySummary], in
     return summaries, total
 
 
-def _state_in(exchange: Exchange) -> _State | None:
+def _parse_assignment_state(exchange: RequestResult) -> _AssignmentState | None:
     """Return the assignment state in a response, or None if it is malformed."""
-    data = (exchange.success or {}).get("data")
+    data = (exchange.success_body or {}).get("data")
     if not isinstance(data, dict):
         return None
     assigned, defaults = data.get("policy_ids"), data.get("workspace_default_policy_ids")
     opted_out = data.get("opted_out")
     if not is_text_list(assigned) or not is_text_list(defaults) or not isinstance(opted_out, bool):
         return None
-    return _State(assigned, defaults, opted_out) if all(map(is_id, assigned)) else None
+    return (
+        _AssignmentState(assigned, defaults, opted_out) if all(map(is_valid_id, assigned)) else None
+    )

@@ -8,17 +8,17 @@ from dataclasses import replace
 
 from rotator.adapters.openrouter import errors
 from rotator.adapters.openrouter.client import OpenRouterClient
-from rotator.adapters.openrouter.errors import SERVICE, Answer, NoAnswer
+from rotator.adapters.openrouter.errors import SERVICE, NoResponse, OpenRouterResponse
 from rotator.adapters.openrouter.issuer import OpenRouterSettings
-from rotator.adapters.openrouter.keys import creation_body
-from rotator.core.keys.model import NewKey
-from rotator.engine.selftest.probe import Fields, Response
-from rotator.network.proxy import WayOut
-from rotator.network.sanitize import clean
+from rotator.adapters.openrouter.keys import build_create_body
+from rotator.core.keys.model import NewKeySpec
+from rotator.engine.selftest.probe import JsonObject, ProbeResponse
+from rotator.network.sanitize import sanitize_message
+from rotator.network.transport_config import TransportConfig
 from rotator.ports import Clock
 from rotator.secret import MASK, Secret
 
-_IDENTIFIER = re.compile(r"[A-Za-z0-9_+/=-]{24,}", re.ASCII)
+_IDENTIFIER_PATTERN = re.compile(r"[A-Za-z0-9_+/=-]{24,}", re.ASCII)
 """What may be a key, or the id of a user or a workspace. Reports are meant to be published."""
 
 _RATE_LIMIT_HEADERS = (
@@ -48,9 +48,11 @@ class OpenRouterProbe:
             ConfigurationError: the certificates or the proxy cannot be used.
             Unauthorised: the management key cannot be sent in a header.
         """
-        if not errors.sendable(management_key):
-            raise errors.refused("read the management key", "it has characters that no key has")
-        way = WayOut(SERVICE, settings.base_url, settings.ca_cert, settings.proxy())
+        if not errors.is_header_safe(management_key):
+            raise errors.management_key_error(
+                "read the management key", "it has characters that no key has"
+            )
+        way = TransportConfig(SERVICE, settings.base_url, settings.ca_cert, settings.proxy())
         self._client = OpenRouterClient(settings.base_url, way, None)
         self._timeout = settings.timeout.total_seconds()
         self._management_key = management_key
@@ -61,29 +63,29 @@ class OpenRouterProbe:
         """Close the connections."""
         self._client.close()
 
-    def current_key(self, secret: Secret | None = None) -> Response:
+    def current_key(self, secret: Secret | None = None) -> ProbeResponse:
         return self._send("GET", "/key", credential=secret)
 
-    def list_keys(self, offset: int = 0) -> Response:
+    def list_keys(self, offset: int = 0) -> ProbeResponse:
         query = {"include_disabled": "true", "include_expired": "true", "offset": str(offset)}
         if self._workspace is not None:
             query["workspace_id"] = self._workspace
         return self._send("GET", "/keys", query=query)
 
-    def get_key(self, key_hash: str) -> Response:
+    def get_key(self, key_hash: str) -> ProbeResponse:
         return self._send("GET", f"/keys/{key_hash}")
 
-    def create_key(self, new: NewKey) -> Response:
-        body = creation_body(replace(new, workspace_id=self._workspace))
+    def create_key(self, new: NewKeySpec) -> ProbeResponse:
+        body = build_create_body(replace(new, workspace_id=self._workspace))
         return self._send("POST", "/keys", body=body)
 
-    def update_key(self, key_hash: str, changes: Fields) -> Response:
+    def update_key(self, key_hash: str, changes: JsonObject) -> ProbeResponse:
         return self._send("PATCH", f"/keys/{key_hash}", body=changes)
 
-    def delete_key(self, key_hash: str) -> Response:
+    def delete_key(self, key_hash: str) -> ProbeResponse:
         return self._send("DELETE", f"/keys/{key_hash}")
 
-    def complete(self, secret: Secret, model: str) -> Response:
+    def complete(self, secret: Secret, model: str) -> ProbeResponse:
         body = {"model": model, "messages": [{"role": "user", "content": "Hi"}], "max_tokens": 1}
         return self._send("POST", "/chat/completions", credential=secret, body=body)
 
@@ -94,26 +96,26 @@ class OpenRouterProbe:
         *,
         credential: Secret | None = None,
         query: Mapping[str, str] | None = None,
-        body: Fields | None = None,
-    ) -> Response:
+        body: JsonObject | None = None,
+    ) -> ProbeResponse:
         credential = credential or self._management_key
         answer = self._client.send(method, path, credential, self._timeout, query=query, body=body)
-        had_no_effect = errors.nothing_happened(answer)
-        if isinstance(answer, NoAnswer):
-            return Response(None, answer.why, had_no_effect=had_no_effect)
-        if not answer.whole:
-            return Response(None, f"HTTP {answer.status}, but the response was cut short")
+        had_no_effect = errors.is_known_no_op(answer)
+        if isinstance(answer, NoResponse):
+            return ProbeResponse(None, answer.cause, had_no_effect=had_no_effect)
+        if not answer.is_complete:
+            return ProbeResponse(None, f"HTTP {answer.status}, but the response was cut short")
         fields = answer.body if isinstance(answer.body, dict) else None
         plaintext = fields.pop("key", None) if fields is not None else None
-        return Response(
+        return ProbeResponse(
             answer.status,
-            _summary(answer, credential),
+            _summarize_response(answer, credential),
             fields,
             documented_error=answer.error is not None,
             had_no_effect=had_no_effect,
-            retry_after=errors.retry_after(answer, self._clock.now()),
+            retry_after=errors.parse_retry_delay(answer, self._clock.now()),
             rate_limit_headers={
-                name: _publishable(answer.headers[name], credential)
+                name: _mask_identifiers(answer.headers[name], credential)
                 for name in _RATE_LIMIT_HEADERS
                 if name in answer.headers
             },
@@ -121,13 +123,13 @@ class OpenRouterProbe:
         )
 
 
-def _summary(answer: Answer, credential: Secret) -> str:
+def _summarize_response(answer: OpenRouterResponse, credential: Secret) -> str:
     if answer.error is not None:
-        return f"HTTP {answer.status}: {_publishable(answer.error['message'], credential)}"
-    if answer.success is not None:
+        return f"HTTP {answer.status}: {_mask_identifiers(answer.error['message'], credential)}"
+    if answer.success_body is not None:
         return f"HTTP {answer.status}"
     return f"HTTP {answer.status} in an undocumented format"
 
 
-def _publishable(text: str, credential: Secret) -> str:
-    return clean(_IDENTIFIER.sub(MASK, text), credential.reveal())
+def _mask_identifiers(text: str, credential: Secret) -> str:
+    return sanitize_message(_IDENTIFIER_PATTERN.sub(MASK, text), credential.reveal())

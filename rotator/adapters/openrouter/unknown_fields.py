@@ -9,10 +9,10 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from rotator.core.keys.interning import once
+from rotator.core.keys.interning import intern_value
 from rotator.core.keys.model import UnknownSetting
 
-_KNOWN = frozenset(
+_KNOWN_FIELDS = frozenset(
     {
         "creator_user_id",
         "disabled",
@@ -27,37 +27,40 @@ _KNOWN = frozenset(
         "workspace_id",
     }
 )
-"""Known fields that `_NOT_A_SETTING` does not match anyway."""
+"""Known fields that `_NON_SETTING_NAME_PATTERN` does not match anyway."""
 
-_NOT_A_SETTING = re.compile(
+_NON_SETTING_NAME_PATTERN = re.compile(
     r"(^|_)(usage|used|spent|remaining|count|stats|last|first|recent|created|updated)(_|$)"
     r"|^(total|num)_|_(at|total|timestamp)$"
 )
 """Names of counters and timestamps, and of other facts that a key acquires through use."""
 
-_LIMIT = re.compile(r"^(max|min)_|(^|_)(limit|cap)$")
+_LIMIT_NAME_PATTERN = re.compile(r"^(max|min)_|(^|_)(limit|cap)$")
 """Names of settings such as ``max_request_count``, whatever else they contain."""
 
-_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,47}")
-_TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d")
-_MOST_LEVELS = 4
+_FIELD_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,47}")
+_TIMESTAMP_PATTERN = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d")
+_MAX_DEPTH = 4
 
 
-def unknown_settings(entry: Mapping[str, Any]) -> frozenset[UnknownSetting]:
+def find_unknown_settings(entry: Mapping[str, Any]) -> frozenset[UnknownSetting]:
     """Return the unknown fields of a key that have a value and may be settings."""
-    return once(
+    return intern_value(
         frozenset(
             UnknownSetting(name, entry[name] if isinstance(entry[name], bool) else None)
-            for name in entry.keys() - _KNOWN
-            if _may_be_setting(name) and _has_value(entry[name], _MOST_LEVELS)
+            for name in entry.keys() - _KNOWN_FIELDS
+            if _may_be_setting(name) and _has_value(entry[name], _MAX_DEPTH)
         )
     )
 
 
 def _may_be_setting(name: str) -> bool:
-    if not _NAME.fullmatch(name):
+    if not _FIELD_NAME_PATTERN.fullmatch(name):
         return False
-    return _LIMIT.search(name) is not None or _NOT_A_SETTING.search(name) is None
+    return (
+        _LIMIT_NAME_PATTERN.search(name) is not None
+        or _NON_SETTING_NAME_PATTERN.search(name) is None
+    )
 
 
 def _has_value(value: Any, levels: int) -> bool:
@@ -68,5 +71,5 @@ def _has_value(value: Any, levels: int) -> bool:
     if isinstance(value, dict) and levels:
         return any(_has_value(inner, levels - 1) for inner in value.values())
     if isinstance(value, str):
-        return bool(value) and not _TIMESTAMP.match(value)
+        return bool(value) and not _TIMESTAMP_PATTERN.match(value)
     return value is not None and value != []

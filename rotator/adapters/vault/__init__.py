@@ -9,12 +9,12 @@ from __future__ import annotations
 from rotator.adapters.vault.client import MountedPath, VaultClient, VaultHealth
 from rotator.adapters.vault.connection import VaultSettings
 from rotator.adapters.vault.errors import kv1_advice
-from rotator.adapters.vault.kv import VaultLedgerStore, VaultSecretStore, as_meant
-from rotator.adapters.vault.search import PER_SECOND, VaultSearch
+from rotator.adapters.vault.kv import VaultLedgerStore, VaultSecretStore, strip_api_data_segment
+from rotator.adapters.vault.search import MAX_REQUESTS_PER_SECOND, VaultSearch
 from rotator.compat import released_names
 
 __all__ = [
-    "PER_SECOND",
+    "MAX_REQUESTS_PER_SECOND",
     "MountedPath",
     "VaultClient",
     "VaultHealth",
@@ -22,8 +22,8 @@ __all__ = [
     "VaultSearch",
     "VaultSecretStore",
     "VaultSettings",
-    "as_meant",
     "kv1_advice",
+    "strip_api_data_segment",
 ]
 
 __getattr__ = released_names(__name__)

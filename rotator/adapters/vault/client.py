@@ -11,20 +11,26 @@ from typing import Any
 from hvac.api import SystemBackend, auth_methods
 from hvac.utils import format_url
 
-from rotator.adapters.vault.connection import Call, Connection, VaultSettings
+from rotator.adapters.vault.connection import VaultCall, VaultConnection, VaultSettings
 from rotator.adapters.vault.consistency import ReadConsistency
-from rotator.adapters.vault.errors import CHECK_ADDRESS, SERVICE, Answer, denied, kv1_advice
-from rotator.adapters.vault.login import AppRoleLogin, Login, TokenLogin, lifetime
-from rotator.adapters.vault.token import Held, VaultToken
-from rotator.errors import Refused, ServiceError, Transient, Unauthorised
-from rotator.network.sanitize import clean
+from rotator.adapters.vault.errors import (
+    CHECK_ADDRESS_HINT,
+    SERVICE,
+    VaultResponse,
+    describe_missing_capability,
+    kv1_advice,
+)
+from rotator.adapters.vault.login import AppRoleLogin, LoginMethod, TokenLogin, parse_ttl
+from rotator.adapters.vault.token import CachedToken, VaultTokenManager
+from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
+from rotator.network.sanitize import sanitize_message
 from rotator.ports import Clock
-from rotator.wait_budget import Patience
+from rotator.wait_budget import WaitBudget
 
-ASSUMED_FOR = 300.0
+ASSUMED_MOUNT_TTL_SECONDS = 300.0
 """Seconds for which the first part of a path counts as its mount because Vault would not say."""
 
-_CHECK_ROLE = (
+_CHECK_ROLE_HINT = (
     "the token comes from rotator's own login: check that the role in vault.auth grants the policy "
     "that `rotator vault-policy` prints, and that its `token_bound_cidrs` include this machine"
 )
@@ -63,7 +69,7 @@ class VaultHealth:
 
 
 @dataclass(frozen=True, slots=True)
-class TokenFacts:
+class VaultTokenInfo:
     """What Vault says of our own token.
 
     Attributes:
@@ -89,11 +95,11 @@ class VaultClient:
     def __init__(
         self,
         settings: VaultSettings,
-        login: Login,
+        login: LoginMethod,
         clock: Clock,
         *,
         threads: int = 16,
-        patience: Patience | None = None,
+        patience: WaitBudget | None = None,
     ) -> None:
         """Prepare; nothing is sent before the first call.
 
@@ -107,17 +113,17 @@ class VaultClient:
         Raises:
             ConfigurationError: an unusable address, certificate or key.
         """
-        patience = patience or Patience()
-        self._connection = Connection(settings, threads, clock, patience)
+        patience = patience or WaitBudget()
+        self._connection = VaultConnection(settings, threads, clock, patience)
         self.consistency = ReadConsistency(clock, patience, self._connection.reconnect)
-        self._token = VaultToken(login, self._connection, clock)
+        self._token_manager = VaultTokenManager(login, self._connection, clock)
         self._login = login
         self._clock = clock
         self._namespace = f"{(settings.namespace or '').strip('/')}/"
         self._mounts: dict[str, float] = {}  # and until when each is believed to be one
 
     def close(self) -> None:
-        self._token.give_back()
+        self._token_manager.revoke_own_tokens()
         self._connection.close()
 
     def stay_logged_in(self) -> None:
@@ -127,7 +133,7 @@ class VaultClient:
             Unauthorised: there is none.
             Transient: there is none now.
         """
-        self._token.current()
+        self._token_manager.get_token()
 
     def attempts(self) -> Iterator[int]:
         """Count the attempts of a write that unavailable nodes reject."""
@@ -136,12 +142,12 @@ class VaultClient:
     def call(
         self,
         operation: str,
-        call: Call,
+        call: VaultCall,
         *,
         needs: str,
         changes: bool = False,
         absent: bool = False,
-    ) -> Answer:
+    ) -> VaultResponse:
         """Send one call with our token, and return Vault's answer.
 
         A 403 is a definite no, so after one the call is repeated once if there is another
@@ -159,17 +165,17 @@ class VaultClient:
             Transient, OutcomeUnknown: as `Connection.send`.
         """
 
-        def send(held: Held) -> Answer | None:
+        def send(held: CachedToken) -> VaultResponse | None:
             try:
                 answer = self._connection.send(
                     operation, call, held.grant.token, changes=changes, absent=absent
                 )
-            except Unauthorised:
+            except UnauthorizedError:
                 return None  # an invalid token and a missing capability look the same
             held.accepted.set()
             return answer
 
-        held = self._token.current()
+        held = self._token_manager.get_token()
         for last in (False, True):
             is_new = not held.accepted.is_set() and not isinstance(self._login, TokenLogin)
             answer = send(held)
@@ -177,49 +183,51 @@ class VaultClient:
                 answer = send(held)
             if answer is not None:
                 return answer
-            another = None if last else self._token.replace(held)
+            another = None if last else self._token_manager.replace_rejected(held)
             if another is None:
                 break
             held = another
-        raise self._denied(operation, held, needs)
+        raise self._diagnose_permission_denied(operation, held, needs)
 
-    def _await_replication(self, operation: str, held: Held) -> bool:
+    def _await_replication(self, operation: str, held: CachedToken) -> bool:
         """Wait until the node knows a token from our own login, and return whether it does.
 
         A lagging standby rejects a token that the active node has just issued.
         """
-        if held.grant.uses:
+        if held.grant.max_uses:
             return False  # each lookup would spend one of them
         retries = self.consistency.retries()
         try:
-            while not (valid := self._is_valid(operation, held)) and next(retries, False):
+            while not (valid := self._is_token_valid(operation, held)) and next(retries, False):
                 pass
         except ServiceError:
             return False
         held.accepted.set()
         return valid
 
-    def _is_valid(self, operation: str, held: Held) -> bool:
+    def _is_token_valid(self, operation: str, held: CachedToken) -> bool:
         try:
             self._connection.send(
                 operation, lambda via: auth_methods.Token(via).lookup_self(), held.grant.token
             )
-        except Unauthorised:
+        except UnauthorizedError:
             return False
         return True
 
-    def _denied(self, operation: str, held: Held, needs: str) -> Unauthorised | Refused | Transient:
+    def _diagnose_permission_denied(
+        self, operation: str, held: CachedToken, needs: str
+    ) -> UnauthorizedError | RejectedError | TransientError:
         """Ask what a 403 means: the token is dead, or it lacks a right."""
         try:
-            valid = self._is_valid(operation, held)
+            valid = self._is_token_valid(operation, held)
         except ServiceError:
             detail = "permission denied, and Vault cannot say now whether the token is valid"
-            return Transient(SERVICE, operation, detail, status=403)
+            return TransientError(SERVICE, operation, detail, status=403)
         if valid:
-            return Refused(SERVICE, operation, denied(needs), status=403)
-        advice = self._login.advice if isinstance(self._login, TokenLogin) else _CHECK_ROLE
+            return RejectedError(SERVICE, operation, describe_missing_capability(needs), status=403)
+        advice = self._login.advice if isinstance(self._login, TokenLogin) else _CHECK_ROLE_HINT
         detail = f"Vault refuses the token (expired, revoked, or without lookup-self)\n{advice}"
-        return Unauthorised(SERVICE, operation, detail, status=403)
+        return UnauthorizedError(SERVICE, operation, detail, status=403)
 
     def locate(self, path: str) -> MountedPath:
         """Return where a path's mount ends; Vault is asked once for each mount.
@@ -233,9 +241,11 @@ class VaultClient:
         known = self.known(path)
         if known is not None:
             return known
-        found = self._ask_for_mount(path)
+        found = self._fetch_mount(path)
         mount = found or path.partition("/")[0]
-        self.learn(mount, math.inf if found else self._clock.monotonic() + ASSUMED_FOR)
+        self.learn(
+            mount, math.inf if found else self._clock.monotonic() + ASSUMED_MOUNT_TTL_SECONDS
+        )
         return MountedPath(mount, path[len(mount) + 1 :])
 
     def known(self, path: str) -> MountedPath | None:
@@ -244,7 +254,7 @@ class VaultClient:
         Raises:
             Refused: the path is not usable.
         """
-        check_path(path)
+        validate_secret_path(path)
         now = self._clock.monotonic()
         found = [m for m, until in self._mounts.items() if path.startswith(m + "/") and now < until]
         if not found:
@@ -256,12 +266,12 @@ class VaultClient:
         """Remember a mount of a KV engine of version 2."""
         self._mounts = {**self._mounts, mount: until}  # other threads may be reading the old one
 
-    def _ask_for_mount(self, path: str) -> str | None:
+    def _fetch_mount(self, path: str) -> str | None:
         operation = "find mount"
         url = format_url("/v1/sys/internal/ui/mounts/{path}", path=path)
         try:
             answer = self.call(operation, lambda via: via.get(url), needs=f"any right on {path}")
-        except Refused as refused:
+        except RejectedError as refused:
             if refused.status not in {403, 404}:
                 raise
             return None
@@ -272,14 +282,16 @@ class VaultClient:
         if not path.startswith(mount + "/"):  # in a namespace below ours, it has all their names
             mount = mount.removeprefix(self._namespace)
         if not path.startswith(mount + "/"):
-            raise Transient(SERVICE, operation, "the answer does not name a mount of this path")
+            raise TransientError(
+                SERVICE, operation, "the answer does not name a mount of this path"
+            )
         if kind not in {"kv", "generic"}:
-            raise Refused(SERVICE, operation, f"mount {mount} is not a KV engine")
+            raise RejectedError(SERVICE, operation, f"mount {mount} is not a KV engine")
         if not isinstance(options, dict) or options.get("version") != "2":
             detail = (
                 f"mount {mount} is KV version 1, and rotator needs version 2\n{kv1_advice(mount)}"
             )
-            raise Refused(SERVICE, operation, detail)
+            raise RejectedError(SERVICE, operation, detail)
         return mount
 
     def check(self) -> VaultHealth:
@@ -292,7 +304,7 @@ class VaultClient:
         operation = "check health"
         skipped = False
         for _ in self._connection.attempts():
-            said = self._health(operation)
+            said = self._fetch_health(operation)
             if said.get("sealed") is not True and said.get("initialized") is not False:
                 break
             self._connection.reconnect()
@@ -304,16 +316,16 @@ class VaultClient:
                 "`vault operator raft join`; run `vault operator init` only for a new, empty Vault"
             )
             if "initialized" not in said:
-                detail = f"the answer is not Vault's\n{CHECK_ADDRESS}"
-            raise Transient(SERVICE, operation, detail)
+                detail = f"the answer is not Vault's\n{CHECK_ADDRESS_HINT}"
+            raise TransientError(SERVICE, operation, detail)
         return VaultHealth(
             sealed=said.get("sealed") is True,
             standby=said.get("standby") is True,
-            version=clean(str(said.get("version"))),
+            version=sanitize_message(str(said.get("version"))),
             skipped_node=skipped and said.get("sealed") is not True,
         )
 
-    def _health(self, operation: str) -> Mapping[str, Any]:
+    def _fetch_health(self, operation: str) -> Mapping[str, Any]:
         return self._connection.send(
             operation,
             lambda via: SystemBackend(via).read_health_status(
@@ -327,7 +339,7 @@ class VaultClient:
             root_namespace=True,
         ).document
 
-    def token(self) -> TokenFacts:
+    def token(self) -> VaultTokenInfo:
         """Ask what Vault knows of our own token.
 
         Raises:
@@ -339,24 +351,27 @@ class VaultClient:
             lambda via: auth_methods.Token(via).lookup_self(),
             needs="read on auth/token/lookup-self",
         ).data
-        ttl = lifetime(data.get("ttl"))
+        ttl = parse_ttl(data.get("ttl"))
         uses, meta = data.get("num_uses"), data.get("meta")
         role = meta.get("role_name") if isinstance(meta, dict) else None
         role = role if isinstance(role, str) else None
-        names = [*_texts(data.get("policies")), *_texts(data.get("identity_policies"))]
-        return TokenFacts(
+        names = [
+            *_as_string_list(data.get("policies")),
+            *_as_string_list(data.get("identity_policies")),
+        ]
+        return VaultTokenInfo(
             policies=frozenset(names),
             ttl=timedelta(seconds=ttl) if ttl is not None else None,
             uses=uses if isinstance(uses, int) and uses > 0 else None,
             role=role,
-            secret_id_ends=self._secret_id_ends(role) if role is not None else None,
+            secret_id_ends=self._fetch_secret_id_expiry(role) if role is not None else None,
             has_parent=data.get("orphan") is False,
         )
 
-    def _secret_id_ends(self, role: str) -> datetime | None:
+    def _fetch_secret_id_expiry(self, role: str) -> datetime | None:
         """Ask for it, if the policy allows that."""
         login = self._login
-        if not isinstance(login, AppRoleLogin) or login.wrapping is not None:
+        if not isinstance(login, AppRoleLogin) or login.unwrapper is not None:
             return None
         try:
             data = self.call(
@@ -391,14 +406,14 @@ class VaultClient:
                 lambda via: SystemBackend(via).get_capabilities(wanted),
                 needs="update on sys/capabilities-self",
             ).data
-        except Refused as refused:
+        except RejectedError as refused:
             if refused.status == 403:
                 return None
             raise
-        return {path: frozenset(_texts(data.get(path))) for path in wanted}
+        return {path: frozenset(_as_string_list(data.get(path))) for path in wanted}
 
 
-def _texts(value: object) -> list[str]:
+def _as_string_list(value: object) -> list[str]:
     return (
         [each for each in value if each and isinstance(each, str)]
         if isinstance(value, list)
@@ -406,7 +421,7 @@ def _texts(value: object) -> list[str]:
     )
 
 
-def check_path(path: str) -> None:
+def validate_secret_path(path: str) -> None:
     """Refuse a path that could mean another place.
 
     ``..`` matters most: it is not escaped on the way, so ``secret/a/../../sys/seal`` would reach
@@ -430,4 +445,4 @@ def check_path(path: str) -> None:
         why = "a part of it begins or ends with a space"
     if why:
         # The path is not repeated: what is wrong with it may be what a terminal should not get.
-        raise Refused(SERVICE, "find secret", f"the path is not usable: {why}")
+        raise RejectedError(SERVICE, "find secret", f"the path is not usable: {why}")

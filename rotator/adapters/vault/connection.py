@@ -26,31 +26,31 @@ from urllib3.exceptions import ConnectTimeoutError, HTTPError, NewConnectionErro
 
 from rotator.adapters.vault.errors import (
     SERVICE,
-    Answer,
-    Reply,
+    RawVaultResponse,
+    VaultResponse,
+    ambiguous_response_error,
+    interpret_response,
     is_node_unavailable,
-    read_answer,
-    unclear,
 )
 from rotator.errors import ConfigurationError, ServiceError
-from rotator.network.connector import TRY_LAST, connect
-from rotator.network.deadline import TimedResponse
-from rotator.network.failures import why
-from rotator.network.proxy import WayOut
-from rotator.network.urls import host_and_port
+from rotator.network.connector import DEPRIORITIZED_ADDRESSES, connect
+from rotator.network.deadline import DeadlineResponse
+from rotator.network.failures import describe_network_error
+from rotator.network.transport_config import TransportConfig
+from rotator.network.urls import parse_host_and_port
 from rotator.ports import Clock
 from rotator.secret import Secret
-from rotator.wait_budget import Patience
+from rotator.wait_budget import WaitBudget
 
-LONGEST_ANSWER = 4 * 1024 * 1024
+MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 """Bytes. With Raft's default limit a KV secret has at most 1 MiB, and more as JSON."""
 
 MAX_ATTEMPTS = 5
 """Connections on which a request is tried while the nodes behind them cannot serve it."""
 
-_MAX_AVOIDED = 16
+_MAX_AVOIDED_NODES = 16
 
-Call = Callable[[RawAdapter], Reply]
+VaultCall = Callable[[RawAdapter], RawVaultResponse]
 """One call, given what sends it: ``lambda vault: KvV2(vault).read_secret_version(…)``."""
 
 
@@ -85,11 +85,11 @@ class VaultSettings:
     timeout: timedelta = timedelta(seconds=30)
 
 
-class Connection:
+class VaultConnection:
     """The connections to one Vault, kept open and shared by all threads."""
 
     def __init__(
-        self, settings: VaultSettings, threads: int, clock: Clock, patience: Patience
+        self, settings: VaultSettings, threads: int, clock: Clock, patience: WaitBudget
     ) -> None:
         """Connect nothing yet.
 
@@ -97,19 +97,19 @@ class Connection:
             ConfigurationError: an unusable address, certificate or key.
         """
         self._settings = settings
-        self._threads = threads
+        self._pool_size = threads
         self._clock = clock
-        self._patience = patience
-        self._avoided: tuple[str, ...] = ()
+        self._wait_budget = patience
+        self._avoided_nodes: tuple[str, ...] = ()
         self._cluster_down = False
         self._timeout = settings.timeout.total_seconds()
-        self._files = self._written()
-        self._session = self._open()
+        self._tls_file_signatures = self._stat_tls_files()
+        self._session = self._open_session()
 
     def close(self) -> None:
         self._session.close()
 
-    def hurry(self) -> None:
+    def shorten_timeout(self) -> None:
         """Wait only a second for each further answer."""
         self._timeout = min(self._timeout, 1.0)
 
@@ -118,14 +118,14 @@ class Connection:
 
         A load balancer such as a Kubernetes Service picks a node for each connection, not for each request.
         """
-        if (connection := _call.connection) is not None:
+        if (connection := _current_request.connection) is not None:
             connection.discarded = True
-            others = (peer for peer in self._avoided if peer != connection.peer)
-            self._avoided = (*others, connection.peer)[-_MAX_AVOIDED:]
+            others = (peer for peer in self._avoided_nodes if peer != connection.node_address)
+            self._avoided_nodes = (*others, connection.node_address)[-_MAX_AVOIDED_NODES:]
 
     def attempts(self) -> Iterator[int]:
         """Count the attempts of a request that unavailable nodes reject. Together they get one timeout."""
-        deadline = self._clock.monotonic() + self._patience.for_one(self._timeout)
+        deadline = self._clock.monotonic() + self._wait_budget.attempt_timeout(self._timeout)
         for attempt in range(MAX_ATTEMPTS):
             yield attempt
             if self._clock.monotonic() >= deadline:
@@ -134,13 +134,13 @@ class Connection:
     def send(
         self,
         operation: str,
-        call: Call,
+        call: VaultCall,
         token: Secret | None = None,
         *,
         changes: bool = False,
         absent: bool = False,
         root_namespace: bool = False,
-    ) -> Answer:
+    ) -> VaultResponse:
         """Send a request and return its response.
 
         If the node is unavailable, a read is repeated on a new connection. A write is sent only once.
@@ -159,7 +159,9 @@ class Connection:
         """
         namespace = None if root_namespace else self._settings.namespace
         for _ in self.attempts():
-            answer = self._send(operation, call, token, namespace, changes=changes, absent=absent)
+            answer = self._send_once(
+                operation, call, token, namespace, changes=changes, absent=absent
+            )
             failed = answer if isinstance(answer, ServiceError) else None
             unavailable = failed is not None and is_node_unavailable(failed)
             if unavailable or (failed is not None and (failed.status or 500) >= 500):
@@ -172,75 +174,91 @@ class Connection:
             raise answer
         return answer
 
-    def _send(
+    def _send_once(
         self,
         operation: str,
-        call: Call,
+        call: VaultCall,
         token: Secret | None,
         namespace: str | None,
         *,
         changes: bool,
         absent: bool,
-    ) -> Answer | ServiceError:
+    ) -> VaultResponse | ServiceError:
         """Raise nothing, so that no traceback leads to the request."""
         vault = RawAdapter(
             urlsplit(self._settings.address).path,
             token=token.reveal() if token else None,
-            session=self._current(),
+            session=self._get_session(),
             namespace=namespace,
         )
-        _call.sent, _call.connection = False, None
-        preference = TRY_LAST.set(self._avoided)
-        _call.seconds = self._patience.for_one(self._timeout)
+        _current_request.sent, _current_request.connection = False, None
+        preference = DEPRIORITIZED_ADDRESSES.set(self._avoided_nodes)
+        _current_request.seconds = self._wait_budget.attempt_timeout(self._timeout)
         try:
-            with self._patience.waiting(in_vain=True):
+            with self._wait_budget.charge_wait(only_on_error=True):
                 reply = call(vault)
         except (OSError, ValueError, HTTPException, HTTPError, VaultError) as error:
-            told = why(error, _call.seconds, self._way.where, SERVICE)
-            return unclear(operation, told, changes=changes and _call.sent)
+            told = describe_network_error(
+                error, _current_request.seconds, self._transport_config.description, SERVICE
+            )
+            return ambiguous_response_error(
+                operation, told, changes=changes and _current_request.sent
+            )
         finally:
-            TRY_LAST.reset(preference)
-        return read_answer(operation, reply, self._way.where, changes=changes, absent=absent)
+            DEPRIORITIZED_ADDRESSES.reset(preference)
+        return interpret_response(
+            operation, reply, self._transport_config.description, changes=changes, absent=absent
+        )
 
-    def _current(self) -> _Session:
+    def _get_session(self) -> _HvacSession:
         """Return the connections, made anew if a certificate, key or password was written anew.
 
         A new certificate beside the old key is left alone until the new key is there as well.
         """
-        files = self._written()
+        files = self._stat_tls_files()
         with suppress(ConfigurationError):
-            if files != self._files or self._settings.proxy() != self._way.given:
-                self._session = self._open()
-                self._files = files
+            if (
+                files != self._tls_file_signatures
+                or self._settings.proxy() != self._transport_config.proxy_url
+            ):
+                self._session = self._open_session()
+                self._tls_file_signatures = files
         return self._session
 
-    def _written(self) -> list[tuple[int, int, int] | None]:
+    def _stat_tls_files(self) -> list[tuple[int, int, int] | None]:
         files = (self._settings.ca_cert, self._settings.client_cert, self._settings.client_key)
-        return [_identity(file) for file in files if file is not None]
+        return [_file_signature(file) for file in files if file is not None]
 
-    def _open(self) -> _Session:
-        self._way, parts = _way(self._settings), urlsplit(self._settings.address)
-        host, port = host_and_port(self._settings.address)
+    def _open_session(self) -> _HvacSession:
+        self._transport_config, parts = (
+            _build_transport_config(self._settings),
+            urlsplit(self._settings.address),
+        )
+        host, port = parse_host_and_port(self._settings.address)
         name = self._settings.tls_server_name
-        pool: urllib3.HTTPConnectionPool = _HttpPool(host, port, maxsize=self._threads)
-        if self._way.proxy is not None:
+        pool: urllib3.HTTPConnectionPool = _HttpPool(host, port, maxsize=self._pool_size)
+        if self._transport_config.proxy_origin is not None:
             proxy = urllib3.ProxyManager(
-                self._way.proxy,
-                proxy_headers=self._way.headers,
-                maxsize=self._threads,
-                ssl_context=self._way.tls,
-                proxy_ssl_context=self._way.tls,
+                self._transport_config.proxy_origin,
+                proxy_headers=self._transport_config.proxy_headers,
+                maxsize=self._pool_size,
+                ssl_context=self._transport_config.tls_context,
+                proxy_ssl_context=self._transport_config.tls_context,
             )
             proxy.pool_classes_by_scheme = {"https": _HttpsPool}
             pool = proxy.connection_from_host(host, port, "https", {"server_hostname": name})
         elif parts.scheme == "https":
             pool = _HttpsPool(
-                host, port, maxsize=self._threads, ssl_context=self._way.tls, server_hostname=name
+                host,
+                port,
+                maxsize=self._pool_size,
+                ssl_context=self._transport_config.tls_context,
+                server_hostname=name,
             )
-        return _Session(pool)
+        return _HvacSession(pool)
 
 
-class _Session:
+class _HvacSession:
     """What hvac takes for a session of requests."""
 
     verify = cert = proxies = None
@@ -256,53 +274,55 @@ class _Session:
         params: dict[str, Any] | None = None,
         json: Any = None,
         **_: Any,
-    ) -> Reply:
+    ) -> RawVaultResponse:
         """Send a call once, and read its answer up to a limit."""
         response = self._pool.request(
             method.upper(),
             f"/{url.lstrip('/')}?{urlencode(params or {})}".rstrip("?"),
             headers={"User-Agent": "openrouter-rotator", **headers},
             json=json,
-            timeout=urllib3.Timeout(total=_call.seconds),
+            timeout=urllib3.Timeout(total=_current_request.seconds),
             retries=False,
             redirect=False,
             preload_content=False,
         )
         with closing(response):
-            body = response.read(LONGEST_ANSWER + 1, decode_content=False)
-        limit = LONGEST_ANSWER if len(body) > LONGEST_ANSWER else None
+            body = response.read(MAX_RESPONSE_BYTES + 1, decode_content=False)
+        limit = MAX_RESPONSE_BYTES if len(body) > MAX_RESPONSE_BYTES else None
         sent = headers.get("X-Vault-Token"), json
-        return Reply(response.status, response.headers, body, sent, limit)
+        return RawVaultResponse(response.status, response.headers, body, sent, limit)
 
     def close(self) -> None:
         self._pool.close()
 
 
-def _way(settings: VaultSettings) -> WayOut:
+def _build_transport_config(settings: VaultSettings) -> TransportConfig:
     problems: list[str] = []
-    way = WayOut(SERVICE, settings.address, None, None)
+    way = TransportConfig(SERVICE, settings.address, None, None)
     try:
-        way = WayOut(SERVICE, settings.address, settings.ca_cert, settings.proxy())
+        way = TransportConfig(SERVICE, settings.address, settings.ca_cert, settings.proxy())
     except ConfigurationError as error:
         problems += error.problems
     if settings.client_cert is not None:
         try:
             # With an empty password an encrypted key is an error, not a question on the terminal.
-            way.tls.load_cert_chain(settings.client_cert, settings.client_key, password="")
+            way.tls_context.load_cert_chain(settings.client_cert, settings.client_key, password="")
         except (OSError, ValueError) as error:
-            problems.append(f"vault.client_cert: {settings.client_cert}: {_unusable(error)}")
+            problems.append(
+                f"vault.client_cert: {settings.client_cert}: {_describe_certificate_error(error)}"
+            )
     if problems:
         raise ConfigurationError(tuple(problems))
     return way
 
 
-def _unusable(error: Exception) -> str:
+def _describe_certificate_error(error: Exception) -> str:
     if isinstance(error, ssl.SSLError) or not isinstance(error, OSError):
         return "is not a usable PEM certificate or key"
     return error.strerror or "cannot be read"
 
 
-def _identity(file: Path) -> tuple[int, int, int] | None:
+def _file_signature(file: Path) -> tuple[int, int, int] | None:
     try:
         found = file.stat()
     except OSError:
@@ -310,20 +330,20 @@ def _identity(file: Path) -> tuple[int, int, int] | None:
     return found.st_ino, found.st_mtime_ns, found.st_size
 
 
-class _Call(threading.local):
+class _RequestState(threading.local):
     """A thread's call: whether any of it may have reached Vault, and on which connection."""
 
     sent: bool = False
-    connection: _Http | None = None
+    connection: _TrackedHttpConnection | None = None
 
 
-_call = _Call()
+_current_request = _RequestState()
 
 
-class _Http(urllib3.connection.HTTPConnection):
-    response_class = TimedResponse
+class _TrackedHttpConnection(urllib3.connection.HTTPConnection):
+    response_class = DeadlineResponse
     discarded = False
-    peer = ""
+    node_address = ""
 
     @property
     def is_connected(self) -> bool:
@@ -347,22 +367,22 @@ class _Http(urllib3.connection.HTTPConnection):
         super().connect()
         self.discarded = False
         with suppress(OSError, AttributeError):  # already reset, or TLS inside a proxy's TLS
-            self.peer = self.sock.getpeername()[0]
+            self.node_address = self.sock.getpeername()[0]
 
     def request(self, *args: Any, **kwargs: Any) -> None:
         if self.is_closed:
             self.connect()
-        _call.sent, _call.connection = True, self
+        _current_request.sent, _current_request.connection = True, self
         super().request(*args, **kwargs)
 
 
-class _Https(_Http, urllib3.connection.HTTPSConnection):
+class _TrackedHttpsConnection(_TrackedHttpConnection, urllib3.connection.HTTPSConnection):
     pass
 
 
 class _HttpPool(urllib3.HTTPConnectionPool):
-    ConnectionCls = _Http
+    ConnectionCls = _TrackedHttpConnection
 
 
 class _HttpsPool(urllib3.HTTPSConnectionPool):
-    ConnectionCls = _Https
+    ConnectionCls = _TrackedHttpsConnection

@@ -2,7 +2,7 @@
 
 OpenBao's standbys and Vault Enterprise's performance standbys can lag behind the active node. A
 version that is older than one this process has written or read is therefore a stale read at first.
-If it stays older for `MAX_LAG`, the secret was restored from a backup or deleted.
+If it stays older for `MAX_REPLICATION_LAG_SECONDS`, the secret was restored from a backup or deleted.
 """
 
 from __future__ import annotations
@@ -12,76 +12,78 @@ from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 from rotator.ports import Clock, StoredVersion
-from rotator.wait_budget import Patience
+from rotator.wait_budget import WaitBudget
 
 V = TypeVar("V", bound=StoredVersion)
 
-MAX_LAG = 3.0
+MAX_REPLICATION_LAG_SECONDS = 3.0
 """Seconds for which a standby may be behind the active node."""
 
-_FIRST_PAUSE = 0.02
-_LONGEST_PAUSE = 0.25
+_INITIAL_RETRY_DELAY_SECONDS = 0.02
+_MAX_RETRY_DELAY_SECONDS = 0.25
 
 
 class ReadConsistency:
     """Tracks the newest known version of each path, and retries reads that return an older one."""
 
-    def __init__(self, clock: Clock, patience: Patience, reconnect: Callable[[], None]) -> None:
+    def __init__(self, clock: Clock, patience: WaitBudget, reconnect: Callable[[], None]) -> None:
         self._clock = clock
-        self._patience = patience
+        self._wait_budget = patience
         self._reconnect = reconnect
         self._lock = threading.Lock()
-        self._newest: dict[str, tuple[int, float]] = {}  # the version, and since when it is known
+        self._newest_versions: dict[
+            str, tuple[int, float]
+        ] = {}  # the version, and since when it is known
 
     def record(self, path: str, version: int) -> None:
         """Record the version that the active node has after our own write."""
         with self._lock:
-            self._newest[path] = version, self._clock.monotonic()
+            self._newest_versions[path] = version, self._clock.monotonic()
 
     def record_conflict(self, path: str, cas: int) -> None:
         """Record that a check-and-set failed: a standby that still returns version `cas` is stale."""
         with self._lock:
-            if self._expected(path) == cas:
-                self._newest[path] = cas + 1, self._clock.monotonic()
+            if self._expected_version(path) == cas:
+                self._newest_versions[path] = cas + 1, self._clock.monotonic()
 
     def read(self, path: str, fetch: Callable[[], V], version: int | None = None) -> V:
         """Read the current version of a path, or the given one, and retry while the result is stale."""
-        expected, began = self._expected(path), self._clock.monotonic()
+        expected, began = self._expected_version(path), self._clock.monotonic()
         result = fetch()
         if version is not None and version != expected:
             return result  # an older version may be missing because Vault has pruned it
         retries = self.retries()
         while result.version < expected:
             if not next(retries, False):
-                self._forget_until(began)
+                self._forget_versions_known_before(began)
                 break
             result = fetch()
         with self._lock:
-            if result.version > self._expected(path):
-                self._newest[path] = result.version, self._clock.monotonic()
+            if result.version > self._expected_version(path):
+                self._newest_versions[path] = result.version, self._clock.monotonic()
         return result
 
     def retries(self) -> Iterator[bool]:
-        """Pause and reconnect before each retry, for at most `MAX_LAG` or an emergency's time budget."""
-        left, pause = MAX_LAG, _FIRST_PAUSE
-        while (seconds := min(pause, left, self._patience.left)) > 0:
+        """Pause and reconnect before each retry, for at most `MAX_REPLICATION_LAG_SECONDS` or an emergency's time budget."""
+        left, pause = MAX_REPLICATION_LAG_SECONDS, _INITIAL_RETRY_DELAY_SECONDS
+        while (seconds := min(pause, left, self._wait_budget.remaining_seconds)) > 0:
             began = self._clock.monotonic()
             self._reconnect()  # a new connection may reach a node that is up to date
-            with self._patience.waiting():
+            with self._wait_budget.charge_wait():
                 self._clock.sleep(seconds)
             yield True
             left -= max(seconds, self._clock.monotonic() - began)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+            pause = min(2 * pause, _MAX_RETRY_DELAY_SECONDS)
 
-    def _expected(self, path: str) -> int:
-        return self._newest.get(path, (0, 0.0))[0]
+    def _expected_version(self, path: str) -> int:
+        return self._newest_versions.get(path, (0, 0.0))[0]
 
-    def _forget_until(self, moment: float) -> None:
+    def _forget_versions_known_before(self, moment: float) -> None:
         """Forget every version that was known before a wait that timed out.
 
         A restore sets all paths back together, and a wait for each of 10,000 paths would take hours.
         """
         with self._lock:
-            self._newest = {
-                path: known for path, known in self._newest.items() if known[1] > moment
+            self._newest_versions = {
+                path: known for path, known in self._newest_versions.items() if known[1] > moment
             }

@@ -15,56 +15,60 @@ from datetime import datetime
 from typing import Any, ClassVar
 
 from rotator.errors import (
-    CheckAndSetConflict,
-    OutcomeUnknown,
-    Refused,
+    CheckAndSetConflictError,
+    OutcomeUnknownError,
+    RejectedError,
     ServiceError,
-    TooLarge,
-    Transient,
-    Unauthorised,
+    TooLargeError,
+    TransientError,
+    UnauthorizedError,
 )
-from rotator.network.http_dates import http_date
-from rotator.network.sanitize import clean
-from rotator.network.urls import origin
+from rotator.network.http_dates import parse_http_date
+from rotator.network.sanitize import sanitize_message
+from rotator.network.urls import format_origin
 
 SERVICE = "vault"
 
-_CAS_MISMATCH = "check-and-set parameter did not match the current version"
-_NOT_NOW = {412, 429, 472, 473, 474, 501}
+_CAS_MISMATCH_MESSAGE = "check-and-set parameter did not match the current version"
+_RETRYABLE_STATUSES = {412, 429, 472, 473, 474, 501}
 """Not caught up, too many calls, standby, not initialised: said before anything is done.
 
 A 503 (sealed, no active node) is not: it may come from a standby that had passed the call on.
 """
 
-_NODE_UNAVAILABLE = frozenset({307, 412, 472, 473, 474, 501, 503})
+_NODE_UNAVAILABLE_STATUSES = frozenset({307, 412, 472, 473, 474, 501, 503})
 """This node cannot serve the request, but another node of the cluster may.
 
 It redirects to the active node, is behind it, is a standby or a secondary, is not initialised, is sealed,
 or has lost the active node.
 """
 
-_NOT_VAULT = "something that is not Vault's JSON"
+_NOT_VAULT_MESSAGE = "something that is not Vault's JSON"
 
-_NO_ACTIVE_NODE = re.compile("node not active|no active Vault|node is not the leader|standby mode")
+_NO_ACTIVE_NODE_PATTERN = re.compile(
+    "node not active|no active Vault|node is not the leader|standby mode"
+)
 """A standby reports some of these with status 500."""
 
-_TOO_LARGE = re.compile("too large|exceeds allowed")
+_TOO_LARGE_PATTERN = re.compile("too large|exceeds allowed")
 """Vault answers with a 500, although it did nothing and never will. Consul's own words are in it, too."""
 
-_UPGRADING = "Upgrading from non-versioned"
+_KV_UPGRADE_MESSAGE = "Upgrading from non-versioned"
 """The engine gets versions (`vault kv enable-versioning`), which takes seconds."""
 
-_NO_ENGINE = re.compile(r'no handler for route "((?:auth/)?[^/"]+)')
+_NO_ENGINE_PATTERN = re.compile(r'no handler for route "((?:auth/)?[^/"]+)')
 
-CHECK_ADDRESS = "correct that address, if it is another server or a proxy"
-_NEEDS_TLS = "it expects https://: change `vault.address` in the configuration, and restart rotator"
+CHECK_ADDRESS_HINT = "correct that address, if it is another server or a proxy"
+_NEEDS_TLS_HINT = (
+    "it expects https://: change `vault.address` in the configuration, and restart rotator"
+)
 
-_RECOGNISED = 8
+_MIN_ECHOED_CHARS = 8
 """Characters from which on a text that was sent is in a message because it is repeated."""
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class VaultResponse:
     """What Vault answered to a call that succeeded, or to a read that found nothing (404).
 
     Attributes:
@@ -84,40 +88,47 @@ class Answer:
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Reply:
+class RawVaultResponse:
     """What came back of a call.
 
     Attributes:
         headers: by any spelling of their names.
         body: not decoded yet.
-        sent: the token and the document that were sent. A message must not repeat them.
-        limit: the number of bytes at which the body was cut off, or None if it is complete.
+        request_secrets: the token and the document that were sent. A message must not repeat them.
+        truncated_at: the number of bytes at which the body was cut off, or None if it is complete.
         ok: for hvac, which leaves all answers to us.
     """
 
     status: int
     headers: Mapping[str, str]
     body: bytes
-    sent: tuple[Any, Any]
-    limit: int | None = None
+    request_secrets: tuple[Any, Any]
+    truncated_at: int | None = None
     ok: ClassVar[bool] = True
 
 
-def read_answer(
-    operation: str, reply: Reply, where: str, *, changes: bool, absent: bool
-) -> Answer | ServiceError:
+def interpret_response(
+    operation: str, reply: RawVaultResponse, where: str, *, changes: bool, absent: bool
+) -> VaultResponse | ServiceError:
     """Return what an answer from a place means; the other arguments are those of `Connection.send`."""
-    if reply.limit is not None and reply.status == 200 and reply.body[:1] == b"{" and not changes:
-        detail = f"the response is larger than rotator's limit of {reply.limit / 2**20:g} MiB"
-        return TooLarge(SERVICE, operation, detail, status=reply.status)
-    status, document = reply.status, _json_object(reply.body)
-    answer = Answer(status, document or {}, http_date(reply.headers.get("Date")))
+    if (
+        reply.truncated_at is not None
+        and reply.status == 200
+        and reply.body[:1] == b"{"
+        and not changes
+    ):
+        detail = (
+            f"the response is larger than rotator's limit of {reply.truncated_at / 2**20:g} MiB"
+        )
+        return TooLargeError(SERVICE, operation, detail, status=reply.status)
+    status, document = reply.status, _parse_json_object(reply.body)
+    answer = VaultResponse(status, document or {}, parse_http_date(reply.headers.get("Date")))
     if 200 <= status < 300 and (document is not None or (changes and status == 204)):
         return answer
     if 300 <= status < 400:
-        to = origin(reply.headers.get("Location"))
+        to = format_origin(reply.headers.get("Location"))
         # A standby answers so, too, if it passed a write on and the active node's answer was lost.
-        return (OutcomeUnknown if changes else Refused)(
+        return (OutcomeUnknownError if changes else RejectedError)(
             SERVICE,
             operation,
             f"redirected to {to}, where the token is not sent\n"
@@ -125,35 +136,43 @@ def read_answer(
             status=status,
         )
     if status == 413:
-        return TooLarge(SERVICE, operation, "the request is too large", status=status)
+        return TooLargeError(SERVICE, operation, "the request is too large", status=status)
     errors = answer.document.get("errors")
     # A deleted version still has its metadata. A 404 with a message means that there is no mount.
     if absent and status == 404 and (errors == [] or "metadata" in answer.data):
         return answer
     if not isinstance(errors, list):  # a proxy's own page, even a JSON one, has no such list
-        to_do = _NEEDS_TLS if b"HTTP request to an HTTPS server" in reply.body else CHECK_ADDRESS
-        detail = f"{where} answered {status} with {_NOT_VAULT}\n{to_do}"
-        return unclear(operation, detail, changes=changes, status=status)
+        to_do = (
+            _NEEDS_TLS_HINT
+            if b"HTTP request to an HTTPS server" in reply.body
+            else CHECK_ADDRESS_HINT
+        )
+        detail = f"{where} answered {status} with {_NOT_VAULT_MESSAGE}\n{to_do}"
+        return ambiguous_response_error(operation, detail, changes=changes, status=status)
     told = " ".join(error for error in errors if isinstance(error, str))
-    sent = tuple(_texts_in(reply.sent))
-    if any(text in told for text in sent if len(text) >= _RECOGNISED):
+    sent = tuple(_iter_strings(reply.request_secrets))
+    if any(text in told for text in sent if len(text) >= _MIN_ECHOED_CHARS):
         # A proxy that repeats requests may repeat an answer as well, which we would not recognise.
         detail = "its message repeats what was sent, so it is not shown"
     else:
-        detail = clean(told, *sent) or f"refused ({status})"
+        detail = sanitize_message(told, *sent) or f"refused ({status})"
         if "Vault is sealed" in told:
             detail += f"\nunseal {where} with `vault operator unseal`"
         elif told == "internal error":
             detail += (
                 "\nsee Vault's own log: often its disk is full, or it cannot write its audit log"
             )
-        elif found := _NO_ENGINE.search(told):
+        elif found := _NO_ENGINE_PATTERN.search(told):
             detail = f"Vault has nothing at {found[1]}/\ncorrect that path in the configuration"
             if not found[1].startswith("auth/"):
                 detail += f", or make it: `vault secrets enable -path={found[1]} -version=2 kv`"
-    if status in _NOT_NOW or (status == 503 and not changes) or _UPGRADING in told:
+    if (
+        status in _RETRYABLE_STATUSES
+        or (status == 503 and not changes)
+        or _KV_UPGRADE_MESSAGE in told
+    ):
         wait = reply.headers.get("Retry-After", "")
-        return Transient(
+        return TransientError(
             SERVICE,
             operation,
             detail,
@@ -161,22 +180,22 @@ def read_answer(
             retry_after=float(wait) if wait.isascii() and wait.isdigit() else None,
             pauses_writes=status == 429,
         )
-    if status == 400 and _CAS_MISMATCH in told:
-        return CheckAndSetConflict(SERVICE, operation, _CAS_MISMATCH, status=status)
+    if status == 400 and _CAS_MISMATCH_MESSAGE in told:
+        return CheckAndSetConflictError(SERVICE, operation, _CAS_MISMATCH_MESSAGE, status=status)
     if status in {401, 403}:
-        return Unauthorised(SERVICE, operation, detail, status=status)
-    if _TOO_LARGE.search(told):
-        return TooLarge(SERVICE, operation, detail, status=status)
+        return UnauthorizedError(SERVICE, operation, detail, status=status)
+    if _TOO_LARGE_PATTERN.search(told):
+        return TooLargeError(SERVICE, operation, detail, status=status)
     if status < 500:
-        return Refused(SERVICE, operation, detail, status=status)
-    return unclear(operation, detail, changes=changes, status=status)
+        return RejectedError(SERVICE, operation, detail, status=status)
+    return ambiguous_response_error(operation, detail, changes=changes, status=status)
 
 
 def is_node_unavailable(error: ServiceError) -> bool:
     """Return whether the node responded that it cannot serve the request, while another node may."""
     if error.status == 500:
-        return _NO_ACTIVE_NODE.search(error.detail) is not None
-    return error.status in _NODE_UNAVAILABLE and _NOT_VAULT not in error.detail
+        return _NO_ACTIVE_NODE_PATTERN.search(error.detail) is not None
+    return error.status in _NODE_UNAVAILABLE_STATUSES and _NOT_VAULT_MESSAGE not in error.detail
 
 
 def kv1_advice(mount: str) -> str:
@@ -192,7 +211,7 @@ def kv1_advice(mount: str) -> str:
     )
 
 
-def denied(needs: str) -> str:
+def describe_missing_capability(needs: str) -> str:
     """Say which right a valid token lacks, such as ``read on secret/data/x``."""
     allow = (
         "correct that path, or add it to rotator's policy: `rotator vault-policy` prints all of it"
@@ -200,14 +219,16 @@ def denied(needs: str) -> str:
     return f"permission denied; needs {needs}\n{allow}"
 
 
-def unclear(
+def ambiguous_response_error(
     operation: str, detail: str, *, changes: bool, status: int | None = None
 ) -> ServiceError:
     """Return the error for a lost or odd answer, after which only a change is in doubt."""
-    return (OutcomeUnknown if changes else Transient)(SERVICE, operation, detail, status=status)
+    return (OutcomeUnknownError if changes else TransientError)(
+        SERVICE, operation, detail, status=status
+    )
 
 
-def _texts_in(sent: Iterable[Any]) -> Iterator[str]:
+def _iter_strings(sent: Iterable[Any]) -> Iterator[str]:
     waiting = list(sent)
     while waiting:
         value = waiting.pop()
@@ -220,7 +241,7 @@ def _texts_in(sent: Iterable[Any]) -> Iterator[str]:
             yield json.dumps(value)[1:-1]
 
 
-def _json_object(body: bytes) -> Mapping[str, Any] | None:
+def _parse_json_object(body: bytes) -> Mapping[str, Any] | None:
     try:
         value = json.loads(body)
     except (ValueError, RecursionError):

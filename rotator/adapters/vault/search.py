@@ -12,31 +12,31 @@ from functools import partial
 from itertools import islice
 from typing import TypeVar
 
-from rotator.adapters.vault.client import MountedPath, VaultClient, check_path
+from rotator.adapters.vault.client import MountedPath, VaultClient, validate_secret_path
 from rotator.adapters.vault.errors import SERVICE
-from rotator.adapters.vault.kv import VaultSecretStore, names_in
-from rotator.errors import Refused, ServiceError, Transient
+from rotator.adapters.vault.kv import VaultSecretStore, list_folder
+from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.ports import Clock, SecretVersion
 
 T = TypeVar("T")
 
-PER_SECOND = 200
+MAX_REQUESTS_PER_SECOND = 200
 """The most calls a second. A small Vault answers thousands."""
 
-THREADS = 8
-_TOGETHER = 4 * THREADS
+SEARCH_THREADS = 8
+_BATCH_SIZE = 4 * SEARCH_THREADS
 """Secrets of which the values are in memory."""
 
-_TRIES = 3
-_LONGEST_WAIT = 10.0
-_GIVE_UP = 8
+_MAX_ATTEMPTS = 3
+_MAX_RETRY_DELAY_SECONDS = 10.0
+_MAX_CONSECUTIVE_FAILURES = 8
 """So many secrets in a row without an answer mean that Vault is away, not that one is damaged."""
 
-_ASKED_AT_ONCE = 500
+_CAPABILITIES_BATCH_SIZE = 500
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class SecretListing:
     """What there is to read.
 
     Attributes:
@@ -51,7 +51,7 @@ class Listing:
 
 
 class VaultSearch:
-    """A search with the rights of one token, at most `PER_SECOND` calls a second."""
+    """A search with the rights of one token, at most `MAX_REQUESTS_PER_SECOND` calls a second."""
 
     def __init__(self, client: VaultClient, clock: Clock) -> None:
         self._vault = client
@@ -73,14 +73,14 @@ class VaultSearch:
         )
         told = answer.data.get("secret")
         if not isinstance(told, dict):
-            raise Transient(SERVICE, "list engines", "the answer names no engines")
-        kinds = {mount.strip("/"): _kind(each) for mount, each in told.items()}
+            raise TransientError(SERVICE, "list engines", "the answer names no engines")
+        kinds = {mount.strip("/"): _engine_kind(each) for mount, each in told.items()}
         for mount, kind in kinds.items():
             if kind == "kv-v2":
                 self._vault.learn(mount)
         return kinds
 
-    def find(self, starts: Iterable[str], stopping: Callable[[], bool]) -> Listing:
+    def find(self, starts: Iterable[str], stopping: Callable[[], bool]) -> SecretListing:
         """List every secret at and below some paths of KV engines of version 2.
 
         Args:
@@ -95,7 +95,7 @@ class VaultSearch:
         closed, odd = list[str](), list[str]()
         while folders:
             below: list[str] = []
-            for folder, names in self._each(self._names, folders, stopping):
+            for folder, names in self._map_rate_limited(self._list_folder, folders, stopping):
                 if isinstance(names, ServiceError):
                     raise names
                 if names is None:
@@ -103,7 +103,7 @@ class VaultSearch:
                     continue
                 for name in names:
                     path = f"{folder}/{name.removesuffix('/')}"
-                    if not _is_usable(path):
+                    if not _is_valid_path(path):
                         odd.append(path)
                     elif name.endswith("/"):
                         below.append(path)
@@ -111,8 +111,8 @@ class VaultSearch:
                         found.add(path)
             folders = sorted(set(below))
         secrets = sorted(found)
-        allowed = self._readable(secrets)
-        return Listing(
+        allowed = self._filter_readable(secrets)
+        return SecretListing(
             tuple(each for each in secrets if each in allowed),
             tuple(sorted(closed)),
             (*odd, *(each for each in secrets if each not in allowed)),
@@ -127,28 +127,28 @@ class VaultSearch:
             ServiceError: Vault does not answer any more, or refuses the token.
         """
         silent = 0
-        for path, found in self._each(self._store.read, paths, stopping):
-            silent = silent + 1 if isinstance(found, Transient) else 0
-            if silent == _GIVE_UP:
-                assert isinstance(found, Transient)
+        for path, found in self._map_rate_limited(self._store.read, paths, stopping):
+            silent = silent + 1 if isinstance(found, TransientError) else 0
+            if silent == _MAX_CONSECUTIVE_FAILURES:
+                assert isinstance(found, TransientError)
                 raise found
             yield path, found
 
-    def _names(self, folder: str) -> tuple[str, ...] | None:
+    def _list_folder(self, folder: str) -> tuple[str, ...] | None:
         """Return what is in a folder, or None if our token may not list it."""
         try:
-            return names_in(self._vault, self._place(f"{folder}/-"))
-        except Refused as refused:
+            return list_folder(self._vault, self._split_at_mount(f"{folder}/-"))
+        except RejectedError as refused:
             if refused.status == 403:
                 return None
             raise
 
-    def _readable(self, secrets: list[str]) -> set[str]:
+    def _filter_readable(self, secrets: list[str]) -> set[str]:
         """Return which secrets our token may read, so that no refusal fills Vault's audit trail."""
         allowed: set[str] = set()
-        for start in range(0, len(secrets), _ASKED_AT_ONCE):
-            part = secrets[start : start + _ASKED_AT_ONCE]
-            places = {path: self._place(path).data for path in part}
+        for start in range(0, len(secrets), _CAPABILITIES_BATCH_SIZE):
+            part = secrets[start : start + _CAPABILITIES_BATCH_SIZE]
+            places = {path: self._split_at_mount(path).data for path in part}
             rights = self._vault.capabilities(places.values())
             allowed |= {
                 path
@@ -157,38 +157,42 @@ class VaultSearch:
             }
         return allowed
 
-    def _place(self, path: str) -> MountedPath:
+    def _split_at_mount(self, path: str) -> MountedPath:
         place = self._vault.known(path)
         assert place is not None
         return place
 
-    def _each(
+    def _map_rate_limited(
         self, work: Callable[[str], T], paths: Iterable[str], stopping: Callable[[], bool]
     ) -> Iterator[tuple[str, T | ServiceError]]:
         """Do something for each path in a few threads, and return the results in order."""
         rest = iter(paths)
-        with ThreadPoolExecutor(THREADS, thread_name_prefix="search") as pool:
-            while not stopping() and (some := list(islice(rest, _TOGETHER))):
+        with ThreadPoolExecutor(SEARCH_THREADS, thread_name_prefix="search") as pool:
+            while not stopping() and (some := list(islice(rest, _BATCH_SIZE))):
                 begun = self._clock.monotonic()
-                yield from zip(some, pool.map(partial(self._patiently, work), some), strict=True)
-                self._clock.sleep(begun + len(some) / PER_SECOND - self._clock.monotonic())
+                yield from zip(
+                    some, pool.map(partial(self._call_with_retries, work), some), strict=True
+                )
+                self._clock.sleep(
+                    begun + len(some) / MAX_REQUESTS_PER_SECOND - self._clock.monotonic()
+                )
 
-    def _patiently(self, work: Callable[[str], T], path: str) -> T | ServiceError:
+    def _call_with_retries(self, work: Callable[[str], T], path: str) -> T | ServiceError:
         """Try a few times. A refused token ends the search."""
-        for tries_left in reversed(range(_TRIES)):
+        for tries_left in reversed(range(_MAX_ATTEMPTS)):
             try:
                 return work(path)
-            except Refused as refused:
+            except RejectedError as refused:
                 return refused
-            except Transient as error:
+            except TransientError as error:
                 if not tries_left:
                     return error
                 wait = error.retry_after
-            self._clock.sleep(min(1.0 if wait is None else wait, _LONGEST_WAIT))
+            self._clock.sleep(min(1.0 if wait is None else wait, _MAX_RETRY_DELAY_SECONDS))
         raise AssertionError
 
 
-def _kind(engine: object) -> str:
+def _engine_kind(engine: object) -> str:
     kind = engine.get("type") if isinstance(engine, dict) else None
     options = engine.get("options") if isinstance(engine, dict) else None
     if kind not in {"kv", "generic"}:
@@ -196,9 +200,9 @@ def _kind(engine: object) -> str:
     return "kv-v2" if isinstance(options, dict) and options.get("version") == "2" else "kv-v1"
 
 
-def _is_usable(path: str) -> bool:
+def _is_valid_path(path: str) -> bool:
     try:
-        check_path(path)
-    except Refused:
+        validate_secret_path(path)
+    except RejectedError:
         return False
     return True

@@ -7,18 +7,18 @@ from datetime import timedelta
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option, timeout_option
-from rotator.cli.common.runner import finished
+from rotator.cli.common.outcome_output import print_single_outcome
 from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
     pass_session,
     terminal_caller,
 )
-from rotator.cli.output import document, say, short
+from rotator.cli.output import echo, print_json, short_hash
 from rotator.config import Config
-from rotator.core.model.outcome import Verdict
+from rotator.core.model.outcome import ResultCode
 from rotator.services.adoption import AdoptionRequest, adopt_instance_keys, adopt_target
 
 
@@ -34,7 +34,7 @@ from rotator.services.adoption import AdoptionRequest, adopt_instance_keys, adop
 @json_option
 @pass_session
 def adopt(
-    session: Session,
+    session: CliSession,
     *,
     name: str | None,
     everything: bool,
@@ -60,24 +60,24 @@ def adopt(
     if (name is None) is not everything:
         both = "name a target or use --all, not both"
         raise click.UsageError(both if everything else "name a target, or use --all")
-    config = session.config()
+    config = session.load_config()
     if name is None:
         return _adopt_all(config, as_json=as_json)
     with interruptible_caller() as caller:
         results = adopt_target(config, AdoptionRequest(name, timeout), caller)
     (outcome,) = results.outcomes
-    is_new = outcome.verdict is Verdict.ADOPTED
+    is_new = outcome.verdict is ResultCode.ADOPTED
     status = "is managed by rotator now" if is_new else "was made by rotator"
-    line = f"{name}: {short(outcome.new)} {status} (version {outcome.version})"
+    line = f"{name}: {short_hash(outcome.new)} {status} (version {outcome.version})"
     json_fields = {"key": outcome.new, "secret_version": outcome.version} if as_json else None
-    return finished(results, line, json_fields=json_fields)
+    return print_single_outcome(results, line, json_fields=json_fields)
 
 
 def _adopt_all(config: Config, *, as_json: bool) -> int:
     installation_id = adopt_instance_keys(config, terminal_caller())
     if as_json:
-        document({"instance": config.instance, "installation": installation_id})
+        print_json({"instance": config.instance, "installation": installation_id})
         return exit_codes.DONE
-    say(f'all keys of the instance "{config.instance}" belong to this installation')
-    say("`rotator run` takes over those that Vault does not know, within a minute")
+    echo(f'all keys of the instance "{config.instance}" belong to this installation')
+    echo("`rotator run` takes over those that Vault does not know, within a minute")
     return exit_codes.DONE

@@ -9,10 +9,10 @@ from pathlib import Path
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import pass_session, terminal_caller
-from rotator.cli.output import document, safe, say, warn
+from rotator.cli.output import echo, escape_controls, print_json, warn
 from rotator.core.formatting import pluralize
 from rotator.services.audit_verification.workflow import (
     AuditVerificationRequest,
@@ -20,7 +20,7 @@ from rotator.services.audit_verification.workflow import (
     verify_audit_trail,
 )
 
-_LARGE = 50_000_000
+_LARGE_FILE_BYTES = 50_000_000
 """Bytes that take about a second or more."""
 
 
@@ -51,7 +51,7 @@ def audit() -> None:
 @json_option
 @pass_session
 def verify(
-    session: Session,
+    session: CliSession,
     *,
     files: tuple[str, ...],
     heads: tuple[str, ...],
@@ -76,9 +76,9 @@ def verify(
             "--head is empty, so it is left out. To compare with what Vault remembers, use --ledgers."
         )
     request = AuditVerificationRequest(files, tuple(filter(None, heads)), is_recording=recording)
-    config = session.config() if ledgers else None
+    config = session.load_config() if ledgers else None
     try:
-        result = verify_audit_trail(config, request, terminal_caller(), _with_progress)
+        result = verify_audit_trail(config, request, terminal_caller(), _track_progress)
     except UnreadableTrailError as error:
         warn(str(error))
         return exit_codes.USAGE
@@ -86,28 +86,30 @@ def verify(
     if not report.lines and not report.problems:
         warn("the input is empty, so nothing was verified")
     if as_json:
-        document(result.to_json())
+        print_json(result.to_json())
     else:
         for finding in report.findings:
-            say(str(finding))
+            echo(str(finding))
         found = pluralize(len(report.problems), "problem") if report.problems else "no problems"
-        say(
+        echo(
             f"{pluralize(report.lines, 'event')}, {pluralize(len(report.chains), 'chain')}: {found}"
         )
     return exit_codes.FAILURE if report.problems else exit_codes.DONE
 
 
-def _with_progress(name: str, lines: Iterable[bytes]) -> Iterator[bytes]:
+def _track_progress(name: str, lines: Iterable[bytes]) -> Iterator[bytes]:
     """Show on a terminal how much of a large file was read."""
     size = Path(name).stat().st_size if sys.stderr.isatty() else 0
-    if size < _LARGE or name.endswith(".gz"):
+    if size < _LARGE_FILE_BYTES or name.endswith(".gz"):
         yield from lines
         return
-    with click.progressbar(length=size, label=safe(Path(name).name), file=sys.stderr) as bar:
+    with click.progressbar(
+        length=size, label=escape_controls(Path(name).name), file=sys.stderr
+    ) as bar:
         read = 0
         for line in lines:
             yield line
             read += len(line)
-            if read >= _LARGE:
+            if read >= _LARGE_FILE_BYTES:
                 bar.update(read)
                 read = 0

@@ -7,13 +7,13 @@ from typing import Any
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
-from rotator.cli.common.json_output import fields_of
+from rotator.cli.app import CliSession
+from rotator.cli.common.json_output import attributes_to_json
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, terminal_caller
-from rotator.cli.output import document, say, warn
+from rotator.cli.output import echo, print_json, warn
 from rotator.core.formatting import pluralize
-from rotator.services.health_check.result import Result
+from rotator.services.health_check.result import CheckResult
 from rotator.services.health_check.workflow import HealthCheckRequest, check_health
 
 
@@ -24,7 +24,7 @@ from rotator.services.health_check.workflow import HealthCheckRequest, check_hea
 @json_option
 @pass_session
 def check(
-    session: Session, *, names: tuple[str, ...], offline: bool, strict: bool, as_json: bool
+    session: CliSession, *, names: tuple[str, ...], offline: bool, strict: bool, as_json: bool
 ) -> int:
     """Check the configuration, Vault, OpenRouter, rotator's rights there, and what applications get.
 
@@ -42,12 +42,12 @@ def check(
       rotator check --offline --strict   in CI, before you deploy a change
     """
     request = HealthCheckRequest(names, offline=offline)
-    results = check_health(session.config(), request, terminal_caller())
+    results = check_health(session.load_config(), request, terminal_caller())
     if as_json:
-        document({"checks": [_result_to_json(result) for result in results]})
+        print_json({"checks": [_result_to_json(result) for result in results]})
     else:
         for each in results:
-            _tell(each)
+            _print_result(each)
     failed = [each for each in results if not each.ok]
     warnings = sum(result.warning for result in results)
     if strict and warnings and not failed:
@@ -58,12 +58,15 @@ def check(
     return exit_codes.ATTENTION if all(each.attention for each in failed) else exit_codes.FAILURE
 
 
-def _result_to_json(result: Result) -> dict[str, Any]:
-    return {**fields_of(result, "name", "ok", "warning", "detail"), "hint": result.hint or None}
+def _result_to_json(result: CheckResult) -> dict[str, Any]:
+    return {
+        **attributes_to_json(result, "name", "ok", "warning", "detail"),
+        "hint": result.hint or None,
+    }
 
 
-def _tell(result: Result) -> None:
+def _print_result(result: CheckResult) -> None:
     mark = "FAIL" if not result.ok else "warn" if result.warning else "ok"
-    say(f"{mark:4}  {result.name}: {result.detail}", indent=6)
+    echo(f"{mark:4}  {result.name}: {result.detail}", indent=6)
     if result.hint:
-        say(f"      -> {result.hint}", indent=9)
+        echo(f"      -> {result.hint}", indent=9)

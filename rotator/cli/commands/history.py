@@ -7,18 +7,18 @@ from datetime import date, datetime, time
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
-from rotator.cli.common.history_format import entry_document, line, when
+from rotator.cli.app import CliSession
+from rotator.cli.common.history_format import entry_to_json, format_entry, format_entry_time
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, terminal_caller
-from rotator.cli.output import document, say, warn
-from rotator.core.formatting import few, moment
+from rotator.cli.output import echo, print_json, warn
+from rotator.core.formatting import format_names, format_timestamp
 from rotator.core.scheduling.durations import parse_duration
 from rotator.services.clock import current_time
 from rotator.services.history import HistoryGap, HistoryRequest, read_history
 
 
-def _since(value: str) -> datetime:
+def _parse_since(value: str) -> datetime:
     """Return a time in the past: so long ago, or when a day began in this machine's time zone."""
     now = current_time()
     try:
@@ -41,12 +41,12 @@ def _since(value: str) -> datetime:
     "--since",
     metavar="WHEN",
     default="30d",
-    type=_since,
+    type=_parse_since,
     help="How far to look back: 7d, or a date such as 2026-12-24.  [default: 30d]",
 )
 @json_option
 @pass_session
-def history(session: Session, *, names: tuple[str, ...], since: datetime, as_json: bool) -> int:
+def history(session: CliSession, *, names: tuple[str, ...], since: datetime, as_json: bool) -> int:
     """Tell what happened to targets, the newest last.
 
     This comes from the audit trail of this machine. What that does not have, the ledgers in Vault
@@ -57,7 +57,7 @@ def history(session: Session, *, names: tuple[str, ...], since: datetime, as_jso
       rotator history
       rotator history billing-api --since 7d
     """
-    config = session.config(forgiving=True)
+    config = session.load_config(lenient=True)
     result = read_history(config, HistoryRequest(names, since), terminal_caller())
     notes = [str(result.vault_error)] if result.vault_error is not None else []
     if result.gap is not None:
@@ -65,14 +65,16 @@ def history(session: Session, *, names: tuple[str, ...], since: datetime, as_jso
     for note in notes:
         warn(note)
     if as_json:
-        shown = [entry_document(each) for each in result.entries]
-        document({"since": moment(since), "entries": shown, "notes": notes})
+        shown = [entry_to_json(each) for each in result.entries]
+        print_json({"since": format_timestamp(since), "entries": shown, "notes": notes})
     else:
         now = current_time()
         for entry in result.entries:
-            say(line(entry, now, target=len(names) != 1), indent=15)
+            echo(format_entry(entry, now, with_target=len(names) != 1), indent=15)
         if not result.entries and not result.inconclusive:
-            say(f"Nothing is known to have happened since {when(since, now).strip()}.")
+            echo(
+                f"Nothing is known to have happened since {format_entry_time(since, now).strip()}."
+            )
     return exit_codes.FAILURE if result.inconclusive else exit_codes.DONE
 
 
@@ -84,10 +86,10 @@ def _describe_gap(gap: HistoryGap) -> str:
         first_cause = next(iter(unreadable.values()))
         files = [file for file, cause in unreadable.items() if cause == first_cause]
         others = [f"{file} ({cause})" for file, cause in unreadable.items() if cause != first_cause]
-        return "cannot read " + "; ".join([f"{few(files)} ({first_cause})", *others])
+        return "cannot read " + "; ".join([f"{format_names(files)} ({first_cause})", *others])
     if gap.trail_start is None:
         return f"there is no audit trail at {gap.audit_path}: type this where rotator runs"
-    start = when(gap.trail_start, current_time()).strip()
+    start = format_entry_time(gap.trail_start, current_time()).strip()
     return f"the audit trail here begins on {start}: older files may be in a backup"
 
 

@@ -6,9 +6,9 @@ from datetime import datetime, timedelta
 
 import click
 
-from rotator.cli.app import Session
-from rotator.cli.common.options import day, reason, timeout_option
-from rotator.cli.common.runner import finished
+from rotator.cli.app import CliSession
+from rotator.cli.common.options import parse_future_day, parse_reason_option, timeout_option
+from rotator.cli.common.outcome_output import print_single_outcome
 from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
@@ -26,20 +26,20 @@ from rotator.services.holds import (
     "--why",
     "--reason",
     required=True,
-    type=reason,
+    type=parse_reason_option,
     metavar="TEXT",
     help="The reason, which `rotator status` shows.",
 )
 @click.option(
     "--until",
-    type=day,
+    type=parse_future_day,
     metavar="DAY",
     help="The day on which the hold ends by itself: a weekday or a date.",
 )
 @timeout_option
 @pass_session
 def hold(
-    session: Session, *, name: str, why: str, until: datetime | None, timeout: timedelta | None
+    session: CliSession, *, name: str, why: str, until: datetime | None, timeout: timedelta | None
 ) -> int:
     """Pause a target: no key is rotated by schedule, disabled or deleted.
 
@@ -51,8 +51,10 @@ def hold(
       rotator hold billing-api --why "code freeze" --until friday
       rotator hold billing-api --why "code freeze" --until 2026-12-28
     """
-    config = session.config()
+    config = session.load_config()
     with interruptible_caller() as caller:
         results = hold_target(config, HoldRequest(name, why, until, timeout), caller)
     expiry = f" until {until:%A, %Y-%m-%d %H:%M %Z}" if until is not None else ""
-    return finished(results, f"{name} is on hold{expiry}: {why} (`rotator release {name}` ends it)")
+    return print_single_outcome(
+        results, f"{name} is on hold{expiry}: {why} (`rotator release {name}` ends it)"
+    )

@@ -5,9 +5,9 @@ from __future__ import annotations
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.session import pass_session, terminal_caller
-from rotator.cli.output import say, warn
+from rotator.cli.output import echo, warn
 from rotator.core.formatting import pluralize
 from rotator.services.notifications import send_test_notification
 
@@ -19,16 +19,16 @@ def notify() -> None:
 
 @notify.command()
 @pass_session
-def test(session: Session) -> int:
+def test(session: CliSession) -> int:
     """Send one message to every receiver.
 
     \b
     Examples:
       rotator notify test
     """
-    result = send_test_notification(session.config(), terminal_caller())
+    result = send_test_notification(session.load_config(), terminal_caller())
     if result.failures:
         warn(f"{result.failures}; the others did")
         return exit_codes.FAILURE
-    say(f"sent to {pluralize(result.destinations, 'receiver')}")
+    echo(f"sent to {pluralize(result.destinations, 'receiver')}")
     return exit_codes.DONE

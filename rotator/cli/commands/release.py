@@ -8,17 +8,17 @@ from functools import partial
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.options import timeout_option
-from rotator.cli.common.runner import finished
+from rotator.cli.common.outcome_output import print_single_outcome
 from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
     pass_session,
 )
-from rotator.cli.output import say, warn
+from rotator.cli.output import echo, warn
 from rotator.config import Config
-from rotator.core.formatting import few, pluralize
+from rotator.core.formatting import format_names, pluralize
 from rotator.core.reasons import Reason
 from rotator.services.holds import (
     GroupReleaseRequest,
@@ -32,7 +32,7 @@ from rotator.services.holds import (
 @click.argument("name", shell_complete=complete_target)
 @timeout_option
 @pass_session
-def release(session: Session, *, name: str, timeout: timedelta | None) -> int:
+def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int:
     """End a hold, forget past failures, and do at once what is due.
 
     If too many customers were suspended or ended within 24 hours, the rest waits for you: NAME is one
@@ -44,7 +44,7 @@ def release(session: Session, *, name: str, timeout: timedelta | None) -> int:
       rotator release customers
       rotator release customers/acme
     """
-    config = session.config()
+    config = session.load_config()
     for group in config.groups:
         if group.name == name:
             return _release_group(config, GroupReleaseRequest(group, timeout))
@@ -53,24 +53,30 @@ def release(session: Session, *, name: str, timeout: timedelta | None) -> int:
     (outcome,) = results.outcomes
     if outcome.reason in (Reason.SUSPENDED, Reason.ENDED):
         hint = f"`rotator member resume {name.partition('/')[2]}` switches its key on again"
-        return finished(results, f"{name} is {outcome.reason}, so all its keys are off ({hint})")
-    return finished(results, f"{name} is released{f': {outcome.detail}' if outcome.detail else ''}")
+        return print_single_outcome(
+            results, f"{name} is {outcome.reason}, so all its keys are off ({hint})"
+        )
+    return print_single_outcome(
+        results, f"{name} is released{f': {outcome.detail}' if outcome.detail else ''}"
+    )
 
 
 def _release_group(config: Config, request: GroupReleaseRequest) -> int:
     name = request.group.name
 
     def print_customers(verb: str, customers: tuple[str, ...]) -> None:
-        say(f"{name}: {pluralize(len(customers), 'customer')} {verb}: {few(customers, 5)}")
+        echo(
+            f"{name}: {pluralize(len(customers), 'customer')} {verb}: {format_names(customers, 5)}"
+        )
 
     with interruptible_caller() as caller:
         result = release_group(config, request, caller, partial(print_customers, "released"))
     if result.retried:
         print_customers("tried again", result.retried)
     if result.released or result.retried:
-        say("`rotator run` does what their settings say, `rotator status` shows how far it is")
+        echo("`rotator run` does what their settings say, `rotator status` shows how far it is")
     else:
-        say(f"no customer of {name} was waiting")
+        echo(f"no customer of {name} was waiting")
     for outcome in result.failures:
         warn(f"{outcome.name}: {outcome.detail}")
     return exit_codes.DONE

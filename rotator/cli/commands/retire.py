@@ -6,15 +6,15 @@ from datetime import timedelta
 
 import click
 
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option, timeout_option
-from rotator.cli.common.runner import finished
+from rotator.cli.common.outcome_output import print_single_outcome
 from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
     pass_session,
 )
-from rotator.cli.output import short
+from rotator.cli.output import short_hash
 from rotator.services.old_keys import OldKeyRequest, retire_old_keys
 
 
@@ -25,7 +25,7 @@ from rotator.services.old_keys import OldKeyRequest, retire_old_keys
 @json_option
 @pass_session
 def retire(
-    session: Session, *, name: str, key: str | None, timeout: timedelta | None, as_json: bool
+    session: CliSession, *, name: str, key: str | None, timeout: timedelta | None, as_json: bool
 ) -> int:
     """Disable old keys of a target now, even if they are still used.
 
@@ -40,11 +40,11 @@ def retire(
       rotator retire billing-api
       rotator retire billing-api 3f9a21c07b44
     """
-    config = session.config()
+    config = session.load_config()
     with interruptible_caller() as caller:
         results = retire_old_keys(config, OldKeyRequest(name, key, timeout), caller)
     (outcome,) = results.outcomes
-    lines = [f"{name}: {short(key_hash)} is disabled" for key_hash in outcome.keys]
+    lines = [f"{name}: {short_hash(key_hash)} is disabled" for key_hash in outcome.keys]
     lines = lines or [f"{name} has no old key that still works"]
     json_fields = {"disabled": list(outcome.keys)} if as_json else None
-    return finished(results, *lines, json_fields=json_fields)
+    return print_single_outcome(results, *lines, json_fields=json_fields)

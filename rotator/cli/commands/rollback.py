@@ -6,16 +6,20 @@ from datetime import timedelta
 
 import click
 
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option, timeout_option
-from rotator.cli.common.runner import finished, new_key, replaced
+from rotator.cli.common.outcome_output import (
+    format_replacement,
+    print_single_outcome,
+    served_key_json_fields,
+)
 from rotator.cli.common.session import (
     complete_target,
     interruptible_caller,
     pass_session,
 )
-from rotator.cli.output import short
-from rotator.core.model.outcome import Verdict
+from rotator.cli.output import short_hash
+from rotator.core.model.outcome import ResultCode
 from rotator.services.old_keys import OldKeyRequest, roll_back_target
 
 
@@ -26,7 +30,7 @@ from rotator.services.old_keys import OldKeyRequest, roll_back_target
 @json_option
 @pass_session
 def rollback(
-    session: Session, *, name: str, key: str | None, timeout: timedelta | None, as_json: bool
+    session: CliSession, *, name: str, key: str | None, timeout: timedelta | None, as_json: bool
 ) -> int:
     """Serve the previous key again. Works until that key is deleted, also during a hold.
 
@@ -44,11 +48,13 @@ def rollback(
       rotator rollback billing-api
       rotator rollback billing-api 3f9a21c07b44
     """
-    config = session.config()
+    config = session.load_config()
     with interruptible_caller() as caller:
         results = roll_back_target(config, OldKeyRequest(name, key, timeout), caller)
     (outcome,) = results.outcomes
-    line = f"{name}: {replaced(outcome)}"
-    if outcome.verdict is Verdict.UNCHANGED:
-        line = f"{name}: {short(outcome.new)} is already served (version {outcome.version})"
-    return finished(results, line, json_fields=new_key(outcome) if as_json else None)
+    line = f"{name}: {format_replacement(outcome)}"
+    if outcome.verdict is ResultCode.UNCHANGED:
+        line = f"{name}: {short_hash(outcome.new)} is already served (version {outcome.version})"
+    return print_single_outcome(
+        results, line, json_fields=served_key_json_fields(outcome) if as_json else None
+    )

@@ -12,22 +12,27 @@ from typing import Any
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session, tell
-from rotator.cli.common.json_output import outcome_document
+from rotator.cli.app import CliSession, report_error
+from rotator.cli.common.json_output import outcome_to_json
 from rotator.cli.common.options import json_option, timeout_option
-from rotator.cli.common.runner import new_key, replaced, results_exit_code, say_what_follows
-from rotator.cli.common.session import (
-    agrees,
-    ask,
-    complete_target,
-    interruptible_caller,
-    pass_session,
-    say_where,
+from rotator.cli.common.outcome_output import (
+    format_replacement,
+    print_next_steps,
+    results_exit_code,
+    served_key_json_fields,
 )
-from rotator.cli.output import document, safe, say, short, warn
+from rotator.cli.common.session import (
+    complete_target,
+    confirm_or_abort,
+    interruptible_caller,
+    is_confirmed,
+    pass_session,
+    print_installation,
+)
+from rotator.cli.output import echo, escape_controls, print_json, short_hash, warn
 from rotator.config import Config
 from rotator.core.formatting import pluralize
-from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.errors import ServiceError
 from rotator.services.rotation import (
     RotationRequest,
@@ -65,7 +70,7 @@ _VAULT_UNAVAILABLE_WARNING = (
 @json_option
 @pass_session
 def rotate(
-    session: Session,
+    session: CliSession,
     *,
     names: tuple[str, ...],
     everything: bool,
@@ -96,9 +101,9 @@ def rotate(
     if bool(names) == everything:
         both = "name targets or use --all, not both"
         raise click.UsageError(both if everything else "name a target, or use --all")
-    config = session.config(forgiving=True)
+    config = session.load_config(lenient=True)
     if everything or compromised:
-        say_where(config)
+        print_installation(config)
     if everything:
         _ask_to_rotate_all(config, compromised=compromised, yes=yes)
     request = RotationRequest(
@@ -116,7 +121,7 @@ def rotate(
     except ServiceError as error:
         if compromised and error.service == "vault":
             warn(_VAULT_UNAVAILABLE_WARNING)
-            return tell(error)
+            return report_error(error)
         raise
     may_retry = result.blocked and compromised and not yes
     if may_retry and _confirm_newer_ledgers(result.targets_with_newer_ledgers):
@@ -125,9 +130,9 @@ def rotate(
                 config, request, caller, confirm, on_outcome, result=result
             )
     if as_json:
-        document({"targets": [_outcome_json(outcome) for outcome in result.outcomes]})
+        print_json({"targets": [_outcome_json(outcome) for outcome in result.outcomes]})
     else:
-        say_what_follows(result.outcomes)
+        print_next_steps(result.outcomes)
     return _exit_code(result)
 
 
@@ -136,7 +141,7 @@ def _ask_to_rotate_all(config: Config, *, compromised: bool, yes: bool) -> None:
     groups = f" and of every customer in {', '.join(group.name for group in config.groups)}"
     scope = f"all {len(config.targets)} targets{groups if config.groups else ''}"
     effect = ", and disable all old ones now" if compromised else ""
-    ask(f"Replace the keys of {scope}{effect}?", yes=yes)
+    confirm_or_abort(f"Replace the keys of {scope}{effect}?", yes=yes)
 
 
 def _confirm_text_overwrite(overwrite: TextOverwrite, *, yes: bool) -> bool:
@@ -148,7 +153,7 @@ def _confirm_text_overwrite(overwrite: TextOverwrite, *, yes: bool) -> bool:
         f"Version {version} keeps it: `vault kv get -version={version} -field={field} {path}`"
     )
     try:
-        ask("Replace it?", yes=yes)
+        confirm_or_abort("Replace it?", yes=yes)
     except click.Abort:
         return False
     return True
@@ -160,9 +165,11 @@ def _confirm_newer_ledgers(targets: Iterable[str]) -> bool:
     if not os.isatty(0):
         warn(f"to do it all the same, type `rotator rotate {names} --compromised --yes`")
         return False
-    question = f"Replace the keys of {safe(names)} all the same, and disable the old ones now?"
+    question = (
+        f"Replace the keys of {escape_controls(names)} all the same, and disable the old ones now?"
+    )
     try:
-        return agrees(question)
+        return is_confirmed(question)
     except click.Abort:  # the results so far are still printed
         click.echo(err=True)
         return False
@@ -171,22 +178,24 @@ def _confirm_newer_ledgers(targets: Iterable[str]) -> bool:
 def _print_outcome(outcome: Outcome) -> None:
     """Print the result of one rotation, and of the rotations that it caused in other targets."""
     for other in outcome.elsewhere:
-        if other.verdict is Verdict.ROTATED:
-            say(f"{other.name}: {replaced(other)}, because it used a key of {outcome.name}")
-    if outcome.verdict is Verdict.HELD:
-        say(f"{outcome.name}: skipped: {outcome.detail}")
+        if other.verdict is ResultCode.ROTATED:
+            echo(
+                f"{other.name}: {format_replacement(other)}, because it used a key of {outcome.name}"
+            )
+    if outcome.verdict is ResultCode.HELD:
+        echo(f"{outcome.name}: skipped: {outcome.detail}")
         return
     if outcome.new is not None:
-        keys = ", ".join(map(short, outcome.keys))
+        keys = ", ".join(map(short_hash, outcome.keys))
         disabled = f"; {pluralize(len(outcome.keys), 'old key')} disabled: {keys}" if keys else ""
-        say(f"{outcome.name}: {replaced(outcome)}{disabled}")
+        echo(f"{outcome.name}: {format_replacement(outcome)}{disabled}")
     if outcome.detail:
         warn(f"{outcome.name}: {outcome.detail}")
 
 
 def _outcome_json(outcome: Outcome) -> dict[str, Any]:
     seconds = outcome.propagation_seconds
-    return outcome_document(outcome, **new_key(outcome), propagation_seconds=seconds)
+    return outcome_to_json(outcome, **served_key_json_fields(outcome), propagation_seconds=seconds)
 
 
 def _exit_code(result: RotationResult) -> int:
@@ -196,4 +205,4 @@ def _exit_code(result: RotationResult) -> int:
         return first_code
     if all(outcome.is_success for outcome in result.not_blocked):
         first_code = exit_codes.DONE
-    return exit_codes.worst(first_code, results_exit_code(result.retry))
+    return exit_codes.most_severe(first_code, results_exit_code(result.retry))

@@ -9,13 +9,13 @@ from typing import Any
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
-from rotator.cli.common.session import Interrupt, pass_session, terminal_caller
-from rotator.cli.common.target_format import failure_document, target_document
-from rotator.cli.output import document, say, short, warn
+from rotator.cli.app import CliSession
+from rotator.cli.common.session import InterruptFlag, pass_session, terminal_caller
+from rotator.cli.common.target_format import failure_to_json, target_to_json
+from rotator.cli.output import echo, print_json, short_hash, warn
 from rotator.core.formatting import pluralize
 from rotator.core.model.actions import summarize_actions
-from rotator.core.reasons import State
+from rotator.core.reasons import TargetState
 from rotator.services.single_run import (
     ReconciledTarget,
     RunNotStarted,
@@ -23,7 +23,15 @@ from rotator.services.single_run import (
     reconcile_all_once,
 )
 
-_IDLE_STATES = frozenset({State.OK, State.HELD, State.SUSPENDED, State.ENDED, State.OVER_LIMIT})
+_IDLE_STATES = frozenset(
+    {
+        TargetState.OK,
+        TargetState.HELD,
+        TargetState.SUSPENDED,
+        TargetState.ENDED,
+        TargetState.OVER_LIMIT,
+    }
+)
 """A target in one of these states is only counted in the output, unless the run changed it."""
 
 
@@ -31,7 +39,7 @@ _IDLE_STATES = frozenset({State.OK, State.HELD, State.SUSPENDED, State.ENDED, St
 @click.option("--once", is_flag=True, help="Do what is due now, then exit.")
 @click.option("--json", "as_json", is_flag=True, help="With --once: print a JSON document.")
 @pass_session
-def run(session: Session, *, once: bool, as_json: bool) -> int:
+def run(session: CliSession, *, once: bool, as_json: bool) -> int:
     """Run the daemon in the foreground.
 
     SIGTERM and SIGINT finish the current step and stop. SIGHUP reads the configuration again.
@@ -51,24 +59,28 @@ def run(session: Session, *, once: bool, as_json: bool) -> int:
     return _run_once(session, as_json=as_json) if once else _run_daemon(session)
 
 
-def _run_daemon(session: Session) -> int:
+def _run_daemon(session: CliSession) -> int:
     # Imported here, because `--once` needs neither the scheduler nor the HTTP server.
     from rotator.services.daemon_run import ConfigLoader, run_daemon
 
-    loader = ConfigLoader(partial(session.config, logs=None), session.load, session.set_up_logs)
+    loader = ConfigLoader(
+        partial(session.load_config, log_level=None),
+        session.read_config_file,
+        session.set_up_logging,
+    )
     run_daemon(loader, terminal_caller())
     return exit_codes.DONE
 
 
-def _run_once(session: Session, *, as_json: bool) -> int:
-    config = session.config(logs=None)
-    with Interrupt().listening() as stopping:
+def _run_once(session: CliSession, *, as_json: bool) -> int:
+    config = session.load_config(log_level=None)
+    with InterruptFlag().catch_signals() as stopping:
         result = reconcile_all_once(config, terminal_caller(stopping))
     if isinstance(result, RunNotStarted):  # the operator may read only this, in a mail from cron
         warn(f"{result.error}; nothing was changed, and applications keep their keys")
         return exit_codes.FAILURE
     if as_json:
-        document(_result_to_json(result))
+        print_json(_result_to_json(result))
     else:
         _print_result(result)
     return _choose_exit_code(result)
@@ -77,18 +89,18 @@ def _run_once(session: Session, *, as_json: bool) -> int:
 def _choose_exit_code(result: SingleRunResult) -> int:
     states = {target.status.state for target in result.targets}
     if any(target.status.failure for target in result.targets):
-        states.add(State.FAILING)
+        states.add(TargetState.FAILING)
     rejected = result.management_key_rejected
     failed = result.interrupted or (result.listing_error is not None and not rejected)
-    code = exit_codes.exit_code(states, refused=rejected, failed=failed)
+    code = exit_codes.from_states(states, key_rejected=rejected, failed=failed)
     return exit_codes.ATTENTION if result.warnings and code == exit_codes.DONE else code
 
 
 def _result_to_json(result: SingleRunResult) -> dict[str, Any]:
     targets = [
         {
-            **target_document(target.status),
-            "failure": failure_document(target.failure),
+            **target_to_json(target.status),
+            "failure": failure_to_json(target.failure),
             "changed": [action.code for action in target.actions],
         }
         for target in (*result.targets, *result.unconfigured_targets)
@@ -103,14 +115,14 @@ def _print_result(result: SingleRunResult) -> None:
             idle += 1
             continue
         for line in _format_target(target):
-            say(line)
+            echo(line)
     idle_count = f"; nothing to do for {idle}" if idle else ""
-    say(f"{pluralize(len(result.targets), 'target')}{idle_count}")
+    echo(f"{pluralize(len(result.targets), 'target')}{idle_count}")
     if result.listing_error is not None:
         warn(f"could not list the account's keys: {result.listing_error}")
     for target in result.unconfigured_targets:
         actions = summarize_actions(target.actions)
-        say(f"{target.name}, which is not in this configuration: {actions}")
+        echo(f"{target.name}, which is not in this configuration: {actions}")
     for warning in result.warnings:
         warn(warning)
 
@@ -125,4 +137,4 @@ def _format_target(target: ReconciledTarget) -> Iterator[str]:
         return
     yield f"{summary}: {target.failure_message}"
     for key_hash in target.overdue_keys:
-        yield f"{target.name}: the old key {short(key_hash)} still works"
+        yield f"{target.name}: the old key {short_hash(key_hash)} still works"

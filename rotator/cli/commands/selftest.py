@@ -14,21 +14,28 @@ from click.core import ParameterSource
 
 from rotator import __version__
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
-from rotator.cli.common.json_output import fields_of
+from rotator.cli.app import CliSession
+from rotator.cli.common.json_output import attributes_to_json
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import Interrupt, agrees, pass_session
+from rotator.cli.common.session import InterruptFlag, is_confirmed, pass_session
 from rotator.cli.common.standalone import (
-    USUAL_URL,
+    DEFAULT_BASE_URL,
     base_url_option,
-    has_configuration,
     key_file_option,
     read_standalone_access,
+    should_use_configuration,
 )
-from rotator.cli.output import document, say, warn
+from rotator.cli.output import echo, print_json, warn
 from rotator.config import Config
-from rotator.core.formatting import moment, pluralize
-from rotator.core.selftest import Check, LeftoverKey, Options, Report, Result, Verdict
+from rotator.core.formatting import format_timestamp, pluralize
+from rotator.core.selftest import (
+    AssumptionResult,
+    LeftoverKey,
+    SelftestCheck,
+    SelftestOptions,
+    SelftestReport,
+    SelftestVerdict,
+)
 from rotator.services.selftest import (
     SelftestPreview,
     SelftestRequest,
@@ -37,24 +44,24 @@ from rotator.services.selftest import (
 )
 from rotator.services.standalone import StandaloneAccess
 
-_MODEL = re.compile(r"[\w.~-]{1,100}/[\w.:-]{1,100}", re.ASCII)
-_ID_WIDTH = max(map(len, Check))
+_MODEL_PATTERN = re.compile(r"[\w.~-]{1,100}/[\w.:-]{1,100}", re.ASCII)
+_CHECK_ID_WIDTH = max(map(len, SelftestCheck))
 _INDENT = 9
 
 
-def _free_model(value: str) -> str:
-    if not _MODEL.fullmatch(value) or not value.endswith(":free"):
+def _parse_free_model(value: str) -> str:
+    if not _MODEL_PATTERN.fullmatch(value) or not value.endswith(":free"):
         raise click.BadParameter("must be a model that costs nothing, such as VENDOR/MODEL:free")
     return value
 
 
-def _paid_model(value: str) -> str:
-    if not _MODEL.fullmatch(value) or value.endswith((":free", "/free")):
+def _parse_paid_model(value: str) -> str:
+    if not _MODEL_PATTERN.fullmatch(value) or value.endswith((":free", "/free")):
         raise click.BadParameter("must be a model that is not free, in the form VENDOR/MODEL")
     return value
 
 
-def _key_hash(value: str) -> str:
+def _parse_key_hash_option(value: str) -> str:
     if (key_hash := parse_key_hash(value)) is None:
         raise click.BadParameter("must be the hash of a key (64 hex digits), never the key itself")
     return key_hash
@@ -70,19 +77,19 @@ def _key_hash(value: str) -> str:
 )
 @click.option(
     "--free-model",
-    type=_free_model,
+    type=_parse_free_model,
     metavar="MODEL",
     help="Also check last_used_at, by calling this :free model.",
 )
 @click.option(
     "--paid-model",
-    type=_paid_model,
+    type=_parse_paid_model,
     metavar="MODEL",
     help="Also check that a limit of 0 blocks this model. If it does not, you pay for one token.",
 )
 @click.option(
     "--other-workspace-key",
-    type=_key_hash,
+    type=_parse_key_hash_option,
     metavar="HASH",
     help="Also check that this key of another workspace does not look deleted. It is only read.",
 )
@@ -91,7 +98,7 @@ def _key_hash(value: str) -> str:
 @json_option
 @pass_session
 def selftest(
-    session: Session,
+    session: CliSession,
     *,
     yes: bool,
     workspace: uuid.UUID | None,
@@ -119,45 +126,47 @@ def selftest(
       rotator selftest
       rotator selftest --yes --json > selftest.json
     """
-    options = Options(free_model, paid_model, other_workspace_key)
+    options = SelftestOptions(free_model, paid_model, other_workspace_key)
     request = SelftestRequest(str(workspace) if workspace else None, options)
 
     def confirm(preview: SelftestPreview) -> bool:
         _print_preview(preview, request)
         if not yes and not os.isatty(0):
             raise click.UsageError("cannot ask for confirmation without a terminal: add --yes")
-        return agrees("Run the self-test?", yes=yes)
+        return is_confirmed("Run the self-test?", yes=yes)
 
     result = run_account_selftest(
         _choose_account(session, key_file, base_url),
         request,
         confirm=confirm,
-        observer=_Console(quiet=as_json),
-        catch_interrupts=Interrupt().listening,
+        observer=_SelftestPrinter(quiet=as_json),
+        catch_interrupts=InterruptFlag().catch_signals,
     )
     report = result.report
     if as_json:
-        document(_document(report, custom_base_url=result.base_url.rstrip("/") != USUAL_URL))
+        print_json(
+            _report_to_json(report, custom_base_url=result.base_url.rstrip("/") != DEFAULT_BASE_URL)
+        )
     else:
         _print_summary(report)
-    if report.count(Verdict.FAIL) or not report.complete:
+    if report.count(SelftestVerdict.FAIL) or not report.complete:
         return exit_codes.FAILURE
     return exit_codes.ATTENTION if report.leftover_keys else exit_codes.DONE
 
 
 def _choose_account(
-    session: Session, key_file: Path | None, base_url: str
+    session: CliSession, key_file: Path | None, base_url: str
 ) -> Config | StandaloneAccess:
     """Return the configuration, or the account that the options and the environment name."""
-    if key_file is not None or not has_configuration(session):
+    if key_file is not None or not should_use_configuration(session):
         return read_standalone_access(session, base_url, key_file)
     # Ignoring the option would create keys in another place than the user has named.
     if click.get_current_context().get_parameter_source("base_url") is not ParameterSource.DEFAULT:
         raise click.UsageError(
-            f"--base-url cannot be combined with the configuration {session.path}: "
+            f"--base-url cannot be combined with the configuration {session.config_path}: "
             "remove the option, or add --key-file to run without the configuration"
         )
-    return session.config()
+    return session.load_config()
 
 
 def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
@@ -184,66 +193,67 @@ def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class _Console:
+class _SelftestPrinter:
     quiet: bool
 
-    def result(self, result: Result) -> None:
+    def on_result(self, result: AssumptionResult) -> None:
         if self.quiet:
             return
-        failed = result.verdict is Verdict.FAIL
+        failed = result.verdict is SelftestVerdict.FAIL
         verdict = result.verdict.upper() if failed else result.verdict
-        say(f"{verdict:<8} {result.check:<{_ID_WIDTH}}  {result.detail}", indent=_INDENT)
+        echo(f"{verdict:<8} {result.check:<{_CHECK_ID_WIDTH}}  {result.detail}", indent=_INDENT)
         if failed:
-            say(" " * _INDENT + result.check.impact, indent=_INDENT)
+            echo(" " * _INDENT + result.check.impact, indent=_INDENT)
 
-    def leftover_key(self, key: LeftoverKey) -> None:
+    def on_leftover_key(self, key: LeftoverKey) -> None:
         state = f"(hash {key.hash}) was not deleted" if key.hash else "may exist"
         warn(
             f"test key {key.name} {state}: {key.reason}. Delete it in OpenRouter's console; "
-            f"it was created to expire at {moment(key.expires_at)}"
+            f"it was created to expire at {format_timestamp(key.expires_at)}"
         )
 
 
-def _print_summary(report: Report) -> None:
-    passed, failed, skipped = map(report.count, Verdict)
+def _print_summary(report: SelftestReport) -> None:
+    passed, failed, skipped = map(report.count, SelftestVerdict)
     keys = (
         f"{pluralize(len(report.leftover_keys), 'test key')} may remain"
         if report.leftover_keys
         else f"{pluralize(report.keys_created, 'test key')} created and deleted"
     )
-    say()
-    say(f"{passed} passed, {failed} failed, {skipped} skipped; {keys}.")
+    echo()
+    echo(f"{passed} passed, {failed} failed, {skipped} skipped; {keys}.")
     if not report.complete:
         cause = "was interrupted" if report.interrupted else "met errors"
-        say(f"The test {cause} and is incomplete: run it again.")
+        echo(f"The test {cause} and is incomplete: run it again.")
     if failed:
-        say("Please report the failure, with the output of `rotator selftest --json`.")
+        echo("Please report the failure, with the output of `rotator selftest --json`.")
     skipped_checks = {
-        result.check for result in report.results if result.verdict is Verdict.SKIPPED
+        result.check for result in report.results if result.verdict is SelftestVerdict.SKIPPED
     }
-    if Check.LAST_USED_AT in skipped_checks:
-        say("The most important assumption, last_used_at, was not checked: see --free-model.")
-    say("Three assumptions need a manual check: docs/selftest.md#manual-checks")
+    if SelftestCheck.LAST_USED_AT in skipped_checks:
+        echo("The most important assumption, last_used_at, was not checked: see --free-model.")
+    echo("Three assumptions need a manual check: docs/selftest.md#manual-checks")
 
 
-def _document(report: Report, *, custom_base_url: bool) -> dict[str, Any]:
+def _report_to_json(report: SelftestReport, *, custom_base_url: bool) -> dict[str, Any]:
     return {
-        **fields_of(report, "ok", "complete", "interrupted"),
+        **attributes_to_json(report, "ok", "complete", "interrupted"),
         "version": __version__,
         "custom_base_url": custom_base_url,
-        **fields_of(report, "started_at"),
-        "seconds": round(report.seconds, 1),
+        **attributes_to_json(report, "started_at"),
+        "seconds": round(report.duration_seconds, 1),
         "checks": [
             {
                 "id": str(result.check),
-                **fields_of(result, "verdict", "detail", "error"),
-                "impact": result.check.impact if result.verdict is Verdict.FAIL else None,
+                **attributes_to_json(result, "verdict", "detail", "error"),
+                "impact": result.check.impact if result.verdict is SelftestVerdict.FAIL else None,
             }
             for result in report.results
         ],
-        **fields_of(report, "writes", "keys_created"),
+        **attributes_to_json(report, "writes", "keys_created"),
         "leftover_keys": [
-            fields_of(key, "name", "hash", "expires_at", "reason") for key in report.leftover_keys
+            attributes_to_json(key, "name", "hash", "expires_at", "reason")
+            for key in report.leftover_keys
         ],
         "rate_limit_headers": [
             f"{name}: {value}" for name, value in report.rate_limit_headers.items()

@@ -9,24 +9,24 @@ from typing import Any
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.options import csv_option, json_option, over_option
 from rotator.cli.common.session import pass_session, terminal_caller
-from rotator.cli.output import csv_rows, document, explain, say, table, warn
-from rotator.core.formatting import few, moment, money, pluralize
+from rotator.cli.output import echo, print_csv, print_json, print_table, print_terminal_hint, warn
+from rotator.core.formatting import format_money, format_names, format_timestamp, pluralize
 from rotator.core.model.actions import Finding
-from rotator.core.reasons import State
+from rotator.core.reasons import TargetState
 from rotator.services.spend import (
     Grouping,
     NoSpendReportError,
-    Report,
-    Row,
+    SpendReport,
     SpendRequest,
+    SpendRow,
     query_spend,
 )
 
-_NAMED = 3
-_MONTH = re.compile(r"\d{4}-(0[1-9]|1[0-2])")
+_MAX_MISSING_WARNINGS = 3
+_MONTH_PATTERN = re.compile(r"\d{4}-(0[1-9]|1[0-2])")
 
 
 @click.command()
@@ -41,7 +41,7 @@ _MONTH = re.compile(r"\d{4}-(0[1-9]|1[0-2])")
 @json_option
 @pass_session
 def spend(
-    session: Session,
+    session: CliSession,
     *,
     names: tuple[str, ...],
     by: Grouping,
@@ -71,62 +71,62 @@ def spend(
     """
     if (as_csv and as_json) or (last_week and month):
         raise click.UsageError("use --csv or --json, and --last-week or --month, not both")
-    if month is not None and not _MONTH.fullmatch(month):
+    if month is not None and not _MONTH_PATTERN.fullmatch(month):
         raise click.BadParameter("must be a month such as 2026-11", param_hint="--month")
 
     request = SpendRequest(names, by, last_week=last_week, month=month, min_limit_percent=over)
     try:
-        report = query_spend(session.config(forgiving=True), request, terminal_caller())
+        report = query_spend(session.load_config(lenient=True), request, terminal_caller())
     except NoSpendReportError as error:
         warn(str(error))
         return exit_codes.FAILURE
     if as_json:
-        document(_document(report))
+        print_json(_report_to_json(report))
     elif as_csv:
         head = ("period", "name", "spent", "byok", "today", "this_week", "limit", "share", "cents")
-        csv_rows(head, ([report.period, *_cells(row)] for row in report.rows))
+        print_csv(head, ([report.period, *_csv_cells(row)] for row in report.rows))
     else:
-        _print(report, by, whole=not names)
+        _print_report(report, by, include_other_keys=not names)
     if not as_json:
-        _explain(report, whole=as_csv and not names)
-    _warn_of(report.missing)
-    states = (each.state or State.UNREACHABLE for each in report.missing.values())
-    return exit_codes.exit_code(states)
+        _print_caveats(report, include_other_keys=as_csv and not names)
+    _warn_about_missing_targets(report.missing)
+    states = (each.state or TargetState.UNREACHABLE for each in report.missing.values())
+    return exit_codes.from_states(states)
 
 
-def _warn_of(missing: Mapping[str, Finding]) -> None:
-    for name, finding in sorted(missing.items())[:_NAMED]:
+def _warn_about_missing_targets(missing: Mapping[str, Finding]) -> None:
+    for name, finding in sorted(missing.items())[:_MAX_MISSING_WARNINGS]:
         warn(f"the sum lacks {name}: {finding.sentence}")
-    if len(missing) > _NAMED:
-        warn(f"and {len(missing) - _NAMED} more: `rotator spend --json` has all")
+    if len(missing) > _MAX_MISSING_WARNINGS:
+        warn(f"and {len(missing) - _MAX_MISSING_WARNINGS} more: `rotator spend --json` has all")
 
 
-def _explain(report: Report, *, whole: bool) -> None:
+def _print_caveats(report: SpendReport, *, include_other_keys: bool) -> None:
     """Tell a person why the rows may be less than OpenRouter's own sum."""
-    if whole and report.others.credits:
-        others = money(report.others.credits)
-        explain(f"Not in the table: other keys of the account spent {others}.")
-    if unsure := [each.name for each in report.rows if each.at_least]:
+    if include_other_keys and report.other_keys.credits:
+        others = format_money(report.other_keys.credits)
+        print_terminal_hint(f"Not in the table: other keys of the account spent {others}.")
+    if unsure := [each.name for each in report.rows if each.is_lower_bound]:
         told = "may have spent more: a key was deleted before all that it had spent was seen"
-        explain(f"{few(unsure)} {told}.")
+        print_terminal_hint(f"{format_names(unsure)} {told}.")
 
 
-def _fields(row: Row) -> dict[str, Any]:
+def _amounts_to_json(row: SpendRow) -> dict[str, Any]:
     return {
         "name": row.name,
         "spent": round(row.spent.credits, 6),
         "byok": round(row.spent.byok, 6),
         "today": None if row.today is None else round(row.today, 6),
-        "this_week": None if row.week is None else round(row.week, 6),
+        "this_week": None if row.this_week is None else round(row.this_week, 6),
     }
 
 
-def _cells(row: Row) -> tuple[object, ...]:
+def _csv_cells(row: SpendRow) -> tuple[object, ...]:
     limit, cents = row.allowance and row.allowance.limit, round(100 * row.spent.credits)
-    return *_fields(row).values(), limit, row.share, cents
+    return *_amounts_to_json(row).values(), limit, row.limit_share, cents
 
 
-def _document(report: Report) -> dict[str, Any]:
+def _report_to_json(report: SpendReport) -> dict[str, Any]:
     """Return what ``--json`` has.
 
     Fields of spend:
@@ -144,20 +144,20 @@ def _document(report: Report) -> dict[str, Any]:
     """
     return {
         "period": report.period,
-        "from": moment(report.began),
-        "to": moment(report.ended),
+        "from": format_timestamp(report.start),
+        "to": format_timestamp(report.end),
         "spending": [
             {
-                **_fields(row),
+                **_amounts_to_json(row),
                 "allowance": row.allowance.to_json() if row.allowance else None,
-                "at_least": row.at_least,
-                "counted_for": row.counted_for,
+                "at_least": row.is_lower_bound,
+                "counted_for": row.key_owner,
             }
             for row in report.rows
         ],
         "other_keys": {
-            "spent": round(report.others.credits, 6),
-            "byok": round(report.others.byok, 6),
+            "spent": round(report.other_keys.credits, 6),
+            "byok": round(report.other_keys.byok, 6),
         },
         "missing": [
             {"name": name, "reason": str(each.reason), "detail": each.sentence}
@@ -166,42 +166,44 @@ def _document(report: Report) -> dict[str, Any]:
     }
 
 
-def _print(report: Report, by: Grouping, *, whole: bool) -> None:
+def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool) -> None:
     rows = report.rows
     own = any(row.spent.byok for row in rows)
     head = [by.upper()]
-    head += ["SPENT"] if report.ended is not None else ["TODAY", "THIS WEEK", "THIS MONTH"]
+    head += ["SPENT"] if report.end is not None else ["TODAY", "THIS WEEK", "THIS MONTH"]
     head += ["OWN PROVIDER KEYS"] * own
-    limited = any(row.share is not None for row in rows)
+    limited = any(row.limit_share is not None for row in rows)
     head += ["OF LIMIT"] * limited
     lines = []
     for row in rows:
-        spent = [money(row.today), money(row.week)] if report.ended is None else []
-        spent += [money(row.spent.credits), *[money(row.spent.byok)] * own]
-        spent += ["-" if row.share is None else f"{row.share:.0%}"] * limited
+        spent = [format_money(row.today), format_money(row.this_week)] if report.end is None else []
+        spent += [format_money(row.spent.credits), *[format_money(row.spent.byok)] * own]
+        spent += ["-" if row.limit_share is None else f"{row.limit_share:.0%}"] * limited
         lines.append([row.name, *spent])
     if lines:
-        table(head, lines, flexible=0, numbers=range(1, len(head)))
-        say()
-    at_least = "at least " if any(row.at_least for row in rows) else ""
-    total = at_least + money(sum(row.spent.credits for row in rows))
-    so_far = " so far" if report.ended is None else ""
-    say(f"{report.period}: {pluralize(len(rows), by)} spent {total}{so_far}.")
-    if whole and report.others.credits:
-        say(
-            f"Other keys of the account spent {money(report.others.credits)}. `rotator keys` lists them."
+        print_table(head, lines, flexible_column=0, right_aligned=range(1, len(head)))
+        echo()
+    at_least = "at least " if any(row.is_lower_bound for row in rows) else ""
+    total = at_least + format_money(sum(row.spent.credits for row in rows))
+    so_far = " so far" if report.end is None else ""
+    echo(f"{report.period}: {pluralize(len(rows), by)} spent {total}{so_far}.")
+    if include_other_keys and report.other_keys.credits:
+        echo(
+            f"Other keys of the account spent {format_money(report.other_keys.credits)}. `rotator keys` lists them."
         )
     sharing: dict[str, list[str]] = {}
     for row in sorted(rows, key=lambda each: each.name):
-        if row.counted_for is not None:
-            sharing.setdefault(row.counted_for, []).append(row.name)
+        if row.key_owner is not None:
+            sharing.setdefault(row.key_owner, []).append(row.name)
     for owner, names in sharing.items():
         use = "uses" if len(names) == 1 else "use"
-        say(
-            f"{' and '.join(names) if len(names) < 3 else few(names)} {use} the key of {owner}, where it counts."
+        echo(
+            f"{' and '.join(names) if len(names) < 3 else format_names(names)} {use} the key of {owner}, where it counts."
         )
     if len(rows) == 1 and (allowance := rows[0].allowance) is not None:
-        of_limit = f"{money(allowance.spent)} of its limit of {money(allowance.limit)}"
-        ends = allowance.until
+        of_limit = (
+            f"{format_money(allowance.spent)} of its limit of {format_money(allowance.limit)}"
+        )
+        ends = allowance.resets_at
         again = f", which resets on {ends.day} {ends:%B}" if ends is not None else ""
-        say(f"It has spent {of_limit}{again}.")
+        echo(f"It has spent {of_limit}{again}.")

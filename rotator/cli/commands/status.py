@@ -8,13 +8,12 @@ from typing import Any
 
 import click
 
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.options import json_option
 from rotator.cli.common.session import complete_target, pass_session, terminal_caller
 from rotator.cli.common.status_format import (
     STATE_STYLES,
     all_option,
-    overview_document,
     print_global_warnings,
     print_groups,
     print_last_run,
@@ -22,17 +21,18 @@ from rotator.cli.common.status_format import (
     print_state_counts,
     report_row_errors,
     status_exit_code,
+    status_report_to_json,
     visible_rows,
 )
-from rotator.cli.common.target_format import print_details, target_document
-from rotator.cli.output import document, say, table
+from rotator.cli.common.target_format import print_details, target_to_json
+from rotator.cli.output import echo, print_json, print_table
 from rotator.config import Config
-from rotator.core.formatting import few, in_future, pluralize, span
-from rotator.core.planner.status import TargetView
-from rotator.core.reasons import Reason, State
-from rotator.core.rules.drain import Stage
+from rotator.core.formatting import format_age, format_names, format_time_until, pluralize
+from rotator.core.planner.status import TargetStatus
+from rotator.core.reasons import Reason, TargetState
+from rotator.core.rules.drain import RetirementStage
 from rotator.services.history import read_recent_entries
-from rotator.services.status_query import Overview, Row, StatusRequest, query_status
+from rotator.services.status_query import StatusReport, StatusRequest, StatusRow, query_status
 
 
 @click.command()
@@ -40,7 +40,7 @@ from rotator.services.status_query import Overview, Row, StatusRequest, query_st
 @json_option
 @all_option
 @pass_session
-def status(session: Session, *, names: tuple[str, ...], as_json: bool, everything: bool) -> int:
+def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everything: bool) -> int:
     """Show each target: its key, its age, the next rotation, old keys, and what is wrong.
 
     With names, it shows these targets in full: whole hashes, what each old key waits for, why
@@ -58,14 +58,14 @@ def status(session: Session, *, names: tuple[str, ...], as_json: bool, everythin
       rotator status billing-api
       rotator status --json | jq '.targets[] | select(.state != "ok")'
     """
-    config = session.config(forgiving=True)
+    config = session.load_config(lenient=True)
     seen = query_status(config, StatusRequest(names, all_customers=everything), terminal_caller())
     if as_json:
         sign, _ = seen.last_run or (None, "")
-        left = round(seen.credit.left, 2) if seen.credit is not None else None
-        document(
+        left = round(seen.credit.remaining, 2) if seen.credit is not None else None
+        print_json(
             {
-                **overview_document(seen, _status_document),
+                **status_report_to_json(seen, _row_to_json),
                 "last_run": sign and sign.to_json(),
                 "credit": left,
             }
@@ -73,31 +73,31 @@ def status(session: Session, *, names: tuple[str, ...], as_json: bool, everythin
     else:
         print_global_warnings(seen)
         if names:
-            _print_each(config, seen)
+            _print_named_targets(config, seen)
         else:
             if seen.rows or not seen.groups:
-                _status_table(seen.rows, seen.now, everything=everything)
+                _print_status_table(seen.rows, seen.now, show_all=everything)
             print_groups(seen.groups)
-            if seen.at_limit:
-                say(f"{few(seen.at_limit, 5)}: {Reason.LIMIT_SPENT.meaning}")
+            if seen.customers_at_limit:
+                echo(f"{format_names(seen.customers_at_limit, 5)}: {Reason.LIMIT_SPENT.meaning}")
             if config.warnings:
                 advice = pluralize(len(config.warnings), "piece")
-                say(f"{advice} of advice about the configuration: `rotator check --offline`")
+                echo(f"{advice} of advice about the configuration: `rotator check --offline`")
             print_last_run(config, seen)
         report_row_errors(seen.rows)
     return status_exit_code(seen)
 
 
-def _print_each(config: Config, seen: Overview) -> None:
-    views = {row.target.name: row.seen for row in seen.rows if row.error is None}
+def _print_named_targets(config: Config, seen: StatusReport) -> None:
+    views = {row.target.name: row.view for row in seen.rows if row.error is None}
     ledgers = {name: each.ledger for name, each in views.items() if each.ledger is not None}
     told = read_recent_entries(config, ledgers, seen.now)
     for name, view in views.items():
-        print_details(view, seen.now, told.get(name, ()), seen.members.get(name))
+        print_details(view, seen.now, told.get(name, ()), seen.customer_settings.get(name))
 
 
-def _status_document(row: Row) -> dict[str, Any]:
-    shown = target_document(row.seen)
+def _row_to_json(row: StatusRow) -> dict[str, Any]:
+    shown = target_to_json(row.view)
     if row.error is not None:
         shown["failure"] = {
             "reason": str(Reason.UNAVAILABLE),
@@ -109,24 +109,30 @@ def _status_document(row: Row) -> dict[str, Any]:
     return shown
 
 
-def _status_table(found: list[Row], now: datetime, *, everything: bool) -> None:
+def _print_status_table(found: list[StatusRow], now: datetime, *, show_all: bool) -> None:
     lines = []
-    shown = visible_rows(found, everything=everything)
+    shown = visible_rows(found, show_all=show_all)
     for row in shown:
-        seen, served = row.seen, row.seen.served
-        age = span((now - served.since).total_seconds()) if served is not None else "-"
+        seen, served = row.view, row.view.served
+        age = (
+            format_age((now - served.effective_minted_at).total_seconds())
+            if served is not None
+            else "-"
+        )
         key = served.hash[:12] if served is not None else "-"
-        due = in_future(seen.next_due, now) if seen.hold is None else "on hold"
-        lines.append([str(row.state), row.target.name, key, age, due, _old_keys(seen)])
-    table(("STATE", "TARGET", "KEY", "AGE", "NEXT", "OLD"), lines, styles=STATE_STYLES)
-    print_notes(found, now, everything=everything)
-    if any(row.state is State.NEW for row in found):
-        say()
-        say("rotator has not touched the new targets yet. `rotator plan` shows what it will do.")
+        due = format_time_until(seen.next_due, now) if seen.hold is None else "on hold"
+        lines.append([str(row.state), row.target.name, key, age, due, _format_stage_counts(seen)])
+    print_table(("STATE", "TARGET", "KEY", "AGE", "NEXT", "OLD"), lines, styles=STATE_STYLES)
+    print_notes(found, now, show_all=show_all)
+    if any(row.state is TargetState.NEW for row in found):
+        echo()
+        echo("rotator has not touched the new targets yet. `rotator plan` shows what it will do.")
     print_state_counts(found, shown)
 
 
-def _old_keys(seen: TargetView) -> str:
+def _format_stage_counts(seen: TargetStatus) -> str:
     """Return how many old keys are in each stage, such as ``1 grace, 1 quarantine``."""
-    counts = Counter(key.place.stage for key in seen.retiring)
-    return ", ".join(f"{counts[stage]} {stage}" for stage in Stage if counts[stage]) or "-"
+    counts = Counter(key.progress.stage for key in seen.retiring)
+    return (
+        ", ".join(f"{counts[stage]} {stage}" for stage in RetirementStage if counts[stage]) or "-"
+    )

@@ -10,12 +10,12 @@ from pathlib import Path
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import DEFAULT_CONFIG, Session
-from rotator.cli.common.session import agrees, pass_session, terminal_caller
-from rotator.cli.output import say, warn
+from rotator.cli.app import DEFAULT_CONFIG_PATH, CliSession
+from rotator.cli.common.session import is_confirmed, pass_session, terminal_caller
+from rotator.cli.output import echo, warn
 from rotator.config import Config
-from rotator.core.formatting import few, pluralize
-from rotator.core.model.liveness import UNSEEN
+from rotator.core.formatting import format_names, pluralize
+from rotator.core.model.liveness import LEGACY_DAEMON_WARNING
 from rotator.services.errors import CancelledError
 from rotator.services.uninstall.old_keys import OldKeyEntry
 from rotator.services.uninstall.vault import VaultLeftovers
@@ -38,7 +38,7 @@ _UNINSTALL_COMMANDS = {
 @click.option("--dry-run", is_flag=True, help="Only list what would be removed, and what stays.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @pass_session
-def uninstall(session: Session, *, dry_run: bool, yes: bool) -> int:
+def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
     """List what is removed and what stays, ask, and remove it. Stop the daemon first.
 
     It removes rotator's own data in Vault, and old keys that no application uses. Served keys, the
@@ -51,50 +51,50 @@ def uninstall(session: Session, *, dry_run: bool, yes: bool) -> int:
       rotator uninstall --dry-run
       rotator uninstall
     """
-    config, caller = session.config(), terminal_caller()
+    config, caller = session.load_config(), terminal_caller()
     if dry_run:
         _print_plan(config, preview_uninstall(config, caller))
         return exit_codes.DONE
     callbacks = UninstallCallbacks(
         on_plan=partial(_print_plan, config),
-        on_old_keys_changed=lambda target, actions: say(f"{target}: {actions}"),
+        on_old_keys_changed=lambda target, actions: echo(f"{target}: {actions}"),
         on_old_keys_remaining=partial(_print_remaining_keys, config),
-        on_documents_removed=lambda count: say(
+        on_documents_removed=lambda count: echo(
             f"removed {pluralize(count, 'document')} from Vault"
         ),
     )
     try:
         leftovers = remove_installation(
-            config, caller, lambda _: agrees("Remove it?", yes=yes), callbacks
+            config, caller, lambda _: is_confirmed("Remove it?", yes=yes), callbacks
         )
     except CancelledError:
         warn("nothing was removed (without a terminal, add --yes)")
         return exit_codes.FAILURE
     if commands := [*_vault_cleanup_commands(leftovers), *_host_cleanup_commands(config)]:
-        say("To remove the rest, type this:")
+        echo("To remove the rest, type this:")
     for command in commands:
-        say(f"  {command}", fold=False)
+        echo(f"  {command}", wrap=False)
     return exit_codes.DONE
 
 
 def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
     if plan is None:
-        say(f"Vault has nothing of rotator at {config.vault.state}")
+        echo(f"Vault has nothing of rotator at {config.vault.state}")
         return
-    say("This is removed for good:")
+    echo("This is removed for good:")
     documents = pluralize(plan.document_count, "document")
-    say(f"- rotator's own data: {documents} in Vault at {config.vault.state}")
+    echo(f"- rotator's own data: {documents} in Vault at {config.vault.state}")
     _print_item(
         f"also of targets that {config.source} does not name. Has another file them?",
         plan.unconfigured_targets,
     )
     _print_old_keys("- old keys, unless an application still uses them", plan.due_keys)
-    say("This stays:")
+    echo("This stays:")
     _print_old_keys("- old keys", plan.kept_keys)
     if plan.served_targets:
         # This is the only list that is shortened: it needs no action, and the secrets remain.
-        targets = few(plan.served_targets, _MAX_SERVED_TARGETS_LISTED)
-        say(f"- served keys, and the secrets in Vault that hold them: {targets}", indent=4)
+        targets = format_names(plan.served_targets, _MAX_SERVED_TARGETS_LISTED)
+        echo(f"- served keys, and the secrets in Vault that hold them: {targets}", indent=4)
     _print_item(
         "served keys that end. rotator will not replace them",
         [f"{target} on {expiry:%Y-%m-%d}" for target, expiry in plan.expirations.items()],
@@ -108,30 +108,30 @@ def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
     )
     _print_item("the audit trail", [str(config.audit.path or "standard output")])
     if not plan.has_liveness_record:
-        warn(UNSEEN)
+        warn(LEGACY_DAEMON_WARNING)
 
 
 def _print_item(text: str, names: Sequence[str]) -> None:
     if names:
-        say(f"- {text}: {', '.join(names)}", indent=4)
+        echo(f"- {text}: {', '.join(names)}", indent=4)
 
 
 def _print_old_keys(heading: str, entries: Sequence[OldKeyEntry]) -> None:
     """Print each key with its hash, which the API takes, and its name, which the console shows."""
     if entries:
-        say(f"{heading} (target, hash, state, name):")
+        echo(f"{heading} (target, hash, state, name):")
     for entry in entries:
         state = "disabled" if entry.is_disabled else "enabled"
         cells = [entry.target, entry.key.hash, state, "-" if entry.name is None else entry.name]
         if secrets := entry.possibly_served_in:
             cells.append(f"(may still be served in {', '.join(map(str, secrets))})")
-        say("    " + "  ".join(cells), fold=False)
+        echo("    " + "  ".join(cells), wrap=False)
 
 
 def _print_remaining_keys(config: Config, entries: Sequence[OldKeyEntry]) -> None:
     _print_old_keys("These old keys remain at OpenRouter", entries)
     url = f"{config.openrouter.base_url}/keys/HASH"
-    say(
+    echo(
         "Save this list. When no application uses a key any more, delete it by name in "
         f"OpenRouter's console, or with the management key: `DELETE {url}`"
     )
@@ -148,7 +148,7 @@ def _vault_cleanup_commands(leftovers: VaultLeftovers) -> Iterator[str]:
 
 def _host_cleanup_commands(config: Config) -> Iterator[str]:
     """Yield the commands that remove the program and its files, which it cannot do while it runs."""
-    if config.source == Path(DEFAULT_CONFIG) and _SYSTEMD_UNIT.exists():
+    if config.source == Path(DEFAULT_CONFIG_PATH) and _SYSTEMD_UNIT.exists():
         yield "rm -rf /etc/systemd/system/rotator* /etc/logrotate.d/rotator /usr/local/sbin/rotator"
         yield "rm -rf /opt/rotator /etc/rotator /var/lib/rotator /var/lib/private/rotator"
         yield "rm -f /etc/credstore.encrypted/rotator.*"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.session import pass_session
-from rotator.cli.output import document, say
+from rotator.cli.output import echo, print_json
 from rotator.services.vault_policy import VaultPolicyRequest, generate_vault_policy
 
 
@@ -24,7 +24,7 @@ from rotator.services.vault_policy import VaultPolicyRequest, generate_vault_pol
 @click.option("--json", "as_json", is_flag=True, help="Print the policy in Vault's JSON form.")
 @pass_session
 def vault_policy(
-    session: Session,
+    session: CliSession,
     *,
     read_only: bool,
     mounts: tuple[str, ...],
@@ -50,9 +50,9 @@ def vault_policy(
     request = VaultPolicyRequest(
         read_only=read_only, mounts=mounts, sign_up_group=sign_up, uninstall=uninstall
     )
-    policy = generate_vault_policy(session.config(), request)
+    policy = generate_vault_policy(session.load_config(), request)
     if as_json:
-        document(policy.to_json())
+        print_json(policy.to_json())
         return
     for line in policy.to_hcl_lines():
-        say(line, fold=False)
+        echo(line, wrap=False)

@@ -12,10 +12,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from rotator.cli.app import DEFAULT_CONFIG, as_usual
+from rotator.cli.app import DEFAULT_CONFIG_PATH, normalize_args
 
 
-def daemon_output(config: Path) -> BinaryIO | None:
+def open_daemon_stdout(config: Path) -> BinaryIO | None:
     """Open the standard output of a ``rotator run`` of this user with this configuration file.
 
     None if there is none, or if its output is neither a pipe nor a terminal. Only in those do the
@@ -26,7 +26,7 @@ def daemon_output(config: Path) -> BinaryIO | None:
             process = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
                 if _is_daemon(process, config):
-                    return _output(process)
+                    return _open_process_stdout(process)
             finally:
                 os.close(process)
     return None
@@ -38,9 +38,9 @@ def _is_daemon(process: int, config: Path) -> bool:
         return False
     if not os.path.samestat(os.stat("exe", dir_fd=process), Path("/proc/self/exe").stat()):
         return False
-    variables = (each.partition("=") for each in _strings(process, "environ"))
-    path = config_of_daemon(
-        _strings(process, "cmdline"), {name: text for name, _, text in variables}
+    variables = (each.partition("=") for each in _read_proc_strings(process, "environ"))
+    path = parse_daemon_config_path(
+        _read_proc_strings(process, "cmdline"), {name: text for name, _, text in variables}
     )
     if path is None:
         return False
@@ -49,7 +49,7 @@ def _is_daemon(process: int, config: Path) -> bool:
     return os.path.samestat(os.stat(seen, dir_fd=process), config.stat())
 
 
-def config_of_daemon(command: Sequence[str], environment: Mapping[str, str]) -> str | None:
+def parse_daemon_config_path(command: Sequence[str], environment: Mapping[str, str]) -> str | None:
     """Return the configuration file of a command line, or None if it does not start a daemon."""
     match command:
         case [_, "-m", "rotator", *rest]:
@@ -58,7 +58,7 @@ def config_of_daemon(command: Sequence[str], environment: Mapping[str, str]) -> 
             pass
         case _:
             return None
-    path, rest = environment.get("ROTATOR_CONFIG") or DEFAULT_CONFIG, as_usual(rest)
+    path, rest = environment.get("ROTATOR_CONFIG") or DEFAULT_CONFIG_PATH, normalize_args(rest)
     while rest and rest[0].startswith("--"):
         option, given, value = rest.pop(0).partition("=")
         if not given and rest:
@@ -68,7 +68,7 @@ def config_of_daemon(command: Sequence[str], environment: Mapping[str, str]) -> 
     return path if rest == ["run"] else None
 
 
-def _output(process: int) -> BinaryIO | None:
+def _open_process_stdout(process: int) -> BinaryIO | None:
     mode = os.stat("fd/1", dir_fd=process).st_mode
     if not (stat.S_ISFIFO(mode) or stat.S_ISCHR(mode)):
         return None
@@ -80,6 +80,6 @@ def _output(process: int) -> BinaryIO | None:
     return None
 
 
-def _strings(process: int, name: str) -> list[str]:
+def _read_proc_strings(process: int, name: str) -> list[str]:
     with open(os.open(name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=process), "rb") as file:  # noqa: PTH123
         return [os.fsdecode(each) for each in file.read().split(b"\0")[:-1]]

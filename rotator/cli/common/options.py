@@ -7,25 +7,25 @@ from datetime import date, datetime, time, timedelta, tzinfo
 import click
 
 from rotator.core.scheduling.durations import parse_duration
-from rotator.core.scheduling.timestamps import is_believable
+from rotator.core.scheduling.timestamps import is_plausible_timestamp
 from rotator.redaction import redact
 from rotator.services.clock import current_time
 
-_LONGEST_WHY = 500
+_MAX_REASON_CHARS = 500
 
 
-def duration(value: str) -> timedelta:
+def parse_duration_option(value: str) -> timedelta:
     try:
         return parse_duration(value)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
 
 
-def reason(value: str) -> str:
+def parse_reason_option(value: str) -> str:
     """Return why somebody does something. People will read it in several places."""
     words = value.strip()
-    if not words or len(words) > _LONGEST_WHY:
-        raise click.BadParameter(f"must have 1 to {_LONGEST_WHY} characters")
+    if not words or len(words) > _MAX_REASON_CHARS:
+        raise click.BadParameter(f"must have 1 to {_MAX_REASON_CHARS} characters")
     if any("\ud800" <= character <= "\udfff" for character in words):
         raise click.BadParameter("is not valid text in this terminal's encoding (see LANG)")
     if redact(words) != words:
@@ -35,7 +35,7 @@ def reason(value: str) -> str:
     return words
 
 
-def day(value: str, zone: tzinfo | None = None) -> datetime:
+def parse_future_day(value: str, zone: tzinfo | None = None) -> datetime:
     """Return when a day begins, in this machine's time zone if no other is given."""
     now = current_time().astimezone(zone)
     week = [now.date() + timedelta(ahead) for ahead in range(1, 8)]
@@ -45,7 +45,7 @@ def day(value: str, zone: tzinfo | None = None) -> datetime:
     except ValueError:
         raise click.BadParameter("must be a day, such as friday or 2026-12-20") from None
     begins = datetime.combine(chosen, time(), zone).astimezone(zone)
-    if begins <= now or not is_believable(begins):
+    if begins <= now or not is_plausible_timestamp(begins):
         raise click.BadParameter("must be a day in the future")
     return begins
 
@@ -61,7 +61,7 @@ over_option = click.option(
 )
 timeout_option = click.option(
     "--timeout",
-    type=duration,
+    type=parse_duration_option,
     metavar="DURATION",
     help="How long to try, such as 90s.  [default: twice daemon.claim_timeout]",
 )

@@ -15,20 +15,20 @@ import click
 from click.shell_completion import CompletionItem
 
 from rotator.cli import exit_codes
-from rotator.cli.app import DEFAULT_CONFIG, Session
-from rotator.cli.common.daemon_stdout import daemon_output
-from rotator.cli.output import leave_standard_output, warn
+from rotator.cli.app import DEFAULT_CONFIG_PATH, CliSession
+from rotator.cli.common.daemon_stdout import open_daemon_stdout
+from rotator.cli.output import reserve_stdout_for_audit, warn
 from rotator.config import Config, load
-from rotator.errors import AuditUnavailable, ConfigurationError
+from rotator.errors import AuditUnavailableError, ConfigurationError
 from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError, InvalidRequestError
 
 
 def pass_session(command: Callable[..., int | None]) -> Callable[..., int | None]:
-    """Pass the `Session` to a command, and turn the service layer's early exits into click's."""
+    """Pass the `CliSession` to a command, and turn the service layer's early exits into click's."""
 
     @wraps(command)
-    def invoke(session: Session, /, *args: Any, **options: Any) -> int | None:
+    def invoke(session: CliSession, /, *args: Any, **options: Any) -> int | None:
         try:
             return command(session, *args, **options)
         except InvalidRequestError as error:
@@ -36,27 +36,27 @@ def pass_session(command: Callable[..., int | None]) -> Callable[..., int | None
         except CancelledError:
             raise click.Abort from None
 
-    return click.make_pass_decorator(Session)(invoke)
+    return click.make_pass_decorator(CliSession)(invoke)
 
 
-class Interrupt:
+class InterruptFlag:
     """Set by the first SIGINT or SIGTERM. The current step is finished, and nothing new begins."""
 
     def __init__(self) -> None:
-        self.asked = False
+        self.is_set = False
 
     def __call__(self) -> bool:
-        return self.asked
+        return self.is_set
 
     @contextmanager
-    def listening(self) -> Iterator[Interrupt]:
+    def catch_signals(self) -> Iterator[InterruptFlag]:
         """Catch the signals inside the block. The second one ends the process."""
 
         def heard(number: int, frame: FrameType | None) -> None:
             del frame
-            if self.asked:
+            if self.is_set:
                 os._exit(exit_codes.FAILURE)
-            self.asked = True
+            self.is_set = True
             name = signal.Signals(number).name
             told = f"rotator: {name}: finishing the current step; press Ctrl-C again to quit now\n"
             os.write(2, told.encode())  # Python's own stream may be busy
@@ -73,8 +73,8 @@ def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
     """Return the callbacks that connect a service to this command's terminal."""
     meta = click.get_current_context().meta
 
-    def on_audit_fallback(error: AuditUnavailable) -> None:
-        meta[exit_codes.LINES_TO_SAVE] = True
+    def on_audit_fallback(error: AuditUnavailableError) -> None:
+        meta[exit_codes.AUDIT_FALLBACK_META_KEY] = True
         lines = "Save the lines that follow: they are the audit trail now"
         warn(f"an emergency does not wait for the audit file. {lines} ({error})")
 
@@ -84,34 +84,34 @@ def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
 @contextmanager
 def interruptible_caller() -> Iterator[Caller]:
     """Yield a `terminal_caller` that asks the service to stop at the first SIGINT or SIGTERM."""
-    with Interrupt().listening() as interrupt:
+    with InterruptFlag().catch_signals() as interrupt:
         yield terminal_caller(interrupt)
 
 
 def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[BinaryIO | None]:
     """Open the daemon's standard output if possible, so that all audit events reach one log."""
     output = None
-    if mode != "run" and (output := daemon_output(config.source)) is None:
+    if mode != "run" and (output := open_daemon_stdout(config.source)) is None:
         warn(
             "audit events are on this command's own standard output: found no `rotator run` "
             "with the same user and configuration that writes to a pipe or a terminal"
         )
-    leave_standard_output(output is None)
+    reserve_stdout_for_audit(output is None)
     return output or nullcontext()
 
 
-def agrees(question: str, *, yes: bool = False) -> bool:
+def is_confirmed(question: str, *, yes: bool = False) -> bool:
     """Ask a person who has not said `yes` already. Without a terminal, the answer is no."""
     return yes or (os.isatty(0) and click.confirm(question, err=True))
 
 
-def ask(question: str, *, yes: bool) -> None:
+def confirm_or_abort(question: str, *, yes: bool) -> None:
     """End the command if a person says no. A script means what it says."""
-    if os.isatty(0) and not agrees(question, yes=yes):
+    if os.isatty(0) and not is_confirmed(question, yes=yes):
         raise click.Abort
 
 
-def say_where(config: Config) -> None:
+def print_installation(config: Config) -> None:
     """Say where a command acts that changes much, before it does."""
     warn(
         f"acting on instance {config.instance}, with {config.vault.state} at {config.vault.address}"
@@ -122,7 +122,7 @@ def complete_target(
     ctx: click.Context, parameter: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
     del parameter
-    path: Any = ctx.find_root().params.get("path") or DEFAULT_CONFIG
+    path: Any = ctx.find_root().params.get("path") or DEFAULT_CONFIG_PATH
     try:
         config = load(Path(path))
     except ConfigurationError:

@@ -10,31 +10,36 @@ from math import floor, inf
 from typing import Literal
 
 from rotator.core.customers.roster import Roster
-from rotator.core.customers.scheduled_settings import steps
-from rotator.core.customers.settings import AS_GROUP, Member, Mistake, Raise
-from rotator.core.formatting import limit_of
+from rotator.core.customers.scheduled_settings import parse_schedule
+from rotator.core.customers.settings import (
+    INHERIT_RESET,
+    Customer,
+    InvalidSettingError,
+    LimitIncrease,
+)
+from rotator.core.formatting import format_configured_limit
 from rotator.core.target import (
-    NEVER,
-    Access,
-    AtMost,
+    NEVER_RESETS,
+    AccessState,
     CustomerRef,
     KeySettings,
     LimitReset,
-    Policy,
+    RotationPolicy,
+    SafetyThreshold,
     SecretRef,
     Target,
     parse_customer_ref,
 )
 
-MEMBER = "{member}"
+CUSTOMER_PLACEHOLDER = "{member}"
 """Stands for a member's id in the path of its secret."""
 
-_IN_A_MONTH = {"daily": 31, "weekly": 5, "monthly": 1, NEVER: 1}
+_MAX_RESETS_PER_MONTH = {"daily": 31, "weekly": 5, "monthly": 1, NEVER_RESETS: 1}
 """How often a limit starts afresh, at most."""
 
 
 @dataclass(frozen=True, slots=True)
-class MemberPlan:
+class CustomerPlan:
     """What members get who have a plan. None means the group's own setting.
 
     Attributes:
@@ -55,7 +60,7 @@ class Group:
     Attributes:
         name: comes before each member's id in its target's name.
         members: paths of the secrets whose fields are the members.
-        secret: where a member's key is served; has `MEMBER` as one whole part of the path.
+        secret: where a member's key is served; has `CUSTOMER_PLACEHOLDER` as one whole part of the path.
         field: the name of the field there.
         policy: the name of the policy of members that name none.
         policies: all policies that a member may name.
@@ -64,9 +69,9 @@ class Group:
             the period that `key` names, or else for a month.
         max_ended: how many the members' secrets may stop within 24 hours without a person.
         plans: by name. If there are any, they are all that a member's settings can choose.
-        leads: whether it is the first that follows these `members`. For any other, only their `state`
+        is_primary: whether it is the first that follows these `members`. For any other, only their `state`
             counts.
-        beside: names of the other groups that serve a customer's key in the same field.
+        sibling_names: names of the other groups that serve a customer's key in the same field.
     """
 
     name: str
@@ -74,151 +79,168 @@ class Group:
     secret: str
     field: str
     policy: str
-    policies: Mapping[str, Policy]
+    policies: Mapping[str, RotationPolicy]
     key: KeySettings
     max_limit: float | None
-    max_ended: AtMost
-    plans: Mapping[str, MemberPlan] = by_default(default_factory=dict)
-    leads: bool = True
-    beside: tuple[str, ...] = ()
+    max_ended: SafetyThreshold
+    plans: Mapping[str, CustomerPlan] = by_default(default_factory=dict)
+    is_primary: bool = True
+    sibling_names: tuple[str, ...] = ()
 
-    def with_plan(self, member: Member) -> Member:
+    def apply_plan(self, member: Customer) -> Customer:
         """Return a member with what its plan comes to now. One that is gone leaves it as it is."""
         plan = self.plans.get(member.plan) if member.plan is not None else None
         if plan is None:
             return member
-        limit, reset = plan.limit, plan.limit_reset or AS_GROUP
+        limit, reset = plan.limit, plan.limit_reset or INHERIT_RESET
         if plan.prepaid:
-            limit, reset = member.limit or 0.0, NEVER
+            limit, reset = member.limit or 0.0, NEVER_RESETS
         return replace(member, limit=limit, limit_reset=reset, policy=plan.policy)
 
-    def is_prepaid(self, member: Member) -> bool:
+    def is_prepaid(self, member: Customer) -> bool:
         """Tell whether a member can spend what it bought."""
         plan = self.plans.get(member.plan) if member.plan is not None else None
         return plan is not None and plan.prepaid
 
-    def buys(self, plan: object) -> bool:
+    def includes_prepaid_plan(self, plan: object) -> bool:
         """Tell whether a plan as it is written, maybe with days, is a prepaid one at some time."""
-        with suppress(Mistake):
-            named = (self.plans.get(each) for _, each in steps("plan", str(plan)))
+        with suppress(InvalidSettingError):
+            named = (self.plans.get(each) for _, each in parse_schedule("plan", str(plan)))
             return any(each is not None and each.prepaid for each in named)
         return False
 
-    def _limit_for(self, member: Member) -> float | None:
+    def _nominal_limit(self, member: Customer) -> float | None:
         """Return the amount that a member's settings, its plan or the group name, or None."""
         limit = self.key.limit if member.limit is None else member.limit
         if limit is None:
             return None
-        if member.raised is not None:
-            limit = max(limit, member.raised.limit)
-        most = inf if self.max_limit is None or member.bound else self.max_limit
+        if member.limit_increase is not None:
+            limit = max(limit, member.limit_increase.limit)
+        most = inf if self.max_limit is None or member.capped else self.max_limit
         return min(limit, most)  # which may be lower by now
 
-    def most(self, reset: str | None) -> float:
+    def max_limit_for_period(self, reset: str | None) -> float:
         """Return the highest limit for a period that `max_limit` allows."""
         if self.max_limit is None:
             return inf
-        times = _IN_A_MONTH[self.key.limit_reset or "monthly"] / _IN_A_MONTH[reset or NEVER]
+        times = (
+            _MAX_RESETS_PER_MONTH[self.key.limit_reset or "monthly"]
+            / _MAX_RESETS_PER_MONTH[reset or NEVER_RESETS]
+        )
         return floor(100 * self.max_limit * times) / 100
 
-    def _within_max(self, key: KeySettings) -> KeySettings:
+    def _cap_key_settings(self, key: KeySettings) -> KeySettings:
         """Return a key's settings with no more than `max_limit` allows, amount and period together."""
         reset = key.limit_reset
-        if reset in (None, NEVER):
+        if reset in (None, NEVER_RESETS):
             if key.limit is not None and key.limit < inf:
                 return key  # of a limit for life counts what was left of it when it was set
             reset = self.key.limit_reset or "monthly"
-        limit = min(inf if key.limit is None else key.limit, self.most(reset))
+        limit = min(inf if key.limit is None else key.limit, self.max_limit_for_period(reset))
         return replace(key, limit=limit, limit_reset=reset) if limit < inf else key
 
-    def bound(self, member: Member) -> Member:
+    def apply_cap(self, member: Customer) -> Customer:
         """Return a member whose settings are new, so that its key is held to `max_limit`.
 
         What a plan gives is the operator's own word.
         """
-        free, bound = replace(member, bound=False), replace(member, bound=True)
+        free, bound = replace(member, capped=False), replace(member, capped=True)
         sold = member.plan is not None and member.limit is not None and not self.is_prepaid(member)
-        return free if sold or self.key_of(bound) == self.key_of(free) else bound
+        return (
+            free
+            if sold or self.resolve_key_settings(bound) == self.resolve_key_settings(free)
+            else bound
+        )
 
-    def exceeds(self, member: Member) -> bool:
+    def exceeds_cap(self, member: Customer) -> bool:
         """Tell whether a member has more than new settings could give it, since it had that before."""
-        return self.may_spend(member) > self.may_spend(self.bound(member))
+        return self.effective_limit(member) > self.effective_limit(self.apply_cap(member))
 
-    def is_cut(self, member: Member) -> bool:
+    def is_reduced_by_cap(self, member: Customer) -> bool:
         """Tell whether a member gets less than its settings, or the group, say."""
-        named = self._limit_for(member) if member.bound else None
-        return named is not None and named > self.may_spend(replace(member, access=Access.ACTIVE))
+        named = self._nominal_limit(member) if member.capped else None
+        return named is not None and named > self.effective_limit(
+            replace(member, access=AccessState.ACTIVE)
+        )
 
-    def raise_of(self, member: Member) -> Raise | None:
+    def effective_increase(self, member: Customer) -> LimitIncrease | None:
         """Return the raise that a member has, unless its limit is as high without it by now."""
-        without = replace(member, raised=None)
-        return member.raised if self.key_of(member) != self.key_of(without) else None
+        without = replace(member, limit_increase=None)
+        return (
+            member.limit_increase
+            if self.resolve_key_settings(member) != self.resolve_key_settings(without)
+            else None
+        )
 
-    def may_spend(self, member: Member) -> float:
+    def effective_limit(self, member: Customer) -> float:
         """Return the same as a number: nothing while the member is suspended, or has ended."""
-        limit = self.key_of(member).limit if member.access is Access.ACTIVE else 0.0
+        limit = (
+            self.resolve_key_settings(member).limit if member.access is AccessState.ACTIVE else 0.0
+        )
         return inf if limit is None else limit
 
-    def sum_for(self, member: Member, change: float) -> str:
+    def describe_relative_limit_error(self, member: Customer, change: float) -> str:
         """Say what to write if somebody wants to change a limit by so much: the whole of it."""
-        key = self.key_of(member)
+        key = self.resolve_key_settings(member)
         if key.limit is None or key.limit == inf:
             return "there is no limit now: write the whole of a new one, without a sign"
         most, way = round(max(0.0, key.limit + change), 2), "more" if change > 0 else "less"
         none = ", or unlimited for no limit" if change == -1 else ""
-        return f"the limit is {limit_of(key)} now: write {most:.15g} for {abs(change):.15g} {way}{none}"
+        return f"the limit is {format_configured_limit(key)} now: write {most:.15g} for {abs(change):.15g} {way}{none}"
 
-    def policy_of(self, member: Member) -> Policy:
+    def resolve_policy(self, member: Customer) -> RotationPolicy:
         """Return a member's policy. One that is gone from the configuration does not count."""
         named = member.policy
         return self.policies[self.policy if named is None or named not in self.policies else named]
 
-    def key_of(self, member: Member) -> KeySettings:
+    def resolve_key_settings(self, member: Customer) -> KeySettings:
         """Return what a member's new key is made with: nothing else decides what may be sent."""
         reset, guardrail = member.limit_reset or self.key.limit_reset, self.key.guardrail
-        if reset == AS_GROUP:
-            reset = self.key.limit_reset or NEVER
+        if reset == INHERIT_RESET:
+            reset = self.key.limit_reset or NEVER_RESETS
         if member.plan is not None:  # one that is gone changes nothing
             plan = self.plans.get(member.plan)
             guardrail = None if plan is None else plan.guardrail or guardrail or ""
-        limit = self._limit_for(member)
+        limit = self._nominal_limit(member)
         key = replace(self.key, limit=limit, limit_reset=reset, guardrail=guardrail)
-        return self._within_max(key) if member.bound else key
+        return self._cap_key_settings(key) if member.capped else key
 
-    def target_of(self, name: str, member: Member) -> Target:
-        place = SecretRef(self.secret.replace(MEMBER, name), self.field)
-        policy, key = self.policy_of(member), self.key_of(member)
+    def build_target(self, name: str, member: Customer) -> Target:
+        place = SecretRef(self.secret.replace(CUSTOMER_PLACEHOLDER, name), self.field)
+        policy, key = self.resolve_policy(member), self.resolve_key_settings(member)
         return Target(str(CustomerRef(self.name, name)), place, policy, key, member.access)
 
-    def targets(self, roster: Roster) -> Iterator[Target]:
+    def build_targets(self, roster: Roster) -> Iterator[Target]:
         """Yield a target for each member."""
-        for name, member in roster.members.items():
-            yield self.target_of(name, member)
+        for name, member in roster.customers.items():
+            yield self.build_target(name, member)
 
 
-def on_one_list(groups: Iterable[Group], group: Group) -> tuple[Group, ...]:
+def groups_sharing_list(groups: Iterable[Group], group: Group) -> tuple[Group, ...]:
     """Return the groups that follow the same members, the one first whose settings they are."""
     return tuple(each for each in groups if each.members == group.members)
 
 
-def targets_beside(groups: Iterable[Group], target: str) -> tuple[str, ...]:
+def sibling_target_names(groups: Iterable[Group], target: str) -> tuple[str, ...]:
     """Return what the target of a customer is called in other groups that serve the key in the same field."""
     if (customer := parse_customer_ref(target)) is None:
         return ()
-    siblings = (name for group in groups if group.name == customer.group for name in group.beside)
+    siblings = (
+        name for group in groups if group.name == customer.group for name in group.sibling_names
+    )
     return tuple(str(CustomerRef(name, customer.customer_id)) for name in siblings)
 
 
-def in_one_field(groups: Iterable[Group], group: Group) -> tuple[Group, ...]:
+def groups_sharing_field(groups: Iterable[Group], group: Group) -> tuple[Group, ...]:
     """Return the groups that serve a customer's key in the same field, the group itself too."""
     place = group.secret, group.field
     return tuple(each for each in groups if (each.secret, each.field) == place)
 
 
-def with_same_customers(groups: tuple[Group, ...]) -> dict[str, str]:
+def first_related_groups(groups: tuple[Group, ...]) -> dict[str, str]:
     """Return by group the first one with the same customers: on one list, or with their keys in one field."""
     first: dict[str, str] = {}
     for group in groups:
-        same = (*on_one_list(groups, group), *in_one_field(groups, group))
+        same = (*groups_sharing_list(groups, group), *groups_sharing_field(groups, group))
         first[group.name] = next((first[x.name] for x in same if x.name in first), group.name)
     return first

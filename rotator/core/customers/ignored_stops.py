@@ -10,60 +10,71 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any
 
-from rotator.core.customers.roster import Followed
-from rotator.core.customers.settings import Mistake, as_settings
+from rotator.core.customers.roster import SyncResult
+from rotator.core.customers.settings import InvalidSettingError, parse_settings
 from rotator.core.customers.vocabulary import (
-    ALLOWED,
-    EXPIRY,
-    STOPPED,
+    ALLOWED_PATTERN,
+    EXPIRY_PATTERN,
+    STOPPED_PATTERN,
     is_stopped_status,
-    normalize,
+    normalize_words,
     parse_boolean,
 )
-from rotator.core.target import Access
+from rotator.core.target import AccessState
 
-_SUBJECT = (
+_FIELD_PREFIX_PATTERN = (
     "(?:(?:is|has|account|customer|member|membership|user|target|api|key|access|subscription"
     "|billing|stripe) )*"
 )
 """Words that may precede the keyword. Others, as in ``newsletter_disabled``, change the subject."""
 
-_TIME = "(?: (?:at|on|date|since|until|at period end))?"
-_MAX_LENGTH = 64
+_TIME_SUFFIX_PATTERN = "(?: (?:at|on|date|since|until|at period end))?"
+_MAX_KEYWORD_LENGTH = 64
 """Longer names and values are free text."""
 
 
-def find_ignored_stops(followed: Followed, records: Mapping[str, Any]) -> dict[str, str]:
+def find_ignored_stops(followed: SyncResult, records: Mapping[str, Any]) -> dict[str, str]:
     """Return, by active customer, the field of their record that seems to ask for a stop.
 
     The field's name consists only of known words, so it can be printed. Its value may be a secret.
     """
     stops: dict[str, str] = {}
-    waiting = set(followed.waiting)
-    for name, member in followed.roster.members.items():
-        is_scheduled = "state" in member.dated and not member.dated["state"].endswith(Access.ACTIVE)
-        if member.access is not Access.ACTIVE or is_scheduled or name in waiting:
+    waiting = set(followed.deferred_stops)
+    for name, member in followed.roster.customers.items():
+        is_scheduled = "state" in member.schedules and not member.schedules["state"].endswith(
+            AccessState.ACTIVE
+        )
+        if member.access is not AccessState.ACTIVE or is_scheduled or name in waiting:
             continue
         try:
-            record = as_settings(records.get(name, {}))
-        except Mistake:  # reported as a validation error
+            record = parse_settings(records.get(name, {}))
+        except InvalidSettingError:  # reported as a validation error
             continue
         for field, value in record.items():
-            if len(field) <= _MAX_LENGTH and (is_stop := _stop_test(field)) and is_stop(value):
+            if (
+                len(field) <= _MAX_KEYWORD_LENGTH
+                and (is_stop := _select_stop_predicate(field))
+                and is_stop(value)
+            ):
                 stops[name] = field
                 break
     return stops
 
 
 @lru_cache  # thousands of records have the same field names
-def _stop_test(field: str) -> Callable[[Any], bool] | None:
+def _select_stop_predicate(field: str) -> Callable[[Any], bool] | None:
     """Return the test for values of a field that ask for a stop, or None for an unrelated field."""
-    words = normalize(field)
-    if re.fullmatch(f"{_SUBJECT}(?:{STOPPED}|{EXPIRY}){_TIME}", words):
+    words = normalize_words(field)
+    if re.fullmatch(
+        f"{_FIELD_PREFIX_PATTERN}(?:{STOPPED_PATTERN}|{EXPIRY_PATTERN}){_TIME_SUFFIX_PATTERN}",
+        words,
+    ):
         return _is_set
-    if re.fullmatch(f"{_SUBJECT}(?:{ALLOWED})", words):
+    if re.fullmatch(f"{_FIELD_PREFIX_PATTERN}(?:{ALLOWED_PATTERN})", words):
         return _is_negative
-    if field != "state" and re.fullmatch(f"{_SUBJECT}(?:status|state|subscription)", words):
+    if field != "state" and re.fullmatch(
+        f"{_FIELD_PREFIX_PATTERN}(?:status|state|subscription)", words
+    ):
         return _is_negative
     return None
 
@@ -73,5 +84,5 @@ def _is_set(value: Any) -> bool:
 
 
 def _is_negative(value: Any) -> bool:
-    is_word = isinstance(value, str) and len(value) <= _MAX_LENGTH
+    is_word = isinstance(value, str) and len(value) <= _MAX_KEYWORD_LENGTH
     return parse_boolean(value) is False or (is_word and is_stopped_status(value))

@@ -15,107 +15,120 @@ from math import inf
 from typing import Any
 
 from rotator.core.customers.group import Group
-from rotator.core.customers.roster import Followed, Roster
-from rotator.core.customers.scheduled_settings import is_dated, to_come, value_at
-from rotator.core.customers.settings import (
-    AS_GROUP,
-    DEFAULT,
-    NO_POLICY,
-    OWN,
-    Member,
-    Mistake,
-    Raise,
-    as_settings,
-    change_meant,
-    check_id,
-    read_access,
-    read_setting,
-    refuse_misspelt,
-    written,
+from rotator.core.customers.roster import Roster, SyncResult
+from rotator.core.customers.scheduled_settings import (
+    evaluate_schedule,
+    is_schedule,
+    upcoming_changes,
 )
-from rotator.core.keys.model import HIGHEST_LIMIT
-from rotator.core.ledger.model import Spending
-from rotator.core.target import NEVER, Access
+from rotator.core.customers.settings import (
+    DEFAULT,
+    INHERIT_RESET,
+    PLAN_CONTROLLED_SETTINGS,
+    UNKNOWN_POLICY_MESSAGE,
+    Customer,
+    InvalidSettingError,
+    LimitIncrease,
+    encode_setting,
+    parse_access,
+    parse_relative_limit,
+    parse_setting,
+    parse_settings,
+    reject_misspelled_settings,
+    validate_customer_id,
+)
+from rotator.core.keys.model import MAX_LIMIT_USD
+from rotator.core.ledger.model import SpendingReading
+from rotator.core.target import NEVER_RESETS, AccessState
 
 _DAY = timedelta(days=1)
-TOO_MUCH_LEFT = "what is left to spend of the"
+REMAINING_LIMIT_ERROR_PREFIX = "what is left to spend of the"
 """Begins what is said of a limit for life that is too high, unless more was spent than is known."""
-MORE = "to allow more, raise that in rotator's configuration"
-_SOON_SPENT = 1.0
+RAISE_MAX_LIMIT_HINT = "to allow more, raise that in rotator's configuration"
+_MIN_USABLE_LIMIT_USD = 1.0
 """US dollars. A lower limit is spent after a few calls, and so stops a customer like a suspension."""
 
 
-def follow(
+def sync_roster(
     group: Group,
     before: Roster,
     fields: Mapping[str, Any],
     now: datetime,
     *,
-    named: Collection[str] = (),
-    release: bool = False,
-    raises: Mapping[str, Raise | None] | None = None,
-    spent: Mapping[str, Spending] | None = None,
-) -> Followed:
+    exempt_ids: Collection[str] = (),
+    release_deferred: bool = False,
+    limit_increases: Mapping[str, LimitIncrease | None] | None = None,
+    spent: Mapping[str, SpendingReading] | None = None,
+) -> SyncResult:
     """Return what the members' secret changes in a roster, and what the group's plans do.
 
     Args:
         before: the roster as it was.
         fields: what the secret holds; empty if it is deleted.
-        named: ids that a person named: they never wait.
-        release: whether a person lets those go that are too many at once.
-        raises: by id, the higher limit that a person gave for a while, or None to end one.
+        exempt_ids: ids that a person named: they never wait.
+        release_deferred: whether a person lets those go that are too many at once.
+        limit_increases: by id, the higher limit that a person gave for a while, or None to end one.
         spent: by id, what was spent lately. Needed only if `lowers` says so.
     """
-    raises, spent = raises or {}, spent or {}
-    after: dict[str, Member] = {}
+    limit_increases, spent = limit_increases or {}, spent or {}
+    after: dict[str, Customer] = {}
     mistakes: dict[str, str] = {}
-    stops: dict[str, Member] = {}
+    stops: dict[str, Customer] = {}
     idle: list[str] = []
-    for name in dict.fromkeys((*before.members, *fields)):
-        known = _as_it_is_now(group, name, before.members.get(name), now)
+    for name in dict.fromkeys((*before.customers, *fields)):
+        known = _advance_schedules(group, name, before.customers.get(name), now)
         try:
-            member = _followed(group, name, fields.get(name, {}), known, now, spent.get(name))
-            stops_later = _stops_later(
+            member = _sync_customer(group, name, fields.get(name, {}), known, now, spent.get(name))
+            stops_later = _has_new_scheduled_stop(
                 group, name, fields.get(name, {}), known, member, now, spent.get(name)
             )
-            if name in raises:
-                member = _raised(group, member, raises[name])
-        except Mistake as mistake:
+            if name in limit_increases:
+                member = _apply_limit_increase(group, member, limit_increases[name])
+        except InvalidSettingError as mistake:
             mistakes[name] = str(mistake)
             if known is None:
                 continue
-            member = group.with_plan(_stopped(known, fields.get(name, {}), now))
+            member = group.apply_plan(_apply_stop_only(known, fields.get(name, {}), now))
             stops_later = False
         else:
-            if group.leads and _is_idle(group, member, fields.get(name, {})):
+            if group.is_primary and _has_overridden_settings(group, member, fields.get(name, {})):
                 idle.append(name)
-        if name in named:
+        if name in exempt_ids:
             member = replace(member, stopped_at=None)
         elif known is not None:
-            if _stops(group, known, member, spent.get(name), now):
+            if _is_stopped_by_change(group, known, member, spent.get(name), now):
                 stops[name], member = replace(member, stopped_at=now), known
             elif stops_later:  # only the days wait: what counts today may have been paid for
-                days = {each: told for each, told in known.dated.items() if each in member.dated}
-                stops[name], member = replace(member, stopped_at=now), replace(member, dated=days)
-            elif _SOON_SPENT <= group.may_spend(member) > group.may_spend(known):
+                days = {
+                    each: told for each, told in known.schedules.items() if each in member.schedules
+                }
+                stops[name], member = (
+                    replace(member, stopped_at=now),
+                    replace(member, schedules=days),
+                )
+            elif (
+                _MIN_USABLE_LIMIT_USD
+                <= group.effective_limit(member)
+                > group.effective_limit(known)
+            ):
                 member = replace(member, stopped_at=None)
         after[name] = member
-    missing = tuple(name for name in before.members if name not in fields)
+    missing = tuple(name for name in before.customers if name not in fields)
     for name in missing:
-        if _is_gone(group, before.members[name], now):
+        if _can_forget(group, before.customers[name], now):
             del after[name]
-    released_at = now if release else before.released_at
+    released_at = now if release_deferred else before.released_at
     counts_from = max(now - _DAY, released_at or now - _DAY)
     recent = sum(
         each.stopped_at is not None and each.stopped_at > counts_from
-        for each in before.members.values()
+        for each in before.customers.values()
     )
-    most = group.max_ended.of(len(before.members))
-    off = {name: each for name, each in stops.items() if each.access is not Access.ACTIVE}
+    most = group.max_ended.get_max_affected(len(before.customers))
+    off = {name: each for name, each in stops.items() if each.access is not AccessState.ACTIVE}
     for batch in (off, stops):  # whoever waits for a lower limit holds up no suspension
-        if release or recent + len(batch) <= most:
+        if release_deferred or recent + len(batch) <= most:
             after |= batch
-    return Followed(
+    return SyncResult(
         Roster(after, released_at),
         mistakes,
         tuple(name for name in missing if name in after),
@@ -124,47 +137,53 @@ def follow(
     )
 
 
-def _limit_of(member: Member) -> tuple[object, ...]:
+def _limit_settings(member: Customer) -> tuple[object, ...]:
     return member.plan, member.limit, member.limit_reset
 
 
-def lowers(group: Group, before: Roster, after: Roster) -> bool:
+def may_lower_limits(group: Group, before: Roster, after: Roster) -> bool:
     """Tell whether a member may spend less than before, so that it matters what it has spent.
 
     That may also be so if the limit resets at another time, or from a later day on.
     """
-    both = ((known, after.members.get(name)) for name, known in before.members.items())
+    both = ((known, after.customers.get(name)) for name, known in before.customers.items())
     return any(
         member is not None
-        and (limit := group.may_spend(member)) >= _SOON_SPENT
+        and (limit := group.effective_limit(member)) >= _MIN_USABLE_LIMIT_USD
         and (
-            limit < group.may_spend(known)
-            or (member.limit_reset, member.dated) != (known.limit_reset, known.dated)
+            limit < group.effective_limit(known)
+            or (member.limit_reset, member.schedules) != (known.limit_reset, known.schedules)
         )
         for known, member in both
     )
 
 
-def _as_it_is_now(group: Group, name: str, member: Member | None, now: datetime) -> Member | None:
+def _advance_schedules(
+    group: Group, name: str, member: Customer | None, now: datetime
+) -> Customer | None:
     """Return a member after the days that have come. What they change was accepted when it was written."""
-    if member is not None and member.raised is not None and member.raised.until <= now:
-        member = replace(member, raised=None)
-    if member is not None and member.dated:
-        ends = {each: told for each, told in member.dated.items() if each == "state"}
-        for dated in (member.dated, ends):  # a plan may be gone from the configuration by now
-            with suppress(Mistake):
-                return _followed(group, name, {}, replace(member, dated=dated), now)
+    if (
+        member is not None
+        and member.limit_increase is not None
+        and member.limit_increase.until <= now
+    ):
+        member = replace(member, limit_increase=None)
+    if member is not None and member.schedules:
+        ends = {each: told for each, told in member.schedules.items() if each == "state"}
+        for dated in (member.schedules, ends):  # a plan may be gone from the configuration by now
+            with suppress(InvalidSettingError):
+                return _sync_customer(group, name, {}, replace(member, schedules=dated), now)
     return member
 
 
-def _stops_later(
+def _has_new_scheduled_stop(
     group: Group,
     name: str,
     value: Any,
-    known: Member | None,
-    member: Member,
+    known: Customer | None,
+    member: Customer,
     now: datetime,
-    seen: Spending | None,
+    seen: SpendingReading | None,
 ) -> bool:
     """Tell whether new settings stop a member on some day to come, on which it would not be stopped anyway.
 
@@ -172,96 +191,110 @@ def _stops_later(
         Mistake: they cannot be used from a day on.
     """
     stops = False
-    is_new = known is not None and member.dated != known.dated
-    for day, _, _ in to_come(member.dated, now):
-        member = _followed(group, name, value, member, day, seen)
-        before = _as_it_is_now(group, name, known, day) if is_new else None
-        stops = stops or (before is not None and _stops(group, before, member, seen, day))
+    is_new = known is not None and member.schedules != known.schedules
+    for day, _, _ in upcoming_changes(member.schedules, now):
+        member = _sync_customer(group, name, value, member, day, seen)
+        before = _advance_schedules(group, name, known, day) if is_new else None
+        stops = stops or (
+            before is not None and _is_stopped_by_change(group, before, member, seen, day)
+        )
     return stops
 
 
-def _stops(
-    group: Group, known: Member, member: Member, seen: Spending | None, now: datetime
+def _is_stopped_by_change(
+    group: Group, known: Customer, member: Customer, seen: SpendingReading | None, now: datetime
 ) -> bool:
     """Tell whether a member that still could spend something is stopped by its new settings."""
-    old, new = group.may_spend(known), group.may_spend(member)
-    if new < _SOON_SPENT <= old:
+    old, new = group.effective_limit(known), group.effective_limit(member)
+    if new < _MIN_USABLE_LIMIT_USD <= old:
         return True
-    return new <= _spent(group, member, seen, now) and _spent(group, known, seen, now) < old
+    return (
+        new <= _spent_against_limit(group, member, seen, now)
+        and _spent_against_limit(group, known, seen, now) < old
+    )
 
 
-def _spent(group: Group, member: Member, seen: Spending | None, now: datetime) -> float:
+def _spent_against_limit(
+    group: Group, member: Customer, seen: SpendingReading | None, now: datetime
+) -> float:
     """Return what counts against a member's limit, as far as that is known."""
     if seen is None:
         return 0.0
-    key, current = group.key_of(member), seen.current(now)
+    key, current = group.resolve_key_settings(member), seen.without_past_periods(now)
     counted = [current.credits, *([current.byok] if key.include_byok_in_limit else [])]
-    return sum(each.within(key.reset(None)) or 0.0 for each in counted)
+    return sum(each.get_period_amount(key.resolve_limit_reset(None)) or 0.0 for each in counted)
 
 
-def _is_gone(group: Group, member: Member, now: datetime) -> bool:
+def _can_forget(group: Group, member: Customer, now: datetime) -> bool:
     """Tell whether nothing is left of a member that has ended, so that it can be forgotten."""
-    quarantine = group.policy_of(member).quarantine
-    return member.access is Access.ENDED and now - member.since > quarantine + _DAY
+    quarantine = group.resolve_policy(member).quarantine
+    return member.access is AccessState.ENDED and now - member.since > quarantine + _DAY
 
 
-def _followed(
+def _sync_customer(
     group: Group,
     name: str,
     value: Any,
-    known: Member | None,
+    known: Customer | None,
     now: datetime,
-    seen: Spending | None = None,
-) -> Member:
-    member = _settled(group, name, value, known, now, seen)
-    changed = known is None or _limit_of(known) != _limit_of(member)
-    return group.bound(member) if changed else member
+    seen: SpendingReading | None = None,
+) -> Customer:
+    member = _apply_settings(group, name, value, known, now, seen)
+    changed = known is None or _limit_settings(known) != _limit_settings(member)
+    return group.apply_cap(member) if changed else member
 
 
-def _settled(
+def _apply_settings(
     group: Group,
     name: str,
     value: Any,
-    known: Member | None,
+    known: Customer | None,
     now: datetime,
-    seen: Spending | None,
-) -> Member:
+    seen: SpendingReading | None,
+) -> Customer:
     """Return a member with its new settings; what they leave out stays as it was."""
-    check_id(name)
-    settings = as_settings(value)
-    refuse_misspelt(settings)
-    member = known or Member(Access.ACTIVE, now, limit_reset=AS_GROUP)
+    validate_customer_id(name)
+    settings = parse_settings(value)
+    reject_misspelled_settings(settings)
+    member = known or Customer(AccessState.ACTIVE, now, limit_reset=INHERIT_RESET)
     said = {each: told for each, told in settings.items() if told is not None}
-    dated = {each: told for each, told in {**member.dated, **said}.items() if is_dated(each, told)}
-    settings = {**said, **{each: value_at(each, told, now) for each, told in dated.items()}}
-    member = replace(member, dated=dated)
+    dated = {
+        each: told for each, told in {**member.schedules, **said}.items() if is_schedule(each, told)
+    }
+    settings = {
+        **said,
+        **{each: evaluate_schedule(each, told, now) for each, told in dated.items()},
+    }
+    member = replace(member, schedules=dated)
     state = settings.get("state")
     if state is not None and state != member.access:
-        member = replace(member, access=read_access(state), since=now)
-    if not group.leads:
+        member = replace(member, access=parse_access(state), since=now)
+    if not group.is_primary:
         return member
     if settings.get("plan") is not None:
-        member = _on_plan(group, member, read_setting("plan", settings["plan"]))
+        member = _assign_plan(group, member, parse_setting("plan", settings["plan"]))
     if member.plan is None:
-        return _with_own(group, member, settings, now, seen)
-    member = group.with_plan(member)
+        return _apply_individual_settings(group, member, settings, now, seen)
+    member = group.apply_plan(member)
     if not group.is_prepaid(member):
         return member
     bought = {name: x for name, x in settings.items() if name == "limit" and x != DEFAULT}
-    return group.with_plan(_with_own(group, member, bought, now, seen, own=True))
+    return group.apply_plan(
+        _apply_individual_settings(group, member, bought, now, seen, prepaid=True)
+    )
 
 
-def _raised(group: Group, member: Member, given: Raise | None) -> Member:
-    before = group.may_spend(replace(member, access=Access.ACTIVE, raised=None))
+def _apply_limit_increase(group: Group, member: Customer, given: LimitIncrease | None) -> Customer:
+    before = group.effective_limit(replace(member, access=AccessState.ACTIVE, limit_increase=None))
     if given is not None:
-        _check_limit(group, given.limit)
+        _validate_limit(group, given.limit)
         if given.limit <= before:
             told = "no limit" if before == inf else f"a limit of ${before:g}"
-            raise Mistake(f"has {told} anyway, so that would be no raise")
-    return replace(member, raised=given)
+            raise InvalidSettingError(f"has {told} anyway, so that would be no raise")
+    return replace(member, limit_increase=given)
 
 
-def _check_limit(
+def _validate_limit(
     group: Group, limit: float, accepted: float | None = None, spent: float | None = None
 ) -> None:
     """Refuse a limit that nobody can be given. One that was accepted earlier only has to fit the group.
@@ -269,78 +302,90 @@ def _check_limit(
     Of one for life, it matters what is left, so it comes with what was spent.
     """
     if group.max_limit is not None and limit - (spent or 0.0) > group.max_limit:
-        left = "" if spent is None else f"{TOO_MUCH_LEFT} "
+        left = "" if spent is None else f"{REMAINING_LIMIT_ERROR_PREFIX} "
         most = f"the group's max_limit, {group.max_limit:g} US dollars"
-        more = "while that is set, nobody is unlimited" if limit == inf else MORE
-        raise Mistake(f"{left}limit must not be more than {most}; {more}")
-    if HIGHEST_LIMIT < limit < inf and limit != accepted:
-        raise Mistake('limit must be below 1,000,000 US dollars, "unlimited" or "default"')
+        more = "while that is set, nobody is unlimited" if limit == inf else RAISE_MAX_LIMIT_HINT
+        raise InvalidSettingError(f"{left}limit must not be more than {most}; {more}")
+    if MAX_LIMIT_USD < limit < inf and limit != accepted:
+        raise InvalidSettingError(
+            'limit must be below 1,000,000 US dollars, "unlimited" or "default"'
+        )
 
 
-def _on_plan(group: Group, member: Member, plan: str | None) -> Member:
+def _assign_plan(group: Group, member: Customer, plan: str | None) -> Customer:
     if plan == member.plan:  # also if it is gone from the configuration
         return member
     if plan is not None and plan not in group.plans:
         known = ", ".join(group.plans)
-        raise Mistake(f"plan must be one of {known}" if known else "the group has no plans")
-    return replace(member, plan=plan, limit=None, limit_reset=AS_GROUP, policy=None)
+        raise InvalidSettingError(
+            f"plan must be one of {known}" if known else "the group has no plans"
+        )
+    return replace(member, plan=plan, limit=None, limit_reset=INHERIT_RESET, policy=None)
 
 
-def _with_own(
+def _apply_individual_settings(
     group: Group,
-    member: Member,
+    member: Customer,
     settings: Mapping[str, Any],
     now: datetime,
-    seen: Spending | None,
+    seen: SpendingReading | None,
     *,
-    own: bool = False,
-) -> Member:
+    prepaid: bool = False,
+) -> Customer:
     """Return a member with its own limit, period and policy. If there are plans, it loses them at most.
 
     But it brings its `own` if its plan says so.
     """
     given = {
         each: settings[each]
-        for each in OWN
-        if settings.get(each) is not None and (settings[each] == DEFAULT or own or not group.plans)
+        for each in PLAN_CONTROLLED_SETTINGS
+        if settings.get(each) is not None
+        and (settings[each] == DEFAULT or prepaid or not group.plans)
     }
-    if (change := change_meant(given.get("limit"))) is not None:
-        raise Mistake(group.sum_for(replace(member, raised=None), change))
-    changes = {each: read_setting(each, value) for each, value in given.items()}
-    if member.limit_reset is not None and changes.get("limit_reset", NEVER) is None:
-        changes["limit_reset"] = AS_GROUP
+    if (change := parse_relative_limit(given.get("limit"))) is not None:
+        raise InvalidSettingError(
+            group.describe_relative_limit_error(replace(member, limit_increase=None), change)
+        )
+    changes = {each: parse_setting(each, value) for each, value in given.items()}
+    if member.limit_reset is not None and changes.get("limit_reset", NEVER_RESETS) is None:
+        changes["limit_reset"] = INHERIT_RESET
     limit, policy = changes.get("limit"), changes.get("policy")
     after = replace(member, **changes)
     if limit is not None:
-        for_life = limit < inf and group.key_of(after).reset(None) is None
-        if not (for_life and member.bound and _limit_of(after) == _limit_of(member)):
-            spent = _spent(group, after, seen, now) if for_life else None
-            _check_limit(group, limit, member.limit, spent)
+        for_life = (
+            limit < inf and group.resolve_key_settings(after).resolve_limit_reset(None) is None
+        )
+        if not (for_life and member.capped and _limit_settings(after) == _limit_settings(member)):
+            spent = _spent_against_limit(group, after, seen, now) if for_life else None
+            _validate_limit(group, limit, member.limit, spent)
     if policy is not None and policy not in group.policies:
-        raise Mistake(NO_POLICY)
+        raise InvalidSettingError(UNKNOWN_POLICY_MESSAGE)
     return after
 
 
-def _is_idle(group: Group, member: Member, value: Any) -> bool:
+def _has_overridden_settings(group: Group, member: Customer, value: Any) -> bool:
     """Tell whether a member's settings have a limit, period or policy that never counts."""
     if not group.plans and member.plan is None:
         return False
-    settings = as_settings(value)
-    buys = group.buys(member.dated.get("plan", member.plan))
+    settings = parse_settings(value)
+    buys = group.includes_prepaid_plan(member.schedules.get("plan", member.plan))
     return any(
-        settings.get(each) not in (None, DEFAULT, written(getattr(member, each)))
-        for each in OWN
+        settings.get(each) not in (None, DEFAULT, encode_setting(getattr(member, each)))
+        for each in PLAN_CONTROLLED_SETTINGS
         if each != "limit" or not buys
     )
 
 
-def _stopped(known: Member, value: Any, now: datetime) -> Member:
+def _apply_stop_only(known: Customer, value: Any, now: datetime) -> Customer:
     """Return a member whose settings have a mistake: all they can do is to suspend or end it."""
     try:
-        state = as_settings(value).get("state")
-        state = value_at("state", str(state), now)
-    except Mistake:
+        state = parse_settings(value).get("state")
+        state = evaluate_schedule("state", str(state), now)
+    except InvalidSettingError:
         return known
-    if known.access is not Access.ACTIVE or state not in (Access.SUSPENDED, Access.ENDED):
+    if known.access is not AccessState.ACTIVE or state not in (
+        AccessState.SUSPENDED,
+        AccessState.ENDED,
+    ):
         return known
-    return replace(known, access=Access(state), since=now)
+    return replace(known, access=AccessState(state), since=now)

@@ -8,17 +8,17 @@ from __future__ import annotations
 import re
 import unicodedata
 
-STOPPED = (
+STOPPED_PATTERN = (
     "disabled?|deactivated?|inactive|blocked|suspend(?:ed)?|banned|locked|revoked?|cancel(?:l?ed)?"
     "|terminated|ended|expired|deleted|removed|archived|paused|frozen|closed|denied|stopped|on hold|suspension|churned"
     "|gesperrt|deaktiviert|inaktiv|gekundigt|bloqueado|inactivo|bloque|inactif|desactive"
 )
 """Pattern of words that say that a customer has no access."""
 
-ALLOWED = "enabled?|active|activated|allowed|access|aktiv|activo|actif|attivo|actief"
+ALLOWED_PATTERN = "enabled?|active|activated|allowed|access|aktiv|activo|actif|attivo|actief"
 """Pattern of words that say that a customer has access."""
 
-EXPIRY = (
+EXPIRY_PATTERN = (
     "expires?|expiry|expiration|(?:valid |active |access )?until|valid (?:to|through|thru)|ends"
     "|(?:trial|access) ends?|end (?:date|at|on)|ttl|ablauf(?:datum)?|gultig bis"
     "|(?:termination|cancell?ation|deactivation|suspension) (?:date|at|on)"
@@ -33,7 +33,7 @@ _CAMEL_CASE = re.compile(r"(?<=[a-z])(?=[A-Z])")
 _WORD = re.compile(r"[^\W\d_]+|\d+|[$€£]")
 
 
-def normalize(name: str) -> str:
+def normalize_words(name: str) -> str:
     """Return a name as lowercase words without accents: ``isActive`` becomes ``is active``."""
     letters = (c for c in unicodedata.normalize("NFKD", name) if not unicodedata.combining(c))
     return " ".join(_WORD.findall(_CAMEL_CASE.sub(" ", "".join(letters)).lower()))
@@ -46,4 +46,7 @@ def parse_boolean(value: object) -> bool | None:
 
 def is_stopped_status(value: str) -> bool:
     """Return whether the value of a status field, such as ``cancelled``, means no access."""
-    return re.fullmatch(f"{STOPPED}|off|false|unpaid|not active", normalize(value)) is not None
+    return (
+        re.fullmatch(f"{STOPPED_PATTERN}|off|false|unpaid|not active", normalize_words(value))
+        is not None
+    )

@@ -9,11 +9,11 @@ from typing import Annotated
 
 from rotator.core.stored import Stored
 
-MOST = 100
+MAX_ALLOWLIST_KEYS = 100
 """Keys that a list takes."""
 
 
-class Attachable(StrEnum):
+class AttachmentKind(StrEnum):
     """What a key can be attached to."""
 
     GUARDRAIL = "guardrail"
@@ -32,17 +32,17 @@ class Attachable(StrEnum):
     """A guardrail policy that limits the request rate."""
 
     @property
-    def is_list(self) -> bool:
+    def is_allowlist(self) -> bool:
         """Whether it has a list of keys, instead of the key having one of it."""
-        return self in (Attachable.PROVIDER_KEY, Attachable.LOG_DESTINATION)
+        return self in (AttachmentKind.PROVIDER_KEY, AttachmentKind.LOG_DESTINATION)
 
     @property
     def is_policy(self) -> bool:
         """Whether it is a type of guardrail policy."""
-        return self is not Attachable.GUARDRAIL and not self.is_list
+        return self is not AttachmentKind.GUARDRAIL and not self.is_allowlist
 
 
-LISTED = tuple(kind for kind in Attachable if not kind.is_policy)
+LISTABLE_KINDS = tuple(kind for kind in AttachmentKind if not kind.is_policy)
 """The kinds for which one listing shows all keys. Policies are looked up one key at a time."""
 
 
@@ -50,30 +50,34 @@ LISTED = tuple(kind for kind in Attachable if not kind.is_policy)
 class Attachment:
     """One thing that a key is attached to."""
 
-    kind: Annotated[Attachable, Stored("kind")]
+    kind: Annotated[AttachmentKind, Stored("kind")]
     id: Annotated[str, Stored("id")]
 
     def __str__(self) -> str:
         return f"{self.kind.replace('_', ' ')} {self.id}"
 
 
-def joined(first: Iterable[Attachment], more: Iterable[Attachment]) -> frozenset[Attachment]:
+def merge_attachments(
+    first: Iterable[Attachment], more: Iterable[Attachment]
+) -> frozenset[Attachment]:
     """Return both. Of two guardrails, or two policies of one type, the first counts."""
     found = frozenset(first)
-    return found | compatible(more, found)
+    return found | filter_compatible(more, found)
 
 
-def compatible(places: Iterable[Attachment], kept: Iterable[Attachment]) -> frozenset[Attachment]:
+def filter_compatible(
+    places: Iterable[Attachment], kept: Iterable[Attachment]
+) -> frozenset[Attachment]:
     """Return the attachments that a key can get without losing any of `kept`."""
-    taken = {place.kind for place in kept if not place.kind.is_list}
+    taken = {place.kind for place in kept if not place.kind.is_allowlist}
     return frozenset(place for place in places if place.kind not in taken)
 
 
-def policies(attached: Iterable[Attachment]) -> frozenset[Attachment]:
+def filter_policies(attached: Iterable[Attachment]) -> frozenset[Attachment]:
     """Return the guardrail policies of some attachments."""
     return frozenset(place for place in attached if place.kind.is_policy)
 
 
-def guardrails(attached: Iterable[Attachment]) -> frozenset[Attachment]:
+def filter_guardrails(attached: Iterable[Attachment]) -> frozenset[Attachment]:
     """Return the guardrails of some attachments."""
-    return frozenset(each for each in attached if each.kind is Attachable.GUARDRAIL)
+    return frozenset(each for each in attached if each.kind is AttachmentKind.GUARDRAIL)

@@ -2,7 +2,7 @@
 
 Every key has the installation's id in its name, and Vault keeps that id beside the ledgers. So a
 Vault that was copied or restored still says who it is, although another one may go on as the same.
-What only a person can know is asked (`Undecided`) before a key is made.
+What only a person can know is asked (`OperatorActionRequiredError`) before a key is made.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey, cause_of_death
-from rotator.errors import Undecided
+from rotator.core.keys.model import IssuedKey, find_invalid_reason
+from rotator.errors import OperatorActionRequiredError
 
-DOCUMENT = "installation"
+INSTALLATION_DOCUMENT = "installation"
 """The document's name under the state prefix."""
 
 
@@ -40,23 +40,23 @@ class Installation:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class InstallationConfig:
     """What the configuration says of the installation.
 
     Attributes:
         instance: its name.
         copy_of: the name of the installation whose Vault was copied, or None.
-        state: where rotator's own documents are in Vault.
+        state_path: where rotator's own documents are in Vault.
         workspaces: those that the configuration names.
     """
 
     instance: str
     copy_of: str | None
-    state: str
+    state_path: str
     workspaces: frozenset[str]
 
 
-def id_of_copy(original: str, instance: str) -> str:
+def derive_copy_id(original: str, instance: str) -> str:
     """Return the id that a copy of an installation gets.
 
     By it the original recognises the copy's keys, and knows that the copy needs its older ones no more.
@@ -64,7 +64,9 @@ def id_of_copy(original: str, instance: str) -> str:
     return hashlib.sha256(f"{original}/{instance}".encode()).hexdigest()[:16]
 
 
-def agreed(found: Installation, wanted: Wanted, vault_now: datetime) -> Installation:
+def reconcile_installation(
+    found: Installation, wanted: InstallationConfig, vault_now: datetime
+) -> Installation:
     """Return the installation as it should be, if it is the one that the configuration means.
 
     Raises:
@@ -73,33 +75,39 @@ def agreed(found: Installation, wanted: Wanted, vault_now: datetime) -> Installa
     if found.instance == wanted.instance:
         return found
     if wanted.copy_of is not None and found.instance in (wanted.copy_of, None):
-        own = id_of_copy(found.id, wanted.instance)
+        own = derive_copy_id(found.id, wanted.instance)
         return Installation(own, wanted.instance, found.id, vault_now)
     if found.instance is None:
         return replace(found, instance=wanted.instance)
-    raise Undecided(
-        f'{wanted.state} in Vault belongs to the instance "{found.instance}", but the configuration says '
+    raise OperatorActionRequiredError(
+        f'{wanted.state_path} in Vault belongs to the instance "{found.instance}", but the configuration says '
         f'"{wanted.instance}". If this Vault is a copy, such as for staging, add '
         f'`copy_of = "{found.instance}"` to the table [vault]. If you only renamed the instance, type '
         "`rotator adopt --all`"
     )
 
 
-def in_use(keys: Iterable[IssuedKey], instance: str, now: datetime) -> Mapping[str, int]:
+def count_valid_keys_by_installation(
+    keys: Iterable[IssuedKey], instance: str, now: datetime
+) -> Mapping[str, int]:
     """Return how many working keys each installation has that is called so, by its id."""
-    markers = (parse_marker(key.name) for key in keys if cause_of_death(key, now) is None)
-    return Counter(each.installation for each in markers if each and each.is_of(instance))
+    markers = (parse_marker(key.name) for key in keys if find_invalid_reason(key, now) is None)
+    return Counter(
+        each.installation for each in markers if each and each.matches_instance(instance)
+    )
 
 
-def begun(wanted: Wanted, keys: Iterable[IssuedKey], now: datetime, drawn: str) -> Installation:
+def create_installation(
+    wanted: InstallationConfig, keys: Iterable[IssuedKey], now: datetime, drawn: str
+) -> Installation:
     """Return a new installation with the id that was drawn, if no other is called so.
 
     Raises:
         Undecided: there are working keys of its name, and only a person knows why.
     """
-    if count := sum(in_use(keys, wanted.instance, now).values()):
-        raise Undecided(
-            f"Vault has nothing at {wanted.state}, but the account has {count} working "
+    if count := sum(count_valid_keys_by_installation(keys, wanted.instance, now).values()):
+        raise OperatorActionRequiredError(
+            f"Vault has nothing at {wanted.state_path}, but the account has {count} working "
             f'key{"s" if count > 1 else ""} of the instance "{wanted.instance}". If what was there is '
             "lost or moved, type `rotator adopt --all`. If this is another installation, give it an "
             "`instance` of its own"
@@ -107,8 +115,8 @@ def begun(wanted: Wanted, keys: Iterable[IssuedKey], now: datetime, drawn: str) 
     return Installation(drawn, wanted.instance)
 
 
-def named_by_keys(
-    wanted: Wanted, keys: Iterable[IssuedKey], now: datetime, drawn: str
+def recover_installation_from_keys(
+    wanted: InstallationConfig, keys: Iterable[IssuedKey], now: datetime, drawn: str
 ) -> Installation:
     """Return the installation whose document is lost: its working keys say its id, else it is the drawn one.
 
@@ -118,24 +126,28 @@ def named_by_keys(
         Undecided: several installations are called so.
     """
     keys = tuple(keys)
-    originals = in_use(keys, wanted.copy_of, now) if wanted.copy_of is not None else {}
-    ids = [*in_use(keys, wanted.instance, now)]
-    ids = ids or [id_of_copy(each, wanted.instance) for each in originals]
+    originals = (
+        count_valid_keys_by_installation(keys, wanted.copy_of, now)
+        if wanted.copy_of is not None
+        else {}
+    )
+    ids = [*count_valid_keys_by_installation(keys, wanted.instance, now)]
+    ids = ids or [derive_copy_id(each, wanted.instance) for each in originals]
     if len(ids) > 1:
-        raise Undecided(
+        raise OperatorActionRequiredError(
             f'{len(ids)} installations have keys of the instance "{wanted.instance}", and rotator cannot '
             "tell which of them this one was: give it an `instance` of its own. `rotator keys` shows "
             "what is left of the others"
         )
     found = next(iter(ids), drawn)
     others = {marker.installation for each in keys if (marker := parse_marker(each.name))}
-    copied = (each for each in others if id_of_copy(each, wanted.instance) == found)
+    copied = (each for each in others if derive_copy_id(each, wanted.instance) == found)
     return Installation(found, wanted.instance, next(copied, None))
 
 
-def adopted(
+def adopt_installation(
     found: Installation | None,
-    wanted: Wanted,
+    wanted: InstallationConfig,
     keys: Iterable[IssuedKey],
     vault_now: datetime,
     drawn: str,
@@ -153,7 +165,7 @@ def adopted(
         Undecided: several installations are called so.
     """
     keys = tuple(keys)
-    found = found or named_by_keys(wanted, keys, vault_now, drawn)
+    found = found or recover_installation_from_keys(wanted, keys, vault_now, drawn)
     markers = ((parse_marker(each.name), each.created_at) for each in keys)
     ours = (at for marker, at in markers if marker and at and marker.installation == found.id)
     # OpenRouter's clock may be ahead.

@@ -6,17 +6,17 @@ from collections.abc import Hashable, Mapping
 from functools import lru_cache
 from typing import Any, TypeVar, cast
 
-Value = TypeVar("Value", bound=Hashable)
+HashableT = TypeVar("HashableT", bound=Hashable)
 
-NONE: Mapping[Any, Any] = {}
+EMPTY_MAPPING: Mapping[Any, Any] = {}
 """In place of an empty mapping."""
 
 
-def once(value: Value) -> Value:
+def intern_value(value: HashableT) -> HashableT:
     """Return an equal value that was given lately, or else this one."""
-    return cast("Value", _first(value))
+    return cast("HashableT", _get_cached_instance(value))
 
 
 @lru_cache(maxsize=256, typed=True)
-def _first(value: Hashable) -> Hashable:
+def _get_cached_instance(value: Hashable) -> Hashable:
     return value

@@ -9,19 +9,21 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, replace
 
-_NAME = r"[a-z0-9][a-z0-9._-]{0,62}"
-MEMBER_ID = r"[A-Za-z0-9][A-Za-z0-9_.@+-]{0,127}"
+_NAME_PATTERN = r"[a-z0-9][a-z0-9._-]{0,62}"
+CUSTOMER_ID_PATTERN = r"[A-Za-z0-9][A-Za-z0-9_.@+-]{0,127}"
 """What a customer's id may be. One that a marker could not hold would lose its keys."""
 
-_TARGET = rf"{_NAME}(?:/{MEMBER_ID})?"
-LONGEST_NAME = 256
+_TARGET_PATTERN = rf"{_NAME_PATTERN}(?:/{CUSTOMER_ID_PATTERN})?"
+MAX_KEY_NAME_CHARS = 256
 """Characters that OpenRouter takes as the name of a key."""
 
-_MARKER = re.compile(rf"rotator/({_NAME})/([0-9a-f]{{16}})/({_TARGET})/([0-9a-f]{{16}})")
+_MARKER_REGEX = re.compile(
+    rf"rotator/({_NAME_PATTERN})/([0-9a-f]{{16}})/({_TARGET_PATTERN})/([0-9a-f]{{16}})"
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Marker:
+class KeyMarker:
     """Who made a key, for which target, and in which attempt.
 
     Attributes:
@@ -42,14 +44,14 @@ class Marker:
         If it would be too long, the end of the instance is left out: it is only for people.
         """
         rest = f"/{self.installation}/{self.target}/{self.nonce}"
-        return f"rotator/{self.instance}"[: LONGEST_NAME - len(rest)] + rest
+        return f"rotator/{self.instance}"[: MAX_KEY_NAME_CHARS - len(rest)] + rest
 
-    def is_of(self, instance: str) -> bool:
+    def matches_instance(self, instance: str) -> bool:
         """Tell whether an instance of this name made the key, as far as the key's name shows it."""
         return str(replace(self, instance=instance)) == str(self)
 
 
-def parse_marker(name: str) -> Marker | None:
+def parse_marker(name: str) -> KeyMarker | None:
     """Return the marker that a key's name is, or None where it is anything else."""
-    found = _MARKER.fullmatch(name)
-    return Marker(*found.groups()) if found else None
+    found = _MARKER_REGEX.fullmatch(name)
+    return KeyMarker(*found.groups()) if found else None

@@ -15,25 +15,25 @@ from rotator.core.reasons import Reason
 from rotator.core.stored import Stored
 from rotator.core.target import LimitReset
 
-MANAGEMENT = "https://openrouter.ai/settings/management-keys"
+MANAGEMENT_KEYS_URL = "https://openrouter.ai/settings/management-keys"
 """Where people delete a management key, and create one."""
 
-SETTLING = timedelta(minutes=15)
+RESET_LAG = timedelta(minutes=15)
 """For how long after midnight OpenRouter may still show what was spent before it."""
 
-ASSUMED_PROPAGATION = 60.0
+ASSUMED_PROPAGATION_SECONDS = 60.0
 """Seconds for which a disabled key may still work if rotator did not get OpenRouter's figure.
 
 OpenRouter publishes no usual value.
 """
 
-HIGHEST_LIMIT = 999_999.99
+MAX_LIMIT_USD = 999_999.99
 """US dollars. OpenRouter takes only limits below a million."""
 
 _CENT = 0.01
 
 
-def window_start(reset: LimitReset | None, now: datetime) -> datetime:
+def get_limit_period_start(reset: LimitReset | None, now: datetime) -> datetime:
     """Return when a limit last started afresh: at midnight UTC, or with time itself (None)."""
     if reset is None:
         return datetime.min.replace(tzinfo=UTC)
@@ -43,16 +43,18 @@ def window_start(reset: LimitReset | None, now: datetime) -> datetime:
     return day - timedelta(days=day.weekday()) if reset == "weekly" else day
 
 
-def window_end(reset: LimitReset | None, now: datetime) -> datetime | None:
+def get_limit_period_end(reset: LimitReset | None, now: datetime) -> datetime | None:
     """Return when a limit starts afresh next, or None for never."""
     if reset is None:
         return None
     longest = {"daily": 1, "weekly": 7, "monthly": 31}[reset]
-    return window_start(reset, window_start(reset, now) + timedelta(days=longest, hours=1))
+    return get_limit_period_start(
+        reset, get_limit_period_start(reset, now) + timedelta(days=longest, hours=1)
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class Spent:
+class SpendCounters:
     """What a key spent, in US dollars. None is unknown, which is not zero.
 
     Just after midnight UTC a window may still show the figure of the one before.
@@ -69,41 +71,41 @@ class Spent:
     weekly: Annotated[float | None, Stored("weekly")] = None
     monthly: Annotated[float | None, Stored("monthly")] = None
 
-    def within(self, reset: LimitReset | None) -> float | None:
+    def get_period_amount(self, reset: LimitReset | None) -> float | None:
         """Return what counts against a limit that starts afresh so often, None for never."""
         windows = {None: self.total, "daily": self.daily, "weekly": self.weekly}
         return windows.get(reset, self.monthly)
 
-    def current(self, seen_at: datetime, now: datetime) -> Spent:
+    def without_past_periods(self, seen_at: datetime, now: datetime) -> SpendCounters:
         """Return what of it counts now.
 
         Nothing of a day, week or month that began after OpenRouter showed it, or just before.
         """
 
         def counted(reset: LimitReset) -> float | None:
-            began = window_start(reset, now)
-            return self.within(reset) if seen_at >= began + SETTLING else 0.0
+            began = get_limit_period_start(reset, now)
+            return self.get_period_amount(reset) if seen_at >= began + RESET_LAG else 0.0
 
-        return Spent(self.total, counted("daily"), counted("weekly"), counted("monthly"))
+        return SpendCounters(self.total, counted("daily"), counted("weekly"), counted("monthly"))
 
-    def __add__(self, other: Spent) -> Spent:
+    def __add__(self, other: SpendCounters) -> SpendCounters:
         """Return both together, as far as they are known."""
-        return self._with(other, lambda one, two: one if two is None else two + (one or 0.0))
+        return self._combine(other, lambda one, two: one if two is None else two + (one or 0.0))
 
-    def __sub__(self, other: Spent) -> Spent:
+    def __sub__(self, other: SpendCounters) -> SpendCounters:
         """Return how much more it is, as far as it is known."""
-        return self._with(other, lambda one, two: one if one is None else one - (two or 0.0))
+        return self._combine(other, lambda one, two: one if one is None else one - (two or 0.0))
 
-    def at_least(self, other: Spent) -> Spent:
+    def fieldwise_max(self, other: SpendCounters) -> SpendCounters:
         """Return the higher of each figure, as far as they are known."""
-        return self._with(
+        return self._combine(
             other, lambda *both: max((x for x in both if x is not None), default=None)
         )
 
-    def _with(
-        self, other: Spent, joined: Callable[[float | None, float | None], float | None]
-    ) -> Spent:
-        return Spent(
+    def _combine(
+        self, other: SpendCounters, joined: Callable[[float | None, float | None], float | None]
+    ) -> SpendCounters:
+        return SpendCounters(
             joined(self.total, other.total),
             joined(self.daily, other.daily),
             joined(self.weekly, other.weekly),
@@ -112,7 +114,7 @@ class Spent:
 
 
 @dataclass(frozen=True, slots=True)
-class Tag:
+class KeyTag:
     """A user-defined label of a key, by which OpenRouter filters listings and reports."""
 
     key: Annotated[str, Stored("key")]
@@ -143,7 +145,7 @@ class IssuedKey:
         created_at: when it was made, or None where the answer did not say.
         expires_at: when it stops working by itself, or None for never.
         last_used_at: last recorded use; None means unknown, not unused.
-        unused: whether OpenRouter says that it was never used, and nothing was spent.
+        never_used: whether OpenRouter says that it was never used, and nothing was spent.
         usage: total spending including spending on own provider keys, or None where unknown.
         credits: what was spent of OpenRouter's credits.
         byok: what was spent on own provider keys ("bring your own key").
@@ -168,10 +170,10 @@ class IssuedKey:
     created_at: datetime | None = None
     expires_at: datetime | None = None
     last_used_at: datetime | None = None
-    unused: bool = False
+    never_used: bool = False
     usage: float | None = None
-    credits: Spent = Spent()
-    byok: Spent = Spent()
+    credits: SpendCounters = SpendCounters()
+    byok: SpendCounters = SpendCounters()
     limit: float | None = None
     limit_remaining: float | None = None
     limit_reset: LimitReset | None = None
@@ -183,11 +185,11 @@ class IssuedKey:
     label: str = ""
     updated_at: datetime | None = field(default=None, compare=False)
     propagation_seconds: float | None = field(default=None, compare=False)
-    tags: tuple[Tag, ...] = ()
+    tags: tuple[KeyTag, ...] = ()
     unknown_settings: frozenset[UnknownSetting] = frozenset()
 
     @property
-    def has_nothing_left(self) -> bool:
+    def is_limit_exhausted(self) -> bool:
         """Whether OpenRouter rejects the key's requests because its limit is reached."""
         return (
             self.limit is not None
@@ -210,19 +212,19 @@ class KeyLimit:
     reset: LimitReset | None
     include_byok: bool
 
-    def is_of(self, key: IssuedKey) -> bool:
+    def matches_key(self, key: IssuedKey) -> bool:
         """Tell whether a key has this limit. OpenRouter may round it down by up to a cent."""
         same = (self.reset, self.include_byok) == (key.limit_reset, key.include_byok_in_limit)
         return same and (self.amount == key.limit or _is_rounded_down(self.amount, key.limit))
 
 
-def attainable(limit: float | None) -> float | None:
+def clamp_limit(limit: float | None) -> float | None:
     """Return a limit, or the highest that OpenRouter takes; None is unlimited."""
-    return None if limit is None else min(limit, HIGHEST_LIMIT)
+    return None if limit is None else min(limit, MAX_LIMIT_USD)
 
 
 @dataclass(frozen=True, slots=True)
-class NewKey:
+class NewKeySpec:
     """What the one POST that creates a key asks for; every field is sent as it stands.
 
     Attributes:
@@ -245,10 +247,10 @@ class NewKey:
     workspace_id: str | None = None
     creator_user_id: str | None = None
     external_user: str | None = None
-    tags: tuple[Tag, ...] = ()
+    tags: tuple[KeyTag, ...] = ()
 
 
-def lost_settings(old: IssuedKey, new: IssuedKey) -> frozenset[str]:
+def find_lost_settings(old: IssuedKey, new: IssuedKey) -> frozenset[str]:
     """Return the names of the settings that an old key has and its successor lacks.
 
     Two different values are no loss, because ids and counters differ too. A flag that is off on the
@@ -262,7 +264,7 @@ def lost_settings(old: IssuedKey, new: IssuedKey) -> frozenset[str]:
     return frozenset(lost | {"tags"} if old.tags and not new.tags else lost)
 
 
-def differences(new: NewKey, key: IssuedKey) -> str:
+def describe_spec_mismatch(new: NewKeySpec, key: IssuedKey) -> str:
     """Return how a created key differs from what was asked for, or "" where it is as asked.
 
     Only what the answer tells is compared: a workspace or a creator of which nothing was
@@ -290,7 +292,7 @@ def _is_rounded_down(asked: float | None, got: float | None) -> bool:
     return asked is not None and got is not None and asked - _CENT <= got <= asked
 
 
-def completed(new: NewKey, key: IssuedKey) -> IssuedKey:
+def fill_missing_fields(new: NewKeySpec, key: IssuedKey) -> IssuedKey:
     """Return a created key with what its answer leaves out as it was asked for."""
     return replace(
         key,
@@ -305,31 +307,31 @@ class Workspace:
     """A workspace, and whether it logs the input and output of selected keys. No API selects a new one."""
 
     name: str
-    selects_keys: bool = False
+    logs_selected_keys: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class CallerKey:
+class KeySelfInfo:
     """What ``GET /key`` says to a key about itself.
 
     Attributes:
         is_management_key: whether it may manage keys (and then cannot do inference).
         expires_at: when it stops working by itself, or None for never or unknown.
         label: the masked form that OpenRouter shows, without secret content.
-        spent_budget: which budget refuses its calls, other than its own limit; "" if none does.
-        at: when OpenRouter answered, by its own clock; None if it does not say.
-        guarded: whether a guardrail or policy of the key itself limits what it spends.
+        exhausted_budget: which budget refuses its calls, other than its own limit; "" if none does.
+        server_time: when OpenRouter answered, by its own clock; None if it does not say.
+        has_guardrail_budget: whether a guardrail or policy of the key itself limits what it spends.
     """
 
     is_management_key: bool
     expires_at: datetime | None = None
     label: str = ""
-    spent_budget: str = ""
-    at: datetime | None = None
-    guarded: bool = False
+    exhausted_budget: str = ""
+    server_time: datetime | None = None
+    has_guardrail_budget: bool = False
 
 
-def cause_of_death(key: IssuedKey | None, now: datetime) -> Reason | None:
+def find_invalid_reason(key: IssuedKey | None, now: datetime) -> Reason | None:
     """Return why OpenRouter would no longer accept a key, or None."""
     if key is None:
         return Reason.GONE

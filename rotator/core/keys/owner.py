@@ -11,7 +11,7 @@ from rotator.core.keys.marker import parse_marker
 from rotator.core.keys.model import IssuedKey
 
 
-class Role(StrEnum):
+class KeyRole(StrEnum):
     """What a key is to rotator."""
 
     SERVED = "served"
@@ -26,7 +26,7 @@ class Role(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Owner:
+class KeyOwner:
     """Whose key it is.
 
     Attributes:
@@ -35,42 +35,44 @@ class Owner:
         deleted_at: when rotator deleted it, or None.
     """
 
-    role: Role
+    role: KeyRole
     target: str | None = None
     deleted_at: datetime | None = None
 
 
-NOBODY = Owner(Role.UNKNOWN)
+UNKNOWN_OWNER = KeyOwner(KeyRole.UNKNOWN)
 
 
 @dataclass(frozen=True, slots=True)
-class Owners:
+class KeyOwners:
     """Which targets the keys of an account belong to.
 
     Attributes:
         known: by hash, the owners that the targets' ledgers and secrets name.
-        unread: the targets that could not be read: their keys look unknown.
+        unreadable_targets: the targets that could not be read: their keys look unknown.
         installation: names this installation in the keys that it made.
         deleted: by hash, whose the keys were that the account has no more.
     """
 
-    known: Mapping[str, Owner]
-    unread: tuple[str, ...]
+    known: Mapping[str, KeyOwner]
+    unreadable_targets: tuple[str, ...]
     installation: str
-    deleted: Mapping[str, Owner] = field(default_factory=dict)
+    deleted: Mapping[str, KeyOwner] = field(default_factory=dict)
 
-    def of(self, key: IssuedKey) -> Owner:
+    def find_owner(self, key: IssuedKey) -> KeyOwner:
         """Return whose key it is."""
         if key.hash in self.known:
             return self.known[key.hash]
         marker = parse_marker(key.name)
         if marker is None:
-            return NOBODY
+            return UNKNOWN_OWNER
         ours = marker.installation == self.installation
-        return Owner(Role.LEFT_BEHIND if ours else Role.OF_ANOTHER, marker.target)
+        return KeyOwner(KeyRole.LEFT_BEHIND if ours else KeyRole.OF_ANOTHER, marker.target)
 
 
-def owners_by_name(key: IssuedKey, instance: str | None, targets: Collection[str]) -> Owners:
+def infer_owners_from_marker(
+    key: IssuedKey, instance: str | None, targets: Collection[str]
+) -> KeyOwners:
     """Return what a key's name alone says of its owner, if Vault cannot be asked.
 
     Args:
@@ -78,6 +80,6 @@ def owners_by_name(key: IssuedKey, instance: str | None, targets: Collection[str
         targets: the names of its targets, none of which could be read.
     """
     marker = parse_marker(key.name)
-    if marker is None or instance is None or not marker.is_of(instance):
-        return Owners({}, tuple(targets), "")
-    return Owners({}, (marker.target,), marker.installation)
+    if marker is None or instance is None or not marker.matches_instance(instance):
+        return KeyOwners({}, tuple(targets), "")
+    return KeyOwners({}, (marker.target,), marker.installation)

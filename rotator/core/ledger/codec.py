@@ -18,27 +18,27 @@ from functools import cache
 from math import isfinite
 from typing import Any, Literal, NamedTuple
 
-from rotator.core.keys.attachments import Attachment, policies
-from rotator.core.keys.interning import once
-from rotator.core.keys.model import Spent
+from rotator.core.keys.attachments import Attachment, filter_policies
+from rotator.core.keys.interning import intern_value
+from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.model import (
     ClaimKind,
     KeyTerms,
-    KnownKey,
     Ledger,
-    PolicyDurations,
-    Removal,
+    RemovalMode,
+    RetirementPolicy,
+    TrackedKey,
 )
 from rotator.core.reasons import Reason
-from rotator.core.scheduling.durations import LONGEST
-from rotator.core.scheduling.timestamps import read_instant
+from rotator.core.scheduling.durations import MAX_DURATION
+from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.core.stored import Stored
-from rotator.core.target import AfterDeadline, Evidence, LimitReset
+from rotator.core.target import DeadlineAction, DrainEvidence, LimitReset
 
-SCHEMA = 2
+SCHEMA_VERSION = 2
 """The version of the format. It grows only if a field changes its meaning."""
 
-_ABOUT = {
+_REQUIRED_CLAIM_FIELD = {
     ClaimKind.ROTATE: "nonce",
     ClaimKind.ROLLBACK: "key",
     ClaimKind.DISABLE: "key",
@@ -47,48 +47,48 @@ _ABOUT = {
 }
 """What a claim of each kind cannot be settled without."""
 
-_READ_AS: Mapping[Any, Any] = {
+_LENIENT_ENUM_FALLBACKS: Mapping[Any, Any] = {
     Reason: Reason.LEDGER_NEWER,
-    Removal: Removal.AFTER_GRACE,
-    AfterDeadline: AfterDeadline.KEEP,
-    Evidence: Evidence.LAST_USED,
+    RemovalMode: RemovalMode.AFTER_GRACE,
+    DeadlineAction: DeadlineAction.KEEP,
+    DrainEvidence: DrainEvidence.LAST_USED,
     LimitReset: None,
 }
 """What an emergency takes an unknown word for. There is nothing for the kind of a claim: that is a
 change in progress, and nobody can finish it who does not know it."""
 
-_TIMEOUT_OF_SCHEMA_1 = 300.0
+_SCHEMA_1_CLAIM_TIMEOUT_SECONDS = 300.0
 # Seconds. Its claims did not carry a time-out; this was the default of that version.
 
-_MOST = 2**53
+_MAX_SAFE_INTEGER = 2**53
 """The largest whole number that every reader of JSON takes for the same."""
 
-_COMMON = frozenset({KeyTerms, PolicyDurations, Spent})
+_INTERNED_TYPES = frozenset({KeyTerms, RetirementPolicy, SpendCounters})
 """What is often the same in many ledgers."""
 
-_POLICIES = "policies"
+_POLICIES_FIELD = "policies"
 """The stored field for the guardrail policies among a key's attachments."""
 
-_AS_THEY_ARE = frozenset({str, int, float, bool})
+_JSON_SCALAR_TYPES = frozenset({str, int, float, bool})
 """Types whose values JSON has too."""
 
 
-class Undecodable(ValueError):
+class LedgerDecodeError(ValueError):
     """The document is not a ledger that this version of the program understands.
 
     Attributes:
-        newer: whether a newer version wrote it.
+        is_newer_format: whether a newer version wrote it.
     """
 
     def __init__(self, detail: str, *, newer: bool = False) -> None:
         """Keep whether a newer version wrote it."""
         super().__init__(detail)
-        self.newer = newer
+        self.is_newer_format = newer
 
 
 def encode_ledger(ledger: Ledger) -> dict[str, Any]:
     """Return the ledger as a JSON object (seconds for durations, RFC 3339 for instants)."""
-    return {"schema": SCHEMA, **_encode(ledger)}
+    return {"schema": SCHEMA_VERSION, **_encode_value(ledger)}
 
 
 def decode_ledger(document: Mapping[str, Any], *, lenient: bool = False) -> Ledger:
@@ -103,46 +103,48 @@ def decode_ledger(document: Mapping[str, Any], *, lenient: bool = False) -> Ledg
     """
     found, schema = dict(document), document.get("schema")
     if type(schema) is not int or schema < 1:
-        raise Undecodable("no known schema")
-    if schema > SCHEMA and not lenient:
-        raise Undecodable(f"schema {schema} is newer than {SCHEMA}", newer=True)
+        raise LedgerDecodeError("no known schema")
+    if schema > SCHEMA_VERSION and not lenient:
+        raise LedgerDecodeError(f"schema {schema} is newer than {SCHEMA_VERSION}", newer=True)
     del found["schema"]
-    found = _from_schema_1(found) if schema == 1 else found
-    ledger = _decoder(Ledger, "ledger", lenient=lenient and schema > 1)(found)
+    found = _migrate_schema_1(found) if schema == 1 else found
+    ledger = _build_decoder(Ledger, "ledger", lenient=lenient and schema > 1)(found)
     assert isinstance(ledger, Ledger)
     claim = ledger.claim
-    if claim is not None and getattr(claim, _ABOUT[claim.kind]) is None:
-        raise Undecodable(f"ledger.claim.{_ABOUT[claim.kind]} is missing in a {claim.kind}")
-    return _with_limits_kept(ledger) if schema == 1 else ledger
+    if claim is not None and getattr(claim, _REQUIRED_CLAIM_FIELD[claim.kind]) is None:
+        raise LedgerDecodeError(
+            f"ledger.claim.{_REQUIRED_CLAIM_FIELD[claim.kind]} is missing in a {claim.kind}"
+        )
+    return _mark_limits_kept(ledger) if schema == 1 else ledger
 
 
-def _from_schema_1(found: dict[str, Any]) -> dict[str, Any]:
+def _migrate_schema_1(found: dict[str, Any]) -> dict[str, Any]:
     """Return a ledger of version 1 in today's form; what no longer exists is dropped."""
     for gone in ("request", "answers"):
         found.pop(gone, None)
     if "pending" not in found:
-        raise Undecodable("ledger lacks pending")
+        raise LedgerDecodeError("ledger lacks pending")
     claim = found.pop("pending")
     if isinstance(claim, Mapping):
-        claim = {**claim, "timeout": _TIMEOUT_OF_SCHEMA_1}
+        claim = {**claim, "timeout": _SCHEMA_1_CLAIM_TIMEOUT_SECONDS}
     head = found.pop("audit_head", None)  # it did not say whose it was
     if head is not None:
         found["audit_heads"] = [{"trail": "unnamed", "digest": head}]
     for name in ("retiring", "deleted"):
         if isinstance(found.get(name), list):
-            found[name] = [_retiring_from_schema_1(each) for each in found[name]]
+            found[name] = [_migrate_schema_1_retiring_key(each) for each in found[name]]
     return {**found, "claim": claim}
 
 
-def _retiring_from_schema_1(entry: Any) -> Any:
+def _migrate_schema_1_retiring_key(entry: Any) -> Any:
     """Return an old key's entry. In version 1 its `why` also said how it goes."""
     if not isinstance(entry, Mapping):
         return entry
-    why, removal = entry.get("why"), Removal.AFTER_GRACE
+    why, removal = entry.get("why"), RemovalMode.AFTER_GRACE
     if why in (Reason.NEVER_SERVED, Reason.COMPROMISED, Reason.RETIRED):
-        removal = Removal.AT_ONCE
+        removal = RemovalMode.AT_ONCE
     if why == Reason.LEFT_BEHIND:
-        removal = Removal.NEVER
+        removal = RemovalMode.NEVER
     return {
         **entry,
         "removal": removal.value,
@@ -151,16 +153,16 @@ def _retiring_from_schema_1(entry: Any) -> Any:
     }
 
 
-def _with_limits_kept(ledger: Ledger) -> Ledger:
+def _mark_limits_kept(ledger: Ledger) -> Ledger:
     """Let keys that are in use keep their limits. Version 1 gave the configured one to new keys only."""
     served = replace(ledger.served, limit_kept=True) if ledger.served is not None else None
     retiring = tuple(replace(each, limit_kept=True) for each in ledger.retiring)
     return replace(ledger, served=served, retiring=retiring)
 
 
-def _encode(value: Any) -> Any:
+def _encode_value(value: Any) -> Any:
     """Encode one value by its run-time type."""
-    if value is None or type(value) in _AS_THEY_ARE:
+    if value is None or type(value) in _JSON_SCALAR_TYPES:
         return value
     if isinstance(value, Enum):
         return value.value
@@ -169,15 +171,18 @@ def _encode(value: Any) -> Any:
     if isinstance(value, timedelta):
         return value.total_seconds()
     if isinstance(value, tuple):
-        return [_encode(each) for each in value]
-    if isinstance(value, KnownKey) and (own := policies(value.attached)):
+        return [_encode_value(each) for each in value]
+    if isinstance(value, TrackedKey) and (own := filter_policies(value.attached)):
         # Release 4 rejects unknown kinds in `attached` even in an emergency, but skips unknown fields.
         rest = tuple(place for place in value.attached if place not in own)
-        return {**_encode(replace(value, attached=rest)), _POLICIES: _encode(tuple(sorted(own)))}
+        return {
+            **_encode_value(replace(value, attached=rest)),
+            _POLICIES_FIELD: _encode_value(tuple(sorted(own))),
+        }
     kind: Any = type(value)
-    values = ((field, getattr(value, field.attribute)) for field in _stored_fields(kind))
+    values = ((field, getattr(value, field.attribute)) for field in _get_stored_fields(kind))
     return {
-        field.stored.name: _encode(inner)
+        field.stored.name: _encode_value(inner)
         for field, inner in values
         if not (field.stored.omit_if_default and inner == field.default)
     }
@@ -187,13 +192,13 @@ class _StoredField(NamedTuple):
     """A dataclass field together with its `Stored` annotation."""
 
     attribute: str
-    kind: Any
+    annotation: Any
     default: Any
     stored: Stored
 
 
 @cache
-def _stored_fields(kind: Any) -> tuple[_StoredField, ...]:
+def _get_stored_fields(kind: Any) -> tuple[_StoredField, ...]:
     """Return the fields of a dataclass that is part of a ledger.
 
     Raises:
@@ -211,11 +216,11 @@ def _stored_fields(kind: Any) -> tuple[_StoredField, ...]:
 
 
 Decoder = Callable[[Any], Any]
-"""Returns what a JSON value holds, or raises `Undecodable` with its place."""
+"""Returns what a JSON value holds, or raises `LedgerDecodeError` with its place."""
 
 
 @cache
-def _decoder(kind: Any, place: str, *, lenient: bool = False) -> Decoder:
+def _build_decoder(kind: Any, place: str, *, lenient: bool = False) -> Decoder:
     """Return the decoder of what is annotated as `kind` and found at a place.
 
     A ledger is decoded at every observation: what its types ask for is looked up once.
@@ -223,102 +228,108 @@ def _decoder(kind: Any, place: str, *, lenient: bool = False) -> Decoder:
     origin, inner = typing.get_origin(kind), typing.get_args(kind)
     if origin in (types.UnionType, typing.Union):
         some = next(each for each in inner if each is not type(None))
-        return _optional(_decoder(some, place, lenient=lenient))
+        return _build_optional_decoder(_build_decoder(some, place, lenient=lenient))
     if origin is Literal:
-        return _word(kind, {each: each for each in inner}, place, lenient=lenient)
+        return _build_enum_decoder(kind, {each: each for each in inner}, place, lenient=lenient)
     if origin is tuple:
-        return _many(_decoder(inner[0], f"{place}[]", lenient=lenient), place)
+        return _build_tuple_decoder(_build_decoder(inner[0], f"{place}[]", lenient=lenient), place)
     if is_dataclass(kind):
-        decode = _object(kind, place, lenient=lenient)
-        is_key = isinstance(kind, type) and issubclass(kind, KnownKey)
-        return _with_policies(decode, place, lenient=lenient) if is_key else decode
+        decode = _build_dataclass_decoder(kind, place, lenient=lenient)
+        is_key = isinstance(kind, type) and issubclass(kind, TrackedKey)
+        return _build_key_decoder(decode, place, lenient=lenient) if is_key else decode
     if issubclass(kind, Enum):
-        return _word(kind, {each.value: each for each in kind}, place, lenient=lenient)
-    return _scalar(kind, place)
+        return _build_enum_decoder(
+            kind, {each.value: each for each in kind}, place, lenient=lenient
+        )
+    return _build_scalar_decoder(kind, place)
 
 
-def _optional(decode: Decoder) -> Decoder:
+def _build_optional_decoder(decode: Decoder) -> Decoder:
     """Decode null, or what another decoder takes."""
     return lambda value: None if value is None else decode(value)
 
 
-def _word(kind: Any, known: Mapping[str, Any], place: str, *, lenient: bool) -> Decoder:
+def _build_enum_decoder(
+    kind: Any, known: Mapping[str, Any], place: str, *, lenient: bool
+) -> Decoder:
     """Decode one of a few words. A newer version may know more of them."""
 
     def decoded(value: Any) -> Any:
         if not isinstance(value, str) or not value.isidentifier():
-            raise Undecodable(f"{place} is not a word")
+            raise LedgerDecodeError(f"{place} is not a word")
         if value in known:
             return known[value]
-        if lenient and kind in _READ_AS:
-            return _READ_AS[kind]
-        raise Undecodable(f"{place} has an unknown word", newer=True)
+        if lenient and kind in _LENIENT_ENUM_FALLBACKS:
+            return _LENIENT_ENUM_FALLBACKS[kind]
+        raise LedgerDecodeError(f"{place} has an unknown word", newer=True)
 
     return decoded
 
 
-def _many(decode: Decoder, place: str) -> Decoder:
+def _build_tuple_decoder(decode: Decoder, place: str) -> Decoder:
     """Decode a JSON array as a tuple."""
 
     def decoded(value: Any) -> Any:
         if isinstance(value, list):
             return tuple(map(decode, value))
-        raise _odd(place)
+        raise _build_shape_error(place)
 
     return decoded
 
 
-def _object(kind: Any, place: str, *, lenient: bool) -> Decoder:
+def _build_dataclass_decoder(kind: Any, place: str, *, lenient: bool) -> Decoder:
     """Decode a JSON object as a dataclass; a field that has a default may be missing."""
-    by_name = {field.stored.name: field for field in _stored_fields(kind)}
+    by_name = {field.stored.name: field for field in _get_stored_fields(kind)}
     decoders = {
-        name: _decoder(field.kind, f"{place}.{name}", lenient=lenient)
+        name: _build_decoder(field.annotation, f"{place}.{name}", lenient=lenient)
         for name, field in by_name.items()
     }
     needed = {name for name, field in by_name.items() if field.default is MISSING}
 
     def decoded(value: Any) -> Any:
         if not isinstance(value, Mapping):
-            raise _odd(place)
+            raise _build_shape_error(place)
         unknown = value.keys() - decoders.keys()
         if unknown and not lenient:
-            raise Undecodable(f"{place} adds: {_listed(unknown)}", newer=True)
+            raise LedgerDecodeError(f"{place} adds: {_format_field_names(unknown)}", newer=True)
         if missing := needed - value.keys():
-            raise Undecodable(f"{place} lacks: {_listed(missing)}")
+            raise LedgerDecodeError(f"{place} lacks: {_format_field_names(missing)}")
         known = ((name, each) for name, each in value.items() if name not in unknown)
         found = kind(**{by_name[name].attribute: decoders[name](each) for name, each in known})
-        return once(found) if kind in _COMMON else found
+        return intern_value(found) if kind in _INTERNED_TYPES else found
 
     return decoded
 
 
-def _with_policies(decode: Decoder, place: str, *, lenient: bool) -> Decoder:
+def _build_key_decoder(decode: Decoder, place: str, *, lenient: bool) -> Decoder:
     """Decode a key, and add its stored guardrail policies to its attachments."""
-    decode_policies = _decoder(tuple[Attachment, ...], f"{place}.{_POLICIES}", lenient=lenient)
+    decode_policies = _build_decoder(
+        tuple[Attachment, ...], f"{place}.{_POLICIES_FIELD}", lenient=lenient
+    )
 
     def decoded(value: Any) -> Any:
-        if not isinstance(value, Mapping) or _POLICIES not in value:
+        if not isinstance(value, Mapping) or _POLICIES_FIELD not in value:
             return decode(value)
-        key = decode({name: inner for name, inner in value.items() if name != _POLICIES})
-        attached = {*key.attached, *decode_policies(value[_POLICIES])}
+        key = decode({name: inner for name, inner in value.items() if name != _POLICIES_FIELD})
+        attached = {*key.attached, *decode_policies(value[_POLICIES_FIELD])}
         return replace(key, attached=tuple(sorted(attached)))
 
     return decoded
 
 
-def _listed(names: Iterable[object]) -> str:
+def _format_field_names(names: Iterable[object]) -> str:
     """Return a few names of fields. They may come from a document that is not ours."""
     return ", ".join(sorted(map(str, names)))[:200]
 
 
-def _odd(place: str) -> Undecodable:
+def _build_shape_error(place: str) -> LedgerDecodeError:
     """Return the error of a value of another shape."""
-    return Undecodable(f"{place} is not what it should be")
+    return LedgerDecodeError(f"{place} is not what it should be")
 
 
-def _scalar(kind: type, place: str) -> Decoder:
+def _build_scalar_decoder(kind: type, place: str) -> Decoder:
     """Decode a JSON scalar; what no plan could reckon with is refused like what is malformed."""
-    decode = _PLAIN[kind]
+    decode = _SCALAR_DECODERS[kind]
 
     def decoded(value: Any) -> Any:
         try:
@@ -326,26 +337,26 @@ def _scalar(kind: type, place: str) -> Decoder:
         except (ValueError, OverflowError):
             found = None
         if found is None:
-            raise Undecodable(f"{place} is not a {kind.__name__}")
+            raise LedgerDecodeError(f"{place} is not a {kind.__name__}")
         return found
 
     return decoded
 
 
-def _duration(value: Any) -> timedelta | None:
+def _decode_duration(value: Any) -> timedelta | None:
     """Return the duration of as many seconds."""
     duration = timedelta(seconds=value) if _is_number(value) else None
-    return duration if duration is not None and timedelta() <= duration <= LONGEST else None
+    return duration if duration is not None and timedelta() <= duration <= MAX_DURATION else None
 
 
-def _number(value: Any) -> float | None:
+def _decode_float(value: Any) -> float | None:
     """Return a finite number."""
     return float(value) if _is_number(value) and isfinite(value) else None
 
 
-def _whole(value: Any) -> int | None:
+def _decode_int(value: Any) -> int | None:
     """Return a whole number that can be a count or a version."""
-    return value if type(value) is int and 0 <= value <= _MOST else None
+    return value if type(value) is int and 0 <= value <= _MAX_SAFE_INTEGER else None
 
 
 def _is_number(value: Any) -> bool:
@@ -353,12 +364,12 @@ def _is_number(value: Any) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool)
 
 
-_PLAIN: dict[type, Decoder] = {
-    datetime: lambda value: read_instant(value).astimezone(UTC) if type(value) is str else None,
-    timedelta: _duration,
-    float: _number,
-    int: _whole,
-    str: lambda value: once(value) if type(value) is str else None,
+_SCALAR_DECODERS: dict[type, Decoder] = {
+    datetime: lambda value: parse_timestamp(value).astimezone(UTC) if type(value) is str else None,
+    timedelta: _decode_duration,
+    float: _decode_float,
+    int: _decode_int,
+    str: lambda value: intern_value(value) if type(value) is str else None,
     bool: lambda value: value if type(value) is bool else None,
 }
 """By type, what makes a value of it from a JSON scalar, or None where that is not one."""

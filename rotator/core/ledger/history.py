@@ -13,11 +13,11 @@ from enum import StrEnum
 
 from rotator.core.ledger.model import Ledger, RetiringKey
 
-_CLOCKS = timedelta(minutes=5)
+_CLOCK_TOLERANCE = timedelta(minutes=5)
 """How far the clocks of Vault and of the trail may differ."""
 
 
-class What(StrEnum):
+class HistoryEntryKind(StrEnum):
     """What kind of thing happened."""
 
     SERVED = "served"
@@ -43,7 +43,7 @@ class What(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Entry:
+class HistoryEntry:
     """One thing that happened.
 
     Attributes:
@@ -61,7 +61,7 @@ class Entry:
     """
 
     at: datetime
-    what: What
+    what: HistoryEntryKind
     sentence: str
     target: str | None = None
     key: str | None = None
@@ -73,71 +73,83 @@ class Entry:
     last_used_at: datetime | None = None
 
 
-def named(key: str | None) -> str:
+def format_short_hash(key: str | None) -> str:
     """Return how a key's hash begins, which is enough to name it in a command."""
     return key[:12] if key else "a key"
 
 
-def replaced(old: str | None, new: str | None) -> str:
+def format_replacement(old: str | None, new: str | None) -> str:
     """Return two keys as the commands print them, or the new one alone."""
-    return f"{named(old)} -> {named(new)}" if old else named(new)
+    return (
+        f"{format_short_hash(old)} -> {format_short_hash(new)}" if old else format_short_hash(new)
+    )
 
 
-def old_keys(ledger: Ledger) -> tuple[RetiringKey, ...]:
+def list_old_keys(ledger: Ledger) -> tuple[RetiringKey, ...]:
     """Return the old keys that a ledger still knows, in the order in which they were replaced."""
     known = {each.hash: each for each in (*ledger.deleted, *ledger.retiring)}
     return tuple(sorted(known.values(), key=lambda each: each.since))
 
 
-def replaced_at(ledger: Ledger, at: datetime) -> str | None:
+def find_key_replaced_near(ledger: Ledger, at: datetime) -> str | None:
     """Return the key that was replaced at some time, if the ledger still knows it."""
-    near = {abs(each.since - at): each.hash for each in old_keys(ledger)}
+    near = {abs(each.since - at): each.hash for each in list_old_keys(ledger)}
     least = min(near, default=None)
-    return near[least] if least is not None and least <= _CLOCKS else None
+    return near[least] if least is not None and least <= _CLOCK_TOLERANCE else None
 
 
-def remembered(target: str, versions: Iterable[Ledger]) -> list[Entry]:
+def build_ledger_history(target: str, versions: Iterable[Ledger]) -> list[HistoryEntry]:
     """Return what versions of a target's ledger tell, the oldest version first."""
-    found: dict[tuple[What, datetime], Entry] = {}
-    for entry in (each for ledger in versions for each in _told(ledger)):
+    found: dict[tuple[HistoryEntryKind, datetime], HistoryEntry] = {}
+    for entry in (each for ledger in versions for each in _extract_history_entries(ledger)):
         before = found.get((entry.what, entry.at))
         if before is None or entry.key is not None or before.key is None:
             found[entry.what, entry.at] = replace(entry, target=target)
     return sorted(found.values(), key=lambda each: each.at)
 
 
-def _told(ledger: Ledger) -> Iterator[Entry]:
+def _extract_history_entries(ledger: Ledger) -> Iterator[HistoryEntry]:
     """Yield only what one version is sure of: an old key does not say which one took its place."""
-    yield Entry(at=ledger.first_seen, what=What.KNOWN, sentence="rotator saw it for the first time")
+    yield HistoryEntry(
+        at=ledger.first_seen,
+        what=HistoryEntryKind.KNOWN,
+        sentence="rotator saw it for the first time",
+    )
     before: dict[datetime, str] = {}
-    for key in old_keys(ledger):
+    for key in list_old_keys(ledger):
         if key.never_served:
             continue
         before[key.since] = key.hash
-        sentence = f"key {named(key.hash)} went out of use. {key.why.meaning}".rstrip(".")
-        yield Entry(at=key.since, what=What.SERVED, sentence=sentence, old_key=key.hash)
+        sentence = f"key {format_short_hash(key.hash)} went out of use. {key.why.meaning}".rstrip(
+            "."
+        )
+        yield HistoryEntry(
+            at=key.since, what=HistoryEntryKind.SERVED, sentence=sentence, old_key=key.hash
+        )
         if key.disabled_at is not None:
-            yield Entry(
+            yield HistoryEntry(
                 at=key.disabled_at,
-                what=What.DISABLED,
-                sentence=f"key {named(key.hash)} disabled",
+                what=HistoryEntryKind.DISABLED,
+                sentence=f"key {format_short_hash(key.hash)} disabled",
                 key=key.hash,
                 last_used_at=key.last_used_at,
             )
     if (served := ledger.served) is not None:
         old = before.get(served.published_at)
-        keys = replaced(old, served.hash)
+        keys = format_replacement(old, served.hash)
         sentence = f"replaced: {keys}" if old else f"now serves {keys}"
         at = served.published_at
-        yield Entry(at=at, what=What.SERVED, sentence=sentence, key=served.hash, old_key=old)
+        yield HistoryEntry(
+            at=at, what=HistoryEntryKind.SERVED, sentence=sentence, key=served.hash, old_key=old
+        )
     if (hold := ledger.hold) is not None:
         sentence = f"{hold.by} put it on hold: {hold.why}"
-        yield Entry(at=hold.at, what=What.COMMAND, sentence=sentence, by=hold.by)
+        yield HistoryEntry(at=hold.at, what=HistoryEntryKind.COMMAND, sentence=sentence, by=hold.by)
     if (failure := ledger.failure) is not None:
-        yield Entry(
+        yield HistoryEntry(
             at=failure.since,
-            what=What.FAILED,
-            sentence=f"failed: {failure.reason.because(failure.detail)}".rstrip(". "),
+            what=HistoryEntryKind.FAILED,
+            sentence=f"failed: {failure.reason.describe(failure.detail)}".rstrip(". "),
             reason=str(failure.reason),
             times=failure.count,
         )

@@ -18,21 +18,21 @@ from enum import StrEnum
 from typing import Annotated, Any
 
 from rotator.core.keys.attachments import Attachment
-from rotator.core.keys.model import Spent, Tag
+from rotator.core.keys.model import KeyTag, SpendCounters
 from rotator.core.reasons import Reason
 from rotator.core.stored import Stored
-from rotator.core.target import AfterDeadline, Evidence, LimitReset, Policy, SecretRef
+from rotator.core.target import DeadlineAction, DrainEvidence, LimitReset, RotationPolicy, SecretRef
 
-ABANDONED_KEPT = 20
+MAX_ABANDONED_NONCES = 20
 """How many abandoned nonces are remembered."""
 
-DELETED_KEPT = 5
+MAX_DELETED_KEYS = 5
 """How many deleted predecessors are remembered."""
 
-HEADS_KEPT = 4
+MAX_AUDIT_HEADS = 4
 """Of how many audit trails the last head is remembered."""
 
-ELSEWHERE_KEPT = 20
+MAX_OTHER_REFS = 20
 """How many other fields are remembered that hold the same key."""
 
 
@@ -122,11 +122,11 @@ class KeyTerms:
     limit_reset: Annotated[LimitReset | None, Stored("limit_reset")]
     include_byok_in_limit: Annotated[bool, Stored("include_byok_in_limit")]
     creator_user_id: Annotated[str | None, Stored("creator_user_id")]
-    tags: Annotated[tuple[Tag, ...], Stored("tags", omit_if_default=True)] = ()
+    tags: Annotated[tuple[KeyTag, ...], Stored("tags", omit_if_default=True)] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Spending:
+class SpendingReading:
     """What one or more keys had spent when OpenRouter last showed them.
 
     Attributes:
@@ -136,32 +136,39 @@ class Spending:
     """
 
     seen_at: Annotated[datetime, Stored("seen_at")]
-    credits: Annotated[Spent, Stored("credits")]
-    byok: Annotated[Spent, Stored("byok")]
+    credits: Annotated[SpendCounters, Stored("credits")]
+    byok: Annotated[SpendCounters, Stored("byok")]
 
-    def current(self, now: datetime) -> Spending:
+    def without_past_periods(self, now: datetime) -> SpendingReading:
         """Return what of it counts now."""
         seen_at = self.seen_at
-        return Spending(now, self.credits.current(seen_at, now), self.byok.current(seen_at, now))
+        return SpendingReading(
+            now,
+            self.credits.without_past_periods(seen_at, now),
+            self.byok.without_past_periods(seen_at, now),
+        )
 
-    def __add__(self, later: Spending) -> Spending:
+    def __add__(self, later: SpendingReading) -> SpendingReading:
         """Return it together with what was seen later."""
-        mine = self.current(later.seen_at)
-        return Spending(later.seen_at, mine.credits + later.credits, mine.byok + later.byok)
+        mine = self.without_past_periods(later.seen_at)
+        return SpendingReading(later.seen_at, mine.credits + later.credits, mine.byok + later.byok)
 
-    def __sub__(self, before: Spending) -> Spending:
+    def __sub__(self, before: SpendingReading) -> SpendingReading:
         """Return what was spent since an earlier look."""
-        former = before.current(self.seen_at)
-        return Spending(self.seen_at, self.credits - former.credits, self.byok - former.byok)
+        former = before.without_past_periods(self.seen_at)
+        return SpendingReading(self.seen_at, self.credits - former.credits, self.byok - former.byok)
 
-    def at_least(self, later: Spending) -> Spending:
+    def fieldwise_max(self, later: SpendingReading) -> SpendingReading:
         """Return the higher of each figure, where some keys are missing in what was seen later."""
-        mine = self.current(later.seen_at)
-        credits_, byok = mine.credits.at_least(later.credits), mine.byok.at_least(later.byok)
-        return Spending(later.seen_at, credits_, byok)
+        mine = self.without_past_periods(later.seen_at)
+        credits_, byok = (
+            mine.credits.fieldwise_max(later.credits),
+            mine.byok.fieldwise_max(later.byok),
+        )
+        return SpendingReading(later.seen_at, credits_, byok)
 
 
-class Removal(StrEnum):
+class RemovalMode(StrEnum):
     """How a retiring key goes."""
 
     AFTER_GRACE = "after_grace"
@@ -173,7 +180,7 @@ class Removal(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class KnownKey:
+class TrackedKey:
     """What the ledger knows of every key, served or retiring.
 
     Attributes:
@@ -217,17 +224,17 @@ class KnownKey:
     guardrail: Annotated[str | None, Stored("guardrail", omit_if_default=True)] = None
 
     @property
-    def removed_by_us(self) -> bool:
+    def has_removal_claim(self) -> bool:
         """Whether rotator itself may have switched it off."""
         return self.disable_claimed or self.delete_claimed
 
-    def known(self) -> dict[str, Any]:
+    def get_common_fields(self) -> dict[str, Any]:
         """Return what stays true of the key when it begins to be served, or ceases to be."""
-        return {each.name: getattr(self, each.name) for each in fields(KnownKey)}
+        return {each.name: getattr(self, each.name) for each in fields(TrackedKey)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServedKey(KnownKey):
+class ServedKey(TrackedKey):
     """The key that the target serves, as last read.
 
     Attributes:
@@ -252,18 +259,18 @@ class ServedKey(KnownKey):
     unguarded: Annotated[bool, Stored("unguarded", omit_if_default=True)] = False
 
     @property
-    def is_left_alone(self) -> bool:
+    def is_read_only(self) -> bool:
         """Whether nothing may be done to the key. One that leaked is disabled, whosesoever it is."""
         return self.borrowed and not self.compromised
 
     @property
-    def since(self) -> datetime:
+    def effective_minted_at(self) -> datetime:
         """When it was made. Of our own keys Vault's clock tells, since OpenRouter's may be wrong."""
         return self.minted_at if self.claimed_at is None else self.published_at
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RetiringKey(KnownKey):
+class RetiringKey(TrackedKey):
     """A key on its way out, with a clock of its own.
 
     Attributes:
@@ -288,7 +295,7 @@ class RetiringKey(KnownKey):
     secret: Annotated[SecretRef, Stored("secret")]
     since: Annotated[datetime, Stored("since")]
     why: Annotated[Reason, Stored("why")]
-    removal: Annotated[Removal, Stored("removal")] = Removal.AFTER_GRACE
+    removal: Annotated[RemovalMode, Stored("removal")] = RemovalMode.AFTER_GRACE
     never_served: Annotated[bool, Stored("never_served")] = False
     looked_at: Annotated[datetime | None, Stored("looked_at")] = None
     last_used_at: Annotated[datetime | None, Stored("last_used_at")] = None
@@ -296,16 +303,16 @@ class RetiringKey(KnownKey):
     quiet_since: Annotated[datetime | None, Stored("quiet_since")] = None
     disabled_at: Annotated[datetime | None, Stored("disabled_at")] = None
     enabled_by_hand: Annotated[bool, Stored("enabled_by_hand")] = False
-    spending: Annotated[Spending | None, Stored("spending")] = None
+    spending: Annotated[SpendingReading | None, Stored("spending")] = None
     first_since: Annotated[datetime | None, Stored("first_since", omit_if_default=True)] = None
     secret_recreated: Annotated[bool, Stored("secret_recreated", omit_if_default=True)] = False
 
-    def deadline(self, policy: PolicyDurations) -> datetime:
+    def get_drain_deadline(self, policy: RetirementPolicy) -> datetime:
         """Return the drain deadline. Restarting the grace period does not postpone it."""
         return (self.first_since or self.since) + policy.grace + policy.deadline
 
     @property
-    def is_left_to_others(self) -> bool:
+    def is_handed_over_to_peers(self) -> bool:
         """Whether other targets go on with the key, and what they spend is no longer this one's."""
         return self.spending is not None and not self.delete_claimed
 
@@ -330,7 +337,7 @@ class ForeignValue:
 
 
 @dataclass(frozen=True, slots=True)
-class PutBack:
+class PutBackRecord:
     """A known key's value was put back by hand.
 
     Attributes:
@@ -360,13 +367,13 @@ class Hold:
     at: Annotated[datetime, Stored("at")]
     until: Annotated[datetime | None, Stored("until")] = None
 
-    def is_over(self, now: datetime) -> bool:
+    def is_expired(self, now: datetime) -> bool:
         """Tell whether it has ended by itself."""
         return self.until is not None and self.until <= now
 
 
 @dataclass(frozen=True, slots=True)
-class Paused:
+class Deactivation:
     """No key of the target may work, whatever else happens to it.
 
     Attributes:
@@ -384,7 +391,7 @@ class Paused:
 
 
 @dataclass(frozen=True, slots=True)
-class Warned:
+class LimitWarning:
     """The last warning that the target nears its limit.
 
     Attributes:
@@ -403,7 +410,7 @@ class Warned:
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class FailureRecord:
     """The last failure, kept so that a restart neither forgets nor storms.
 
     Attributes:
@@ -422,7 +429,7 @@ class Failure:
 
 
 @dataclass(frozen=True, slots=True)
-class PolicyDurations:
+class RetirementPolicy:
     """The policy's durations last in force, for the day on which the target is no longer configured.
 
     Attributes:
@@ -437,12 +444,12 @@ class PolicyDurations:
     grace: Annotated[timedelta, Stored("grace")]
     quiet_for: Annotated[timedelta, Stored("quiet_for")]
     deadline: Annotated[timedelta, Stored("deadline")]
-    then: Annotated[AfterDeadline, Stored("then")]
-    evidence: Annotated[Evidence, Stored("evidence")]
+    then: Annotated[DeadlineAction, Stored("then")]
+    evidence: Annotated[DrainEvidence, Stored("evidence")]
     quarantine: Annotated[timedelta, Stored("quarantine")]
 
     @classmethod
-    def of(cls, policy: Policy) -> PolicyDurations:
+    def from_policy(cls, policy: RotationPolicy) -> RetirementPolicy:
         """Return the durations of a policy."""
         return cls(
             grace=policy.grace,
@@ -507,7 +514,7 @@ class Ledger:
     """
 
     secret: Annotated[SecretRef, Stored("secret")]
-    policy: Annotated[PolicyDurations, Stored("policy")]
+    policy: Annotated[RetirementPolicy, Stored("policy")]
     first_seen: Annotated[datetime, Stored("first_seen")]
     claim: Annotated[Claim | None, Stored("claim")]
     audit_heads: Annotated[tuple[AuditHead, ...], Stored("audit_heads")] = ()
@@ -516,47 +523,47 @@ class Ledger:
     retiring: Annotated[tuple[RetiringKey, ...], Stored("retiring")] = ()
     abandoned: Annotated[tuple[str, ...], Stored("abandoned")] = ()
     deleted: Annotated[tuple[RetiringKey, ...], Stored("deleted")] = ()
-    deleted_spending: Annotated[Spending | None, Stored("deleted_spending")] = None
+    deleted_spending: Annotated[SpendingReading | None, Stored("deleted_spending")] = None
     whole_life: Annotated[bool, Stored("whole_life")] = False
-    put_back: Annotated[PutBack | None, Stored("put_back")] = None
+    put_back: Annotated[PutBackRecord | None, Stored("put_back")] = None
     hold: Annotated[Hold | None, Stored("hold")] = None
-    paused: Annotated[Paused | None, Stored("paused")] = None
-    warned: Annotated[Warned | None, Stored("warned")] = None
-    failure: Annotated[Failure | None, Stored("failure")] = None
+    paused: Annotated[Deactivation | None, Stored("paused")] = None
+    warned: Annotated[LimitWarning | None, Stored("warned")] = None
+    failure: Annotated[FailureRecord | None, Stored("failure")] = None
     announced: Annotated[str | None, Stored("announced")] = None
     vacant: Annotated[int | None, Stored("vacant", omit_if_default=True)] = None
-    uncounted: Annotated[Spending | None, Stored("uncounted", omit_if_default=True)] = None
+    uncounted: Annotated[SpendingReading | None, Stored("uncounted", omit_if_default=True)] = None
     unread_since: Annotated[datetime | None, Stored("unread_since", omit_if_default=True)] = None
     unexplained: Annotated[tuple[str, ...], Stored("unexplained", omit_if_default=True)] = ()
     installation: Annotated[str, Stored("installation", omit_if_default=True)] = ""
-    byok_warned: Annotated[Warned | None, Stored("byok_warned", omit_if_default=True)] = None
+    byok_warned: Annotated[LimitWarning | None, Stored("byok_warned", omit_if_default=True)] = None
     lost_limit: Annotated[LostLimit | None, Stored("lost_limit", omit_if_default=True)] = None
 
-    def spent_by_deleted(self, back: Container[str]) -> Spending | None:
+    def get_deleted_spending(self, excluding: Container[str]) -> SpendingReading | None:
         """Return what deleted keys had spent, without those that came back and count by themselves."""
         found = self.deleted_spending
         for each in self.deleted:
-            if found is not None and each.spending is not None and each.hash in back:
+            if found is not None and each.spending is not None and each.hash in excluding:
                 found -= each.spending
         return found
 
-    def version_seen(self) -> int | None:
+    def get_last_observed_version(self) -> int | None:
         """Return the secret's version that was last seen, or None if the ledger does not say."""
         known = self.served or self.foreign
         return known.secret_version if known is not None else self.vacant
 
-    def last_retired(self) -> RetiringKey | None:
+    def find_last_retired_key(self) -> RetiringKey | None:
         """Return the retiring key that was served last, or None."""
         former = (each for each in self.retiring if not each.never_served)
         return max(
             former, key=lambda each: (each.since, each.minted_at or each.since), default=None
         )
 
-    def known_keys(self) -> tuple[ServedKey | RetiringKey, ...]:
+    def list_tracked_keys(self) -> tuple[ServedKey | RetiringKey, ...]:
         """Return the served key and the retiring ones."""
         return (*((self.served,) if self.served is not None else ()), *self.retiring)
 
-    def of_copy(self, installation: str) -> Ledger:
+    def fork_for_copy(self, installation: str) -> Ledger:
         """Return what a copy of the installation takes over: the served key, until it has its own.
 
         All old keys, and what is being done to them, are the original's matter.
@@ -586,42 +593,46 @@ class Ledger:
         """Tell whether the target has ended: nobody needs its old keys."""
         return self.paused is not None and self.paused.why is Reason.ENDED
 
-    def may_not_work(self) -> bool:
+    def is_suspended_or_ended(self) -> bool:
         """Tell whether the target is suspended or has ended, so that all its keys are off."""
         return self.paused is not None and self.paused.why is not Reason.OVER_LIMIT
 
-    def entry(self, key_hash: str) -> RetiringKey | None:
+    def find_retiring_key(self, key_hash: str) -> RetiringKey | None:
         """Return the retiring key with the given hash, or None."""
         return next((each for each in self.retiring if each.hash == key_hash), None)
 
-    def with_head(self, head: AuditHead) -> Ledger:
+    def with_audit_head(self, head: AuditHead) -> Ledger:
         """Return a copy that remembers the new head of an audit trail."""
         others = tuple(each for each in self.audit_heads if each.trail != head.trail)
-        return replace(self, audit_heads=(*others, head)[-HEADS_KEPT:])
+        return replace(self, audit_heads=(*others, head)[-MAX_AUDIT_HEADS:])
 
-    def with_entry(self, entry: RetiringKey) -> Ledger:
+    def with_retiring_key(self, entry: RetiringKey) -> Ledger:
         """Return a copy in which the entry replaces the one of its hash, or is added."""
-        if self.entry(entry.hash) is None:
+        if self.find_retiring_key(entry.hash) is None:
             return replace(self, retiring=(*self.retiring, entry))
         kept = tuple(entry if each.hash == entry.hash else each for each in self.retiring)
         return replace(self, retiring=kept)
 
-    def without_entry(self, key_hash: str) -> Ledger:
+    def without_retiring_key(self, key_hash: str) -> Ledger:
         """Return a copy without the retiring key of that hash."""
         return replace(
             self, retiring=tuple(each for each in self.retiring if each.hash != key_hash)
         )
 
-    def with_nonce(self, nonce: str) -> Ledger:
+    def with_abandoned_nonce(self, nonce: str) -> Ledger:
         """Return a copy that remembers how an attempt to make a key was named."""
         others = tuple(each for each in self.abandoned if each != nonce)
-        return replace(self, abandoned=(*others, nonce)[-ABANDONED_KEPT:])
+        return replace(self, abandoned=(*others, nonce)[-MAX_ABANDONED_NONCES:])
 
-    def has_made(self, key_hash: str, nonce: str) -> bool:
+    def accounts_for_key(self, key_hash: str, nonce: str) -> bool:
         """Tell whether a key of this name may come from an attempt that was claimed here."""
         nonces = {each.removeprefix("?") for each in self.abandoned}
-        return nonce in nonces or self.knows(key_hash) or key_hash in {d.hash for d in self.deleted}
+        return (
+            nonce in nonces
+            or self.tracks_key(key_hash)
+            or key_hash in {d.hash for d in self.deleted}
+        )
 
-    def knows(self, key_hash: str) -> bool:
+    def tracks_key(self, key_hash: str) -> bool:
         """Tell whether the key is served or retiring here."""
-        return any(each.hash == key_hash for each in self.known_keys())
+        return any(each.hash == key_hash for each in self.list_tracked_keys())

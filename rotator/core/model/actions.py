@@ -13,22 +13,22 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import ClassVar, get_args
 
-from rotator.core.keys.model import KeyLimit, NewKey
-from rotator.core.ledger.edits import Edit, Leaked
+from rotator.core.keys.model import KeyLimit, NewKeySpec
+from rotator.core.ledger.edits import LedgerEdit, MarkCompromised
 from rotator.core.ledger.model import Claim
-from rotator.core.reasons import NEEDS_A_PERSON, Reason, State
+from rotator.core.reasons import ATTENTION_STATES, Reason, TargetState
 from rotator.core.target import SecretRef
 
 
 @dataclass(frozen=True, slots=True)
-class NeedValue:
+class NeedSecretValue:
     """The value of the target's field must be read."""
 
     code: ClassVar[str] = "NeedValue"
 
 
 @dataclass(frozen=True, slots=True)
-class NeedVersions:
+class NeedSecretVersions:
     """Older versions of the secret must be read, as far as that can be done."""
 
     code: ClassVar[str] = "NeedVersions"
@@ -37,7 +37,7 @@ class NeedVersions:
 
 
 @dataclass(frozen=True, slots=True)
-class NeedLook:
+class NeedKeyLookup:
     """A key must be asked for at OpenRouter (GET)."""
 
     code: ClassVar[str] = "NeedLook"
@@ -46,53 +46,55 @@ class NeedLook:
 
 
 @dataclass(frozen=True, slots=True)
-class NeedListing:
+class NeedKeyListing:
     """A complete listing must be made now."""
 
     code: ClassVar[str] = "NeedListing"
 
 
 @dataclass(frozen=True, slots=True)
-class NeedProbe:
+class NeedServedKeyProbe:
     """The served value must be asked about itself (``GET /key``)."""
 
     code: ClassVar[str] = "NeedProbe"
 
 
-Need = NeedValue | NeedVersions | NeedLook | NeedListing | NeedProbe
+ObservationNeed = (
+    NeedSecretValue | NeedSecretVersions | NeedKeyLookup | NeedKeyListing | NeedServedKeyProbe
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class UpdateLedger:
     """Change the ledger, and nothing else."""
 
     code: ClassVar[str] = "Record"
-    to_do: ClassVar[str] = "update the ledger"
-    done: ClassVar[str] = ""
+    pending_text: ClassVar[str] = "update the ledger"
+    done_text: ClassVar[str] = ""
 
-    edit: Edit
+    edit: LedgerEdit
 
 
 @dataclass(frozen=True, slots=True)
-class Rotate:
+class RotateKey:
     """Create a key, prove that it works, publish it, and record that it is served.
 
     Attributes:
-        new: what the key is asked for.
-        leaked: which keys go at once, if this is an emergency. It is written with the claim.
+        new_key: what the key is asked for.
+        mark_compromised: which keys go at once, if this is an emergency. It is written with the claim.
     """
 
     code: ClassVar[str] = "Rotate"
-    to_do: ClassVar[str] = "rotate"
-    done: ClassVar[str] = "rotated"
+    pending_text: ClassVar[str] = "rotate"
+    done_text: ClassVar[str] = "rotated"
 
     claim: Claim
-    new: NewKey
-    leaked: Leaked | None = None
+    new_key: NewKeySpec
+    mark_compromised: MarkCompromised | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class RollBack:
+class RollBackKey:
     """Serve an old key again: `claim.key`.
 
     Attributes:
@@ -102,8 +104,8 @@ class RollBack:
     """
 
     code: ClassVar[str] = "RollBack"
-    to_do: ClassVar[str] = "serve the old key again"
-    done: ClassVar[str] = ""
+    pending_text: ClassVar[str] = "serve the old key again"
+    done_text: ClassVar[str] = ""
 
     claim: Claim
     version: int
@@ -111,136 +113,138 @@ class RollBack:
 
 
 @dataclass(frozen=True, slots=True)
-class Disable:
+class DisableOldKey:
     """Disable an old key: `claim.key`, which was served at `secret`."""
 
     code: ClassVar[str] = "Disable"
-    to_do: ClassVar[str] = "disable the old key"
-    done: ClassVar[str] = "disabled an old key"
+    pending_text: ClassVar[str] = "disable the old key"
+    done_text: ClassVar[str] = "disabled an old key"
 
     claim: Claim
     secret: SecretRef
 
 
 @dataclass(frozen=True, slots=True)
-class Delete:
+class DeleteOldKey:
     """Delete a disabled key: `claim.key`, which was served at `secret`."""
 
     code: ClassVar[str] = "Delete"
-    to_do: ClassVar[str] = "delete the old key"
-    done: ClassVar[str] = "deleted an old key"
+    pending_text: ClassVar[str] = "delete the old key"
+    done_text: ClassVar[str] = "deleted an old key"
 
     claim: Claim
     secret: SecretRef
 
 
 @dataclass(frozen=True, slots=True)
-class Enable:
+class EnableServedKey:
     """Enable the served key, which rotator itself had disabled. This needs no claim."""
 
     code: ClassVar[str] = "Enable"
-    to_do: ClassVar[str] = "enable the served key"
-    done: ClassVar[str] = "enabled the served key"
+    pending_text: ClassVar[str] = "enable the served key"
+    done_text: ClassVar[str] = "enabled the served key"
 
     key: str
 
 
 @dataclass(frozen=True, slots=True)
-class SetLimit:
+class SetKeyLimit:
     """Set what a key of the target may spend. This needs no claim."""
 
     code: ClassVar[str] = "SetLimit"
-    to_do: ClassVar[str] = "change the limit of a key"
-    done: ClassVar[str] = "changed the limit of a key"
+    pending_text: ClassVar[str] = "change the limit of a key"
+    done_text: ClassVar[str] = "changed the limit of a key"
 
     key: str
     limit: KeyLimit
 
 
 @dataclass(frozen=True, slots=True)
-class SwitchOff:
+class DeactivateKey:
     """Disable a key of a paused target, served or not: `claim.key`."""
 
     code: ClassVar[str] = "SwitchOff"
-    to_do: ClassVar[str] = "disable a key"
-    done: ClassVar[str] = "disabled a key"
+    pending_text: ClassVar[str] = "disable a key"
+    done_text: ClassVar[str] = "disabled a key"
 
     claim: Claim
 
 
 @dataclass(frozen=True, slots=True)
-class Withdraw:
+class WithdrawField:
     """Remove the field of a target that has ended from its secret."""
 
     code: ClassVar[str] = "Withdraw"
-    to_do: ClassVar[str] = "remove the key from Vault"
-    done: ClassVar[str] = "removed the key from Vault"
+    pending_text: ClassVar[str] = "remove the key from Vault"
+    done_text: ClassVar[str] = "removed the key from Vault"
 
     claim: Claim
 
 
 @dataclass(frozen=True, slots=True)
-class Announce:
+class RunHooks:
     """Run the hooks for the served key. This needs no claim: to run twice does no harm."""
 
     code: ClassVar[str] = "Announce"
-    to_do: ClassVar[str] = "run the hooks"
-    done: ClassVar[str] = ""
+    pending_text: ClassVar[str] = "run the hooks"
+    done_text: ClassVar[str] = ""
 
     key: str
 
 
 @dataclass(frozen=True, slots=True)
-class Fence:
+class FenceSecret:
     """Write the secret again unchanged, so that a late publish fails; then record something."""
 
     code: ClassVar[str] = "Fence"
-    to_do: ClassVar[str] = "write the secret again"
-    done: ClassVar[str] = ""
+    pending_text: ClassVar[str] = "write the secret again"
+    done_text: ClassVar[str] = ""
 
     claim: Claim
-    then: Edit
+    edit: LedgerEdit
 
 
 @dataclass(frozen=True, slots=True)
-class Settle:
+class RecoverClaim:
     """End the claim of a process that died or hangs.
 
     Attributes:
         claim: the change that it had begun.
-        then: what is true now.
+        edit: what is true now.
         fence: whether the secret is written again unchanged before, so that a late publish fails.
     """
 
     code: ClassVar[str] = "Settle"
-    to_do: ClassVar[str] = "repair an interrupted change"
-    done: ClassVar[str] = ""
+    pending_text: ClassVar[str] = "repair an interrupted change"
+    done_text: ClassVar[str] = ""
 
     claim: Claim
-    then: Edit
+    edit: LedgerEdit
     fence: bool = False
 
 
-Change = (
-    Record
-    | Rotate
-    | RollBack
-    | Enable
-    | Disable
-    | Delete
-    | SetLimit
-    | SwitchOff
-    | Withdraw
-    | Fence
-    | Settle
-    | Announce
+Action = (
+    UpdateLedger
+    | RotateKey
+    | RollBackKey
+    | EnableServedKey
+    | DisableOldKey
+    | DeleteOldKey
+    | SetKeyLimit
+    | DeactivateKey
+    | WithdrawField
+    | FenceSecret
+    | RecoverClaim
+    | RunHooks
 )
 """Each says in a few words what is to do, and what was done ("" if that is not worth telling)."""
 
 
-def summarize_actions(executed: Collection[type[Change]]) -> str:
+def summarize_actions(executed: Collection[type[Action]]) -> str:
     """Return a few words on the actions that were executed, or "" if only the ledger was changed."""
-    return ", ".join(kind.done for kind in get_args(Change) if kind.done and kind in executed)
+    return ", ".join(
+        kind.done_text for kind in get_args(Action) if kind.done_text and kind in executed
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,28 +255,28 @@ class Finding:
         reason: a stable code.
         detail: one line of particulars, may be empty.
         key: hash of the key concerned, where there is one.
-        expected: whether that is as it should be here, whatever the reason says of other targets.
+        is_expected: whether that is as it should be here, whatever the reason says of other targets.
     """
 
     reason: Reason
     detail: str = ""
     key: str | None = None
-    expected: bool = False
+    is_expected: bool = False
 
     @property
-    def state(self) -> State | None:
+    def state(self) -> TargetState | None:
         """How the target is because of it."""
-        return None if self.expected else self.reason.state
+        return None if self.is_expected else self.reason.state
 
     @property
     def attention(self) -> bool:
         """Whether a person must act."""
-        return self.state in NEEDS_A_PERSON
+        return self.state in ATTENTION_STATES
 
     @property
     def sentence(self) -> str:
         """The reason's meaning, with the particulars."""
-        return self.reason.because(self.detail)
+        return self.reason.describe(self.detail)
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,7 +285,7 @@ class Plan:
 
     Attributes:
         reason: why this is done, or why nothing is.
-        change: what to do, or None.
+        action: what to do, or None.
         needs: what must be observed before anything can be planned.
         findings: what a person should see.
         wake_at: when to look again at the latest, by the local clock; None for "no time set".
@@ -289,18 +293,18 @@ class Plan:
     """
 
     reason: Reason
-    change: Change | None = None
-    needs: tuple[Need, ...] = ()
+    action: Action | None = None
+    needs: tuple[ObservationNeed, ...] = ()
     findings: tuple[Finding, ...] = ()
     wake_at: datetime | None = None
     urgent: bool = False
 
     @classmethod
-    def stopped_by(cls, finding: Finding, wake_at: datetime | None = None) -> Plan:
+    def from_blocker(cls, finding: Finding, wake_at: datetime | None = None) -> Plan:
         """Return the plan that does nothing, and says why."""
         return cls(finding.reason, findings=(finding,), wake_at=wake_at)
 
     @property
-    def is_whole(self) -> bool:
+    def has_complete_findings(self) -> bool:
         """Whether it says all that is to be seen. What comes after a change is not known before."""
-        return not (self.change or self.needs) and self.reason is not Reason.CLAIMED
+        return not (self.action or self.needs) and self.reason is not Reason.CLAIMED

@@ -11,48 +11,48 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
-from rotator.core.ledger.model import Failure, Warned
+from rotator.core.ledger.model import FailureRecord, LimitWarning
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason
 
-Told = Mapping[str, Mapping[str, datetime]]
+SentAlerts = Mapping[str, Mapping[str, datetime]]
 """By subject and trouble, when people were told."""
 
-_PERSISTENT = timedelta(hours=1)
+_FAILURE_ALERT_DELAY = timedelta(hours=1)
 """A target that fails for so long needs attention; what passes by itself does not."""
 
-_FORGOTTEN = timedelta(days=90)
+_SENT_ALERT_RETENTION = timedelta(days=90)
 """After that, nothing is remembered of a subject that nobody looks at any more."""
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class AlertSet:
     """What was wrong with a subject at one time. A subject is a target, or something of them all.
 
     Attributes:
-        at: when that was.
-        troubles: each under a name that it keeps while it lasts, whatever becomes of its text.
-        formerly: by name, the other name under which the third release knows it.
-        over: what people hear once none of the troubles is left that they were told of, or "".
+        observed_at: when that was.
+        alerts: each under a name that it keeps while it lasts, whatever becomes of its text.
+        legacy_names: by name, the other name under which the third release knows it.
+        resolved_message: what people hear once none of the troubles is left that they were told of, or "".
     """
 
-    at: datetime
-    troubles: Mapping[str, str] = field(default_factory=dict)
-    formerly: Mapping[str, str] = field(default_factory=dict)
-    over: str = ""
+    observed_at: datetime
+    alerts: Mapping[str, str] = field(default_factory=dict)
+    legacy_names: Mapping[str, str] = field(default_factory=dict)
+    resolved_message: str = ""
 
 
-def troubles_of(
+def build_target_alerts(
     found: Iterable[Finding],
-    failure: Failure | None,
-    warned: Warned | None,
+    failure: FailureRecord | None,
+    warned: LimitWarning | None,
     now: datetime,
     safe: str,
 ) -> Iterator[tuple[str, str]]:
     """Yield what is wrong with one target, given for what somebody has to act, and what is safe meanwhile."""
     for each in found:
         yield f"{each.reason} {(each.key or '')[:12]}".strip(), each.sentence
-    if failure is not None and now - failure.since > _PERSISTENT:
+    if failure is not None and now - failure.since > _FAILURE_ALERT_DELAY:
         # What a script says is the same for all targets. Other causes name each one.
         why = (
             failure.detail
@@ -70,19 +70,19 @@ def troubles_of(
         )
 
 
-def news(told: Told, looks: Mapping[str, Seen]) -> Iterator[tuple[str, str]]:
+def find_new_alerts(told: SentAlerts, looks: Mapping[str, AlertSet]) -> Iterator[tuple[str, str]]:
     """Yield the subject and the text of each trouble of which nobody was told."""
     for subject, look in sorted(looks.items()):
         known = told.get(subject, {})
-        for name, text in look.troubles.items():
-            if name not in known and look.formerly.get(name) not in known:
+        for name, text in look.alerts.items():
+            if name not in known and look.legacy_names.get(name) not in known:
                 yield subject, text
-        if known and look.over and not look.troubles:
-            yield subject, look.over
+        if known and look.resolved_message and not look.alerts:
+            yield subject, look.resolved_message
 
 
-def after_telling(
-    told: Told, looks: Mapping[str, Seen], now: datetime
+def mark_alerts_sent(
+    told: SentAlerts, looks: Mapping[str, AlertSet], now: datetime
 ) -> dict[str, dict[str, datetime]]:
     """Return what people know once they were told the news. What is over can be news again.
 
@@ -92,17 +92,19 @@ def after_telling(
     for subject in told.keys() | looks.keys():
         known, look = told.get(subject, {}), looks.get(subject)
         if look is None:
-            kept = {name: at for name, at in known.items() if now - at < _FORGOTTEN}
+            kept = {name: at for name, at in known.items() if now - at < _SENT_ALERT_RETENTION}
         else:
-            names = (*look.troubles, *look.formerly.values())
-            lasts = {name: at for name, at in known.items() if name in names or at > look.at}
+            names = (*look.alerts, *look.legacy_names.values())
+            lasts = {
+                name: at for name, at in known.items() if name in names or at > look.observed_at
+            }
             kept = {**dict.fromkeys(names, now), **lasts}
         if kept:
             after[subject] = kept
     return after
 
 
-def encode_told(told: Told) -> dict[str, Any]:
+def encode_sent_alerts(told: SentAlerts) -> dict[str, Any]:
     """Return it as JSON."""
     return {
         "targets": {
@@ -112,8 +114,8 @@ def encode_told(told: Told) -> dict[str, Any]:
     }
 
 
-def decode_told(document: Mapping[str, Any]) -> Told:
-    """Return what `encode_told` was given.
+def decode_sent_alerts(document: Mapping[str, Any]) -> SentAlerts:
+    """Return what `encode_sent_alerts` was given.
 
     Raises:
         ValueError, TypeError, KeyError, AttributeError: it is damaged.

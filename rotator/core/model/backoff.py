@@ -5,47 +5,54 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from rotator.core.ledger.model import Failure
+from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.reasons import NO_NEW_KEY, Reason
-from rotator.core.scheduling.schedule import BACKOFF_BASE, BACKOFF_CAP, backoff, offset
+from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
+from rotator.core.scheduling.schedule import (
+    BACKOFF_BASE,
+    BACKOFF_CAP,
+    compute_backoff,
+    compute_stable_jitter,
+)
 from rotator.errors import RotatorError, ServiceError
 
-LONGEST_REFUSED = timedelta(minutes=15)
+MAX_CREATE_REJECTED_BACKOFF = timedelta(minutes=15)
 """How long a target waits at most after OpenRouter refused to create its key."""
 
 
 @dataclass(frozen=True, slots=True)
-class Refusals:
+class RejectionStreak:
     """Creates that OpenRouter refused in the same words, of whatever targets: one trouble.
 
     While it lasts, each of them waits from the last refusal on, so that one tries for all.
 
     Attributes:
-        since: when it began.
-        last: when the last one was refused.
+        started_at: when it began.
+        last_rejected_at: when the last one was refused.
     """
 
-    since: datetime
-    last: datetime
+    started_at: datetime
+    last_rejected_at: datetime
 
-    def and_at(self, now: datetime) -> Refusals:
+    def with_rejection(self, now: datetime) -> RejectionStreak:
         """Return it with one more. After a long silence, that is another trouble."""
-        return Refusals(now if self.is_over(now) else self.since, now)
+        return RejectionStreak(now if self.is_expired(now) else self.started_at, now)
 
-    def is_over(self, now: datetime) -> bool:
-        return not timedelta() <= now - self.last <= 2 * LONGEST_REFUSED
+    def is_expired(self, now: datetime) -> bool:
+        return not timedelta() <= now - self.last_rejected_at <= 2 * MAX_CREATE_REJECTED_BACKOFF
 
-    def next_try(self, name: str, now: datetime) -> datetime:
+    def compute_retry_time(self, name: str, now: datetime) -> datetime:
         """Return when a target may try that was refused so before. The wait grows with the trouble."""
-        if self.last > now:  # the clock was set back
+        if self.last_rejected_at > now:  # the clock was set back
             return now
-        wait = min(max(self.last - self.since, BACKOFF_BASE), LONGEST_REFUSED)
-        return self.last + wait - offset(name, wait / 2)
+        wait = min(
+            max(self.last_rejected_at - self.started_at, BACKOFF_BASE), MAX_CREATE_REJECTED_BACKOFF
+        )
+        return self.last_rejected_at + wait - compute_stable_jitter(name, wait / 2)
 
 
 @dataclass(frozen=True, slots=True)
-class Cause:
+class FailureCause:
     """What went wrong.
 
     Attributes:
@@ -59,19 +66,19 @@ class Cause:
     retry_after: float | None = None
 
 
-def cause_of(error: RotatorError) -> Cause:
+def to_failure_cause(error: RotatorError) -> FailureCause:
     """Return an error as the cause of a failure."""
     wait = error.retry_after if isinstance(error, ServiceError) else None
-    return Cause(Reason(error.reason), str(error), wait)
+    return FailureCause(Reason(error.reason), str(error), wait)
 
 
-def next_failure(
+def build_next_failure(
     name: str,
-    before: Failure | None,
-    cause: Cause,
+    before: FailureRecord | None,
+    cause: FailureCause,
     now: datetime,
     expires_at: datetime | None = None,
-) -> Failure:
+) -> FailureRecord:
     """Return the failure to remember: one more in the row, with its time of retry.
 
     The wait grows with the count and is capped. It is at least what the service asked for, but
@@ -87,21 +94,23 @@ def next_failure(
     """
     count = before.count + 1 if before is not None else 1
     waited = cause.reason is Reason.CLAIM_EXPIRED
-    cap = LONGEST_REFUSED if cause.reason in NO_NEW_KEY else BACKOFF_CAP
-    wait = backoff(count - 1 if waited else count, name, cap=cap)
+    cap = MAX_CREATE_REJECTED_BACKOFF if cause.reason in CREATE_REJECTED_REASONS else BACKOFF_CAP
+    wait = compute_backoff(count - 1 if waited else count, name, cap=cap)
     if expires_at is not None and expires_at <= now:
-        wait = min(wait, backoff(1, name))
+        wait = min(wait, compute_backoff(1, name))
     wait = max(wait, timedelta(seconds=cause.retry_after or 0.0))
-    return Failure(
+    return FailureRecord(
         reason=cause.reason,
         detail=cause.detail,
         since=before.since if before is not None else now,
         count=count,
-        next_try=now + before_expiry(wait, expires_at, now),
+        next_try=now + shorten_wait_before_expiry(wait, expires_at, now),
     )
 
 
-def before_expiry(wait: timedelta, expires_at: datetime | None, now: datetime) -> timedelta:
+def shorten_wait_before_expiry(
+    wait: timedelta, expires_at: datetime | None, now: datetime
+) -> timedelta:
     """Shorten a wait so that there are many more tries before the served key expires."""
     if expires_at is None or expires_at <= now:
         return wait
@@ -109,9 +118,11 @@ def before_expiry(wait: timedelta, expires_at: datetime | None, now: datetime) -
     return min(wait, left / 2, max(left / 10, BACKOFF_BASE))
 
 
-def failure_after(snapshot: Snapshot, cause: Cause, now: datetime | None = None) -> Failure:
+def build_target_failure(
+    snapshot: Snapshot, cause: FailureCause, now: datetime | None = None
+) -> FailureRecord:
     """Return the failure to remember in the ledger of an observed target."""
-    ledger = snapshot.stored.ledger
+    ledger = snapshot.observed_ledger.ledger
     before = ledger.failure if ledger is not None else None
     expires_at = snapshot.served.expires_at if snapshot.served is not None else None
-    return next_failure(snapshot.target.name, before, cause, now or snapshot.now, expires_at)
+    return build_next_failure(snapshot.target.name, before, cause, now or snapshot.now, expires_at)

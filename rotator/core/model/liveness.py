@@ -7,21 +7,21 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from rotator.core.formatting import in_past, moment
+from rotator.core.formatting import format_time_ago, format_timestamp
 
-EVERY = timedelta(minutes=5)
+LIVENESS_INTERVAL = timedelta(minutes=5)
 """How often a daemon gives its sign of life."""
 
-_NIGHTS = timedelta(days=2)
+_MAX_CRON_RUN_GAP = timedelta(days=2)
 """After so long, a job that runs every night has not come twice."""
 
-_UNKNOWN = "no run of rotator is known"
-NOBODY = (
-    f"{_UNKNOWN}, and only a run disables old keys: start the service, or `rotator run --once` "
+_NO_RUN_PREFIX = "no run of rotator is known"
+NO_RUN_MESSAGE = (
+    f"{_NO_RUN_PREFIX}, and only a run disables old keys: start the service, or `rotator run --once` "
     "from cron"
 )
-UNSEEN = (
-    f"{_UNKNOWN}, but a daemon of 0.3.0 or earlier gives no sign of life, and may run: stop it first, with "
+LEGACY_DAEMON_WARNING = (
+    f"{_NO_RUN_PREFIX}, but a daemon of 0.3.0 or earlier gives no sign of life, and may run: stop it first, with "
     "`systemctl stop rotator` or `kubectl -n rotator scale deployment rotator --replicas 0`"
 )
 
@@ -33,55 +33,59 @@ class LastRun:
     Attributes:
         at: when that was.
         host: where it ran.
-        records: whether it could write its audit trail.
+        can_write_audit: whether it could write its audit trail.
         next_at: when a daemon comes again, or None. One that stopped comes no more: it is `at`.
-        rules: of its configuration (`Config.rules`); empty if that is unknown.
+        rules_digest: of its configuration (`Config.rules`); empty if that is unknown.
     """
 
     at: datetime
     host: str
-    records: bool = True
+    can_write_audit: bool = True
     next_at: datetime | None = None
-    rules: str = ""
+    rules_digest: str = ""
 
-    def is_over(self, now: datetime) -> bool:
+    def is_stale(self, now: datetime) -> bool:
         """Tell whether somebody should have run since."""
-        return now > (self.next_at + EVERY if self.next_at is not None else self.at + _NIGHTS)
+        return now > (
+            self.next_at + LIVENESS_INTERVAL
+            if self.next_at is not None
+            else self.at + _MAX_CRON_RUN_GAP
+        )
 
-    def runs(self, now: datetime) -> bool:
+    def is_daemon_running(self, now: datetime) -> bool:
         """Tell whether a daemon runs, as far as is known: one that was killed could not say so."""
-        return self.next_at is not None and self.next_at > self.at and not self.is_over(now)
+        return self.next_at is not None and self.next_at > self.at and not self.is_stale(now)
 
-    def is_fine(self, now: datetime) -> bool:
-        return self.records and not self.is_over(now)
+    def is_healthy(self, now: datetime) -> bool:
+        return self.can_write_audit and not self.is_stale(now)
 
-    def sentence(self, now: datetime, rules: str) -> str:
+    def describe(self, now: datetime, rules: str) -> str:
         """Say when it last ran, and after a colon what to do, if that is long ago or in vain.
 
         Args:
             now: the time, by Vault.
             rules: of the configuration that the reader has.
         """
-        told = f"rotator last ran {in_past(self.at, now)} on {self.host}"
-        if self.is_over(now):
+        told = f"rotator last ran {format_time_ago(self.at, now)} on {self.host}"
+        if self.is_stale(now):
             return (
                 f"{told}, and not since: start the service there, or `rotator run --once` from cron"
             )
-        if not self.records:
+        if not self.can_write_audit:
             why = f"`rotator check` on {self.host}, with the service's account, says why"
             return f"{told}, and cannot write its audit trail there, so no key is changed: {why}"
-        if self.runs(now) and self.rules not in ("", rules):
+        if self.is_daemon_running(now) and self.rules_digest not in ("", rules):
             how = "`systemctl reload rotator`, or the signal SIGHUP"
             return f"rotator runs on {self.host} with other targets, groups or policies than this file has: reload it there ({how}), or correct this file"
-        return f"rotator runs on {self.host}" if self.runs(now) else told
+        return f"rotator runs on {self.host}" if self.is_daemon_running(now) else told
 
     def to_json(self) -> dict[str, Any]:
         return {
-            "at": moment(self.at),
+            "at": format_timestamp(self.at),
             "host": self.host,
-            "records": self.records,
-            "next_at": moment(self.next_at),
-            "rules": self.rules,
+            "records": self.can_write_audit,
+            "next_at": format_timestamp(self.next_at),
+            "rules": self.rules_digest,
         }
 
     @classmethod

@@ -9,7 +9,7 @@ from enum import StrEnum
 from rotator.core.reasons import Reason
 
 
-class Verdict(StrEnum):
+class ResultCode(StrEnum):
     """How a command ended for one target: the ``result`` of its ``--json``."""
 
     DONE = "done"
@@ -53,7 +53,7 @@ class Outcome:
     """
 
     name: str
-    verdict: Verdict
+    verdict: ResultCode
     old: str | None = None
     new: str | None = None
     version: int | None = None
@@ -67,4 +67,4 @@ class Outcome:
     @property
     def is_success(self) -> bool:
         """Whether nothing is left to do for the target. Skipping a held target is a success."""
-        return self.verdict not in (Verdict.ATTENTION, Verdict.FAILED)
+        return self.verdict not in (ResultCode.ATTENTION, ResultCode.FAILED)

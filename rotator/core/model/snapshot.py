@@ -12,32 +12,32 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from rotator.core.keys.attachments import Attachment
-from rotator.core.keys.interning import NONE
-from rotator.core.keys.marker import Marker, parse_marker
-from rotator.core.keys.model import IssuedKey, cause_of_death
+from rotator.core.keys.interning import EMPTY_MAPPING
+from rotator.core.keys.marker import KeyMarker, parse_marker
+from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.ledger.model import (
     Claim,
     Hold,
     Ledger,
-    PolicyDurations,
+    RetirementPolicy,
     RetiringKey,
     ServedKey,
-    Spending,
+    SpendingReading,
 )
-from rotator.core.model.request import Demand
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
-from rotator.core.target import Access, HookEvent, SecretRef, Target
+from rotator.core.target import AccessState, HookEvent, SecretRef, Target
 
-VAULT_SECOND = timedelta(seconds=1)
+VAULT_CLOCK_RESOLUTION = timedelta(seconds=1)
 """What Vault's ``Date`` may lack, since it has whole seconds: a wait that it judges ends by so
 much later, and waking then saves a pass that finds nothing due."""
 
-MAX_CLOCK_DIFFERENCE = timedelta(minutes=5)
+MAX_CLOCK_SKEW = timedelta(minutes=5)
 """How far this machine's clock and Vault's may differ before nothing destructive is done."""
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class ProcessIdentity:
     """Who is acting.
 
     Attributes:
@@ -61,7 +61,7 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class PlannerSettings:
     """Settings of the whole process that decisions depend on.
 
     Attributes:
@@ -78,7 +78,7 @@ class Settings:
 
 
 @dataclass(frozen=True, slots=True)
-class Draft:
+class ClaimIds:
     """Random identifiers drawn for a claim that this plan may make.
 
     Attributes:
@@ -91,16 +91,16 @@ class Draft:
 
 
 @dataclass(frozen=True, slots=True)
-class LedgerSeen:
+class ObservedLedger:
     """The ledger as read.
 
     Attributes:
         version: its version in Vault, 0 where there never was one.
         created_time: when Vault wrote that version.
         ledger: its content, or None where there is none or it cannot be used.
-        trouble: why it cannot be used, or None.
-        detail: one line on the trouble.
-        document: the ledger as it is stored, if a newer version wrote more than we know into it and
+        error: why it cannot be used, or None.
+        error_detail: one line on the trouble.
+        raw_document: the ledger as it is stored, if a newer version wrote more than we know into it and
             it is used all the same.
         deletion_time: when Vault will delete that version by itself, or None.
     """
@@ -108,9 +108,9 @@ class LedgerSeen:
     version: int
     created_time: datetime | None
     ledger: Ledger | None
-    trouble: Reason | None = None
-    detail: str = ""
-    document: Mapping[str, Any] | None = None
+    error: Reason | None = None
+    error_detail: str = ""
+    raw_document: Mapping[str, Any] | None = None
     deletion_time: datetime | None = None
 
     def claim_expires_at(self) -> datetime:
@@ -122,22 +122,22 @@ class LedgerSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class ValueSeen:
+class ObservedValue:
     """What the target's field holds, without its plaintext.
 
     Attributes:
         sha256: of the key in it, of all of it if it has no single key, or None if it is empty.
-        several: whether it has several keys.
-        in_text: whether there is other text around the key.
+        has_multiple_keys: whether it has several keys.
+        has_surrounding_text: whether there is other text around the key.
     """
 
     sha256: str | None
-    several: bool = False
-    in_text: bool = False
+    has_multiple_keys: bool = False
+    has_surrounding_text: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class SecretSeen:
+class ObservedSecret:
     """A secret as observed.
 
     Attributes:
@@ -151,48 +151,48 @@ class SecretSeen:
     version: int
     created_time: datetime | None
     live: bool
-    value: ValueSeen | None = None
+    value: ObservedValue | None = None
     deletion_time: datetime | None = None
 
-    def same_version(self, version: int, created_time: datetime | None) -> bool:
+    def is_same_version(self, version: int, created_time: datetime | None) -> bool:
         """Tell whether this is still that version, and not a recreated one of the same number."""
         return self.version == version and self.created_time == created_time
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class KeyLookupResult:
     """What OpenRouter said of one key.
 
     Attributes:
         key: None where it does not know such a key.
-        manages: whether it is a management key, which no listing has.
+        is_management_key: whether it is a management key, which no listing has.
     """
 
     key: IssuedKey | None
-    manages: bool = False
+    is_management_key: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class TargetListing:
     """One target's part of a complete listing of some workspaces.
 
     Attributes:
         keys: by hash, those that the ledger knows, that the secret holds, or that bear the
             target's marker.
-        fresh: whether it was begun after this snapshot's ledger was read.
-        at: when it was begun, by the local clock.
-        copy_left_at: when a copy of this installation last made a key in its own name for the target.
+        is_fresh: whether it was begun after this snapshot's ledger was read.
+        started_at: when it was begun, by the local clock.
+        copy_diverged_at: when a copy of this installation last made a key in its own name for the target.
             It needs none of ours that are older. None if there is no such key.
     """
 
     keys: Mapping[str, IssuedKey]
-    fresh: bool
-    at: datetime
-    copy_left_at: datetime | None = None
+    is_fresh: bool
+    started_at: datetime
+    copy_diverged_at: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Word:
+class PeerEntry:
     """What the ledger of another target says of a key.
 
     Attributes:
@@ -203,20 +203,20 @@ class Word:
 
     target: Target
     key: ServedKey | RetiringKey
-    policy: PolicyDurations
+    policy: RetirementPolicy
 
 
 @dataclass(frozen=True, slots=True)
-class Outside:
+class UnmanagedRef:
     """A field that the configuration does not name, and that holds one of the target's keys.
 
     Attributes:
         secret: where it is.
-        unread: why it could not be read, so that the key counts as in use; "" if it was read.
+        read_error: why it could not be read, so that the key counts as in use; "" if it was read.
     """
 
     secret: SecretRef
-    unread: str = ""
+    read_error: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,126 +227,126 @@ class Snapshot:
         target: what is configured.
         identity: who is acting.
         settings: of the process.
-        draft: random identifiers for a claim.
+        claim_ids: random identifiers for a claim.
         now: the local clock.
         vault_now: Vault's clock at the last read.
-        stored: the ledger as read.
+        observed_ledger: the ledger as read.
         secret: the target's secret.
-        versions: digests of the field in older versions that were read, "" if there was none; None for a
+        version_digests: digests of the field in older versions that were read, "" if there was none; None for a
             version that cannot be read.
-        looks: keys that were asked for, by hash.
+        lookups: keys that were asked for, by hash.
         listing: this target's part of a listing of the account, if one was made.
-        served_works: whether OpenRouter accepts the served value (``GET /key``); None if it was
+        served_key_accepted: whether OpenRouter accepts the served value (``GET /key``); None if it was
             not asked.
-        shared: by hash, the other configured targets that serve one of this target's keys.
-        last_spent: by hash, what the ledger's keys had spent when they were last seen. It counts if
+        served_by_peers: by hash, the other configured targets that serve one of this target's keys.
+        last_spending: by hash, what the ledger's keys had spent when they were last seen. It counts if
             they are gone.
-        sharing: by hash, all other fields that are known to hold one, or to have held it.
-        outside: by hash, those that are not configured and hold it now.
-        words: by hash, what the ledgers of other targets say of one of this target's keys.
-        beside: the ledgers of the same customer in other groups that serve its key in this field.
-        witnesses: some keys that other targets serve. If OpenRouter knows one of them, the
+        known_refs: by hash, all other fields that are known to hold one, or to have held it.
+        unmanaged_refs: by hash, those that are not configured and hold it now.
+        peer_entries: by hash, what the ledgers of other targets say of one of this target's keys.
+        sibling_ledgers: the ledgers of the same customer in other groups that serve its key in this field.
+        canary_keys: some keys that other targets serve. If OpenRouter knows one of them, the
             management key belongs to our account.
-        dead: how many other targets' served keys were found dead since the last listing.
-        unlisted: workspaces that targets name and that OpenRouter did not know when the
+        invalid_peer_key_count: how many other targets' served keys were found dead since the last listing.
+        unknown_workspaces: workspaces that targets name and that OpenRouter did not know when the
             account was listed last.
-        unread: other targets that may serve any key, because they cannot be read. The engine finds
+        unreadable_peers: other targets that may serve any key, because they cannot be read. The engine finds
             out right before a key goes; `status` and `plan` say it before.
-        refused_until: until when the target leaves it to others to try, because OpenRouter refuses their
+        shared_backoff_until: until when the target leaves it to others to try, because OpenRouter refuses their
             keys in the same words as its own; None if it does not.
-        attached: by hash, what keys of this target were attached to when that was last read.
-        demand: an operator's request, or None.
-        hooks: the events for which the target has hooks.
+        attachments: by hash, what keys of this target were attached to when that was last read.
+        request: an operator's request, or None.
+        hook_events: the events for which the target has hooks.
         may_read_values: False if values must not be read (`status` and `plan`).
     """
 
     target: Target
-    identity: Identity
-    settings: Settings
-    draft: Draft
+    identity: ProcessIdentity
+    settings: PlannerSettings
+    claim_ids: ClaimIds
     now: datetime
     vault_now: datetime
-    stored: LedgerSeen
-    secret: SecretSeen
-    versions: Mapping[int, str | None] = field(default_factory=lambda: NONE)
-    looks: Mapping[str, Look] = field(default_factory=lambda: NONE)
-    listing: Listing | None = None
-    served_works: bool | None = None
-    shared: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    last_spent: Mapping[str, Spending] = field(default_factory=dict)
-    sharing: Mapping[str, frozenset[SecretRef]] = field(default_factory=dict)
-    outside: Mapping[str, tuple[Outside, ...]] = field(default_factory=dict)
-    words: Mapping[str, tuple[Word, ...]] = field(default_factory=dict)
-    beside: tuple[Ledger, ...] = ()
-    witnesses: tuple[str, ...] = ()
-    dead: int = 0
-    unlisted: frozenset[str] = frozenset()
-    unread: tuple[str, ...] = ()
-    refused_until: datetime | None = None
-    attached: Mapping[str, frozenset[Attachment]] = field(default_factory=dict)
-    demand: Demand | None = None
-    hooks: frozenset[HookEvent] = frozenset()
+    observed_ledger: ObservedLedger
+    secret: ObservedSecret
+    version_digests: Mapping[int, str | None] = field(default_factory=lambda: EMPTY_MAPPING)
+    lookups: Mapping[str, KeyLookupResult] = field(default_factory=lambda: EMPTY_MAPPING)
+    listing: TargetListing | None = None
+    served_key_accepted: bool | None = None
+    served_by_peers: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    last_spending: Mapping[str, SpendingReading] = field(default_factory=dict)
+    known_refs: Mapping[str, frozenset[SecretRef]] = field(default_factory=dict)
+    unmanaged_refs: Mapping[str, tuple[UnmanagedRef, ...]] = field(default_factory=dict)
+    peer_entries: Mapping[str, tuple[PeerEntry, ...]] = field(default_factory=dict)
+    sibling_ledgers: tuple[Ledger, ...] = ()
+    canary_keys: tuple[str, ...] = ()
+    invalid_peer_key_count: int = 0
+    unknown_workspaces: frozenset[str] = frozenset()
+    unreadable_peers: tuple[str, ...] = ()
+    shared_backoff_until: datetime | None = None
+    attachments: Mapping[str, frozenset[Attachment]] = field(default_factory=dict)
+    request: OperatorRequest | None = None
+    hook_events: frozenset[HookEvent] = frozenset()
     may_read_values: bool = True
 
     @property
     def ledger(self) -> Ledger:
         """The ledger, once the planner has made sure that there is one."""
-        assert self.stored.ledger is not None
-        return self.stored.ledger
+        assert self.observed_ledger.ledger is not None
+        return self.observed_ledger.ledger
 
     @property
     def served(self) -> ServedKey | None:
         """The key that the ledger calls served, or None."""
-        return self.stored.ledger.served if self.stored.ledger else None
+        return self.observed_ledger.ledger.served if self.observed_ledger.ledger else None
 
     @property
     def claim(self) -> Claim | None:
         """The change in progress, or None."""
-        return self.stored.ledger.claim if self.stored.ledger else None
+        return self.observed_ledger.ledger.claim if self.observed_ledger.ledger else None
 
     @property
     def hold(self) -> Hold | None:
         """What holds the target now, or None."""
-        hold = self.stored.ledger.hold if self.stored.ledger else None
-        return None if hold is None or hold.is_over(self.safe_now) else hold
+        hold = self.observed_ledger.ledger.hold if self.observed_ledger.ledger else None
+        return None if hold is None or hold.is_expired(self.earliest_now) else hold
 
     def serves_removed_key(self) -> bool:
         """Tell whether somebody serves a key again that rotator had disabled or deleted."""
-        return self.served is not None and self.served.removed_by_us
+        return self.served is not None and self.served.has_removal_claim
 
-    def workspaces(self) -> frozenset[str]:
+    def list_workspaces(self) -> frozenset[str]:
         """Return every workspace in which the target has keys, or will have.
 
         A key may have been moved since the ledger was written.
         """
         found = {self.target.key.workspace_id}
-        ledger = self.stored.ledger
+        ledger = self.observed_ledger.ledger
         if ledger is not None:
             found.add(ledger.claim.workspace if ledger.claim else None)
-            for each in ledger.known_keys():
-                look = self.look(each.hash)
+            for each in ledger.list_tracked_keys():
+                look = self.find_lookup(each.hash)
                 moved = look.key.workspace_id if look is not None and look.key is not None else None
                 found.add(moved or each.workspace)
         return frozenset(each for each in found if each is not None)
 
-    def claim_is_over(self) -> bool:
+    def is_claim_recoverable(self) -> bool:
         """Tell whether anybody may settle the claim.
 
         It expired, or an emergency has waited long enough for its holder.
         """
-        claim, demand = self.claim, self.demand
+        claim, demand = self.claim, self.request
         if claim is None:
             return False
-        hurried = demand is not None and demand.passes(claim, self.identity.holder)
-        return hurried or self.vault_now >= self.stored.claim_expires_at()
+        hurried = demand is not None and demand.can_preempt(claim, self.identity.holder)
+        return hurried or self.vault_now >= self.observed_ledger.claim_expires_at()
 
     @property
-    def safe_now(self) -> datetime:
+    def earliest_now(self) -> datetime:
         """The earlier of the two clocks. It decides when a wait is over."""
         return min(self.now, self.vault_now)
 
     @property
-    def late_now(self) -> datetime:
+    def latest_now(self) -> datetime:
         """The later of the two clocks. Waits begin by it.
 
         Begun by a clock that is behind, a wait would be cut short once that is corrected.
@@ -354,29 +354,33 @@ class Snapshot:
         return max(self.now, self.vault_now)
 
     @property
-    def access(self) -> Access:
+    def access(self) -> AccessState:
         """Whether the target's keys may work now. A clock that leapt ahead ends nothing."""
         ends = self.target.key.ends
-        return Access.ENDED if ends is not None and ends <= self.safe_now else self.target.access
+        return (
+            AccessState.ENDED
+            if ends is not None and ends <= self.earliest_now
+            else self.target.access
+        )
 
-    def clocks_disagree(self) -> bool:
+    def has_clock_skew(self) -> bool:
         """Tell whether the two clocks differ by more than is believable."""
-        return abs(self.now - self.vault_now) > MAX_CLOCK_DIFFERENCE
+        return abs(self.now - self.vault_now) > MAX_CLOCK_SKEW
 
-    def look(self, key_hash: str) -> Look | None:
+    def find_lookup(self, key_hash: str) -> KeyLookupResult | None:
         """Return what is known of a key from a GET, or from the listing, or None."""
-        if key_hash in self.looks:
-            return self.looks[key_hash]
+        if key_hash in self.lookups:
+            return self.lookups[key_hash]
         if self.listing is not None and key_hash in self.listing.keys:
-            return Look(self.listing.keys[key_hash])
+            return KeyLookupResult(self.listing.keys[key_hash])
         return None
 
-    def works(self, key_hash: str) -> bool:
+    def is_key_valid(self, key_hash: str) -> bool:
         """Tell whether OpenRouter was seen to accept a key."""
-        look = self.look(key_hash)
-        return look is not None and cause_of_death(look.key, self.safe_now) is None
+        look = self.find_lookup(key_hash)
+        return look is not None and find_invalid_reason(look.key, self.earliest_now) is None
 
-    def version_moved(self) -> bool:
+    def has_version_changed(self) -> bool:
         """Tell whether the secret is another version, or value, than the ledger last saw."""
         served, value = self.ledger.served, self.secret.value
         if served is not None and value is not None and value.sha256 != served.value_sha256:
@@ -384,9 +388,9 @@ class Snapshot:
         seen = served or self.ledger.foreign
         if seen is None:
             return self.secret.live
-        return not self.secret.same_version(seen.secret_version, seen.secret_created_time)
+        return not self.secret.is_same_version(seen.secret_version, seen.secret_created_time)
 
-    def marker_of(self, key: IssuedKey) -> Marker | None:
+    def find_own_marker(self, key: IssuedKey) -> KeyMarker | None:
         """Return the key's marker if it names this installation and target, else None."""
         marker = parse_marker(key.name)
         if marker is None or marker.installation != self.identity.installation:

@@ -8,57 +8,57 @@ still serve them. So nothing of the target is removed until a person says which 
 
 from __future__ import annotations
 
-from rotator.core.keys.model import IssuedKey, cause_of_death
+from rotator.core.keys.model import IssuedKey, find_invalid_reason
 from rotator.core.model.actions import Finding
-from rotator.core.model.snapshot import MAX_CLOCK_DIFFERENCE, Snapshot
+from rotator.core.model.snapshot import MAX_CLOCK_SKEW, Snapshot
 from rotator.core.reasons import Reason
 
 
-def is_unexplained(snapshot: Snapshot, key: IssuedKey) -> bool:
+def is_untracked(snapshot: Snapshot, key: IssuedKey) -> bool:
     """Tell whether another state made a key of the target, whether or not it works.
 
     A key that is older than the ledger proves nothing: the ledger may have been lost. Nor does one
     that is older than a person's answer, or than the first key that the copy made in its own name.
     """
-    ledger, marker = snapshot.ledger, snapshot.marker_of(key)
-    if marker is None or key.created_at is None or ledger.has_made(key.hash, marker.nonce):
+    ledger, marker = snapshot.ledger, snapshot.find_own_marker(key)
+    if marker is None or key.created_at is None or ledger.accounts_for_key(key.hash, marker.nonce):
         return False
-    slack = snapshot.settings.claim_timeout + MAX_CLOCK_DIFFERENCE
+    slack = snapshot.settings.claim_timeout + MAX_CLOCK_SKEW
     ours_until = (
         max(ledger.first_seen, snapshot.identity.adopted_until or ledger.first_seen) + slack
     )
-    left_at = snapshot.listing.copy_left_at if snapshot.listing is not None else None
+    left_at = snapshot.listing.copy_diverged_at if snapshot.listing is not None else None
     if left_at is not None:
         ours_until = max(ours_until, left_at)
-    return key.created_at > ours_until and not snapshot.shared.get(key.hash)
+    return key.created_at > ours_until and not snapshot.served_by_peers.get(key.hash)
 
 
-def unexplained_keys(snapshot: Snapshot) -> tuple[str, ...]:
+def find_untracked_keys(snapshot: Snapshot) -> tuple[str, ...]:
     """Return the working keys of the target that another state made, as a listing shows them."""
     assert snapshot.listing is not None  # the caller has looked
-    now = snapshot.safe_now
+    now = snapshot.earliest_now
     return tuple(
         sorted(
             key.hash
             for key in snapshot.listing.keys.values()
-            if is_unexplained(snapshot, key) and cause_of_death(key, now) is None
+            if is_untracked(snapshot, key) and find_invalid_reason(key, now) is None
         )
     )
 
 
-def key_is_unexplained(snapshot: Snapshot) -> tuple[Finding, ...]:
+def check_untracked_keys(snapshot: Snapshot) -> tuple[Finding, ...]:
     """Return what a person should see of such keys.
 
     `status` and `plan` write nothing down, so they go by their listing. It is younger than the
     ledger that they read: a key of the last minutes may be one that a daemon has just made.
     """
-    ledger, listing = snapshot.stored.ledger, snapshot.listing
+    ledger, listing = snapshot.observed_ledger.ledger, snapshot.listing
     if ledger is None or ledger.claim is not None:
         return ()
     keys = ledger.unexplained
     if not snapshot.may_read_values and listing is not None:
-        before = snapshot.now - MAX_CLOCK_DIFFERENCE
-        found = (listing.keys[each] for each in unexplained_keys(snapshot))
+        before = snapshot.now - MAX_CLOCK_SKEW
+        found = (listing.keys[each] for each in find_untracked_keys(snapshot))
         keys = tuple(each.hash for each in found if each.created_at and each.created_at < before)
     name = snapshot.identity.instance
     detail = (

@@ -9,57 +9,57 @@ not disabled for it: their limit stops them.
 from __future__ import annotations
 
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import ClaimKind, Paused, Removal, RetiringKey, ServedKey
+from rotator.core.ledger.model import ClaimKind, Deactivation, RemovalMode, RetiringKey, ServedKey
 from rotator.core.model.actions import (
+    DeactivateKey,
     Finding,
-    NeedLook,
-    NeedValue,
+    NeedKeyLookup,
+    NeedSecretValue,
     Plan,
-    Record,
-    SwitchOff,
-    Withdraw,
+    UpdateLedger,
+    WithdrawField,
 )
-from rotator.core.model.snapshot import VAULT_SECOND, Snapshot
-from rotator.core.planner.retirement import plan_removal
-from rotator.core.planner.rotation import claim_for
+from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
+from rotator.core.planner.retirement import plan_retirement
+from rotator.core.planner.rotation import build_claim
 from rotator.core.reasons import Reason
-from rotator.core.rules.desired_state import pause, wish
-from rotator.core.rules.drain import durations
-from rotator.core.rules.shared_keys import used_elsewhere
+from rotator.core.rules.desired_state import compute_deactivation, compute_desired_state
+from rotator.core.rules.drain import get_retirement_policy
+from rotator.core.rules.shared_keys import check_key_used_elsewhere
 from rotator.core.spending.limits import plan_limits
 
 
-def plan_paused(snapshot: Snapshot) -> Plan | None:
+def plan_deactivation(snapshot: Snapshot) -> Plan | None:
     """Plan what a paused target needs, or the begin and end of that; None if its keys may work."""
-    ledger, paused = snapshot.ledger, pause(snapshot)
+    ledger, paused = snapshot.ledger, compute_deactivation(snapshot)
     if paused != ledger.paused:
         why = paused.why if paused is not None else Reason.RESUMED
-        return Plan(why, Record(edits.SetPaused(paused)), urgent=True)
+        return Plan(why, UpdateLedger(edits.SetDeactivation(paused)), urgent=True)
     if ledger.paused is None:
         return None
-    finding = Finding(ledger.paused.why, _who_says_so(snapshot, ledger.paused))
+    finding = Finding(ledger.paused.why, _describe_deactivation_source(snapshot, ledger.paused))
     if not snapshot.may_read_values:
-        return Plan.stopped_by(finding)
-    if (demand := snapshot.demand) is not None and demand.compromised:
-        concerned, served = ledger.known_keys(), ledger.served
-        if demand.elsewhere:  # one key leaked, and it may be an old one
-            concerned = (served,) if served and not demand.is_rotated(ledger) else ()
+        return Plan.from_blocker(finding)
+    if (demand := snapshot.request) is not None and demand.compromised:
+        concerned, served = ledger.list_tracked_keys(), ledger.served
+        if demand.single_key:  # one key leaked, and it may be an old one
+            concerned = (served,) if served and not demand.is_rotation_done(ledger) else ()
         if any(not each.compromised and not _is_left_behind(each) for each in concerned):
-            leaked = edits.Leaked(all_keys=not demand.elsewhere)
-            return Plan(Reason.COMPROMISED, Record(leaked), urgent=True)
+            leaked = edits.MarkCompromised(all_keys=not demand.single_key)
+            return Plan(Reason.COMPROMISED, UpdateLedger(leaked), urgent=True)
     findings = [finding]
-    for key in ledger.known_keys():
-        if wish(snapshot, key).why is ledger.paused.why:
-            answer = _switch_off(snapshot, ledger.paused, key)
-            if answer.change or answer.needs:
+    for key in ledger.list_tracked_keys():
+        if compute_desired_state(snapshot, key).why is ledger.paused.why:
+            answer = _plan_key_deactivation(snapshot, ledger.paused, key)
+            if answer.action or answer.needs:
                 return answer
             findings += answer.findings
     if ledger.paused.why is Reason.OVER_LIMIT and (limits := plan_limits(snapshot)):
         return limits
-    return _clean_up(snapshot, ledger.paused, findings)
+    return _plan_cleanup(snapshot, ledger.paused, findings)
 
 
-def _who_says_so(snapshot: Snapshot, paused: Paused) -> str:
+def _describe_deactivation_source(snapshot: Snapshot, paused: Deactivation) -> str:
     if paused.why is Reason.ENDED and snapshot.target.key.ends is not None:
         return "Its `ends` says so: a later day, or none, gives it a key again."
     if not paused.by:
@@ -71,40 +71,44 @@ def _who_says_so(snapshot: Snapshot, paused: Paused) -> str:
 
 
 def _is_left_behind(key: ServedKey | RetiringKey) -> bool:
-    return isinstance(key, RetiringKey) and key.removal is Removal.NEVER
+    return isinstance(key, RetiringKey) and key.removal is RemovalMode.NEVER
 
 
-def _switch_off(snapshot: Snapshot, paused: Paused, key: ServedKey | RetiringKey) -> Plan:
+def _plan_key_deactivation(
+    snapshot: Snapshot, paused: Deactivation, key: ServedKey | RetiringKey
+) -> Plan:
     """Plan to disable one key, or to record that an old one is off, unless another target serves it."""
-    look = snapshot.look(key.hash)
+    look = snapshot.find_lookup(key.hash)
     if look is None:
-        return Plan(paused.why, needs=(NeedLook(key.hash),))
-    if snapshot.works(key.hash):
-        if used := used_elsewhere(snapshot, key):
-            return Plan.stopped_by(used)
-        claim = claim_for(snapshot, ClaimKind.DISABLE, paused.why, key.hash)
+        return Plan(paused.why, needs=(NeedKeyLookup(key.hash),))
+    if snapshot.is_key_valid(key.hash):
+        if used := check_key_used_elsewhere(snapshot, key):
+            return Plan.from_blocker(used)
+        claim = build_claim(snapshot, ClaimKind.DISABLE, paused.why, key.hash)
         is_urgent = paused.why is not Reason.ENDED  # thousands may end at one midnight
-        return Plan(paused.why, SwitchOff(claim), urgent=is_urgent)
+        return Plan(paused.why, DeactivateKey(claim), urgent=is_urgent)
     if look.key is None or isinstance(key, ServedKey):
         # The removal makes sure that an old one is gone. A served one may have been disabled by a person.
         return Plan(paused.why)
-    return Plan(paused.why, Record(edits.KeyDisabled(key.hash, snapshot.late_now)))
+    return Plan(paused.why, UpdateLedger(edits.RecordKeyDisabled(key.hash, snapshot.latest_now)))
 
 
-def _clean_up(snapshot: Snapshot, paused: Paused, found: list[Finding]) -> Plan:
+def _plan_cleanup(snapshot: Snapshot, paused: Deactivation, found: list[Finding]) -> Plan:
     """Plan the end of what is left: old keys, and after the quarantine also the served one."""
-    removal = plan_removal(snapshot)
-    if removal.change is not None or removal.needs:
+    removal = plan_retirement(snapshot)
+    if removal.action is not None or removal.needs:
         return removal
     wakes = [removal.wake_at] if removal.wake_at is not None else []
     if paused.why is Reason.ENDED and snapshot.ledger.served is not None:
-        ends = paused.at + durations(snapshot).quarantine
-        if snapshot.safe_now < ends:
-            wakes.append(snapshot.now + (ends - snapshot.safe_now) + VAULT_SECOND)
-        elif snapshot.secret.live and snapshot.target.configured:
+        ends = paused.at + get_retirement_policy(snapshot).quarantine
+        if snapshot.earliest_now < ends:
+            wakes.append(snapshot.now + (ends - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION)
+        elif snapshot.secret.live and snapshot.target.is_configured:
             if (value := snapshot.secret.value) is None:
-                return Plan(paused.why, needs=(NeedValue(),))
-            if not value.in_text:  # else the text would be lost, and it is not ours
-                return Plan(paused.why, Withdraw(claim_for(snapshot, ClaimKind.FENCE, paused.why)))
+                return Plan(paused.why, needs=(NeedSecretValue(),))
+            if not value.has_surrounding_text:  # else the text would be lost, and it is not ours
+                return Plan(
+                    paused.why, WithdrawField(build_claim(snapshot, ClaimKind.FENCE, paused.why))
+                )
     findings = tuple(dict.fromkeys((*found, *removal.findings)))
     return Plan(paused.why, findings=findings, wake_at=min(wakes, default=None))

@@ -6,21 +6,21 @@ write to the secret.
 
 from __future__ import annotations
 
-from rotator.core.ledger.model import Ledger, Removal
+from rotator.core.ledger.model import Ledger, RemovalMode
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.drift import has_moved
-from rotator.core.reasons import EMERGENCIES
+from rotator.core.planner.drift import has_secret_drifted
+from rotator.core.reasons import EMERGENCY_REASONS
 
 
-def ledger_is_stale(snapshot: Snapshot) -> bool:
+def is_ledger_stale(snapshot: Snapshot) -> bool:
     """Return whether Vault may serve another key than the one that the ledger records."""
     served, value = snapshot.ledger.served, snapshot.secret.value
     if served is not None and value is not None:
         return value.sha256 != served.value_sha256
-    return has_moved(snapshot)
+    return has_secret_drifted(snapshot)
 
 
-def replaced_key(ledger: Ledger, recorded: str | None) -> str | None:
+def find_replaced_key(ledger: Ledger, recorded: str | None) -> str | None:
     """Return the hash of the key that Vault served until the ledger's served key was published.
 
     Args:
@@ -31,31 +31,31 @@ def replaced_key(ledger: Ledger, recorded: str | None) -> str | None:
     return replaced[0] if replaced and recorded not in replaced else recorded
 
 
-def serves_own_replacement(snapshot: Snapshot) -> bool:
+def has_unrecorded_replacement(snapshot: Snapshot) -> bool:
     """Return whether this process published a replacement in an emergency, but could not record it."""
     claim, value = snapshot.claim, snapshot.secret.value
     if claim is None or value is None or value.sha256 is None:
         return False
-    is_own = claim.holder == snapshot.identity.holder and claim.reason in EMERGENCIES
+    is_own = claim.holder == snapshot.identity.holder and claim.reason in EMERGENCY_REASONS
     is_newer = snapshot.secret.version > claim.base_version
-    return is_own and is_newer and not snapshot.ledger.knows(value.sha256)
+    return is_own and is_newer and not snapshot.ledger.tracks_key(value.sha256)
 
 
-def keys_not_disabled(snapshot: Snapshot) -> tuple[str, ...]:
+def find_exposed_keys(snapshot: Snapshot) -> tuple[str, ...]:
     """Return the hashes of the target's keys that may have leaked and are not disabled, the served key first."""
-    ledger, value = snapshot.stored.ledger, snapshot.secret.value
+    ledger, value = snapshot.observed_ledger.ledger, snapshot.secret.value
     hashes = [value.sha256] if value is not None and value.sha256 is not None else []
-    if serves_own_replacement(snapshot):
+    if has_unrecorded_replacement(snapshot):
         hashes = []
     if ledger is None:
         return tuple(hashes)
-    if ledger.foreign is not None and not has_moved(snapshot):
+    if ledger.foreign is not None and not has_secret_drifted(snapshot):
         hashes = []
     if ledger.served is not None:
         hashes.append(ledger.served.hash)
     hashes += [
         key.hash
         for key in ledger.retiring
-        if key.removal is not Removal.NEVER and (key.disabled_at is None or key.enabled_by_hand)
+        if key.removal is not RemovalMode.NEVER and (key.disabled_at is None or key.enabled_by_hand)
     ]
     return tuple(dict.fromkeys(hashes))

@@ -11,43 +11,47 @@ from dataclasses import replace
 from datetime import timedelta
 
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import KeyTerms, KnownKey, LostLimit
-from rotator.core.model.actions import NeedLook, Plan, Record
+from rotator.core.ledger.model import KeyTerms, LostLimit, TrackedKey
+from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.recovery import terms_of
+from rotator.core.planner.recovery import extract_key_terms
 from rotator.core.reasons import Reason
 
-REMEMBERED_FOR = timedelta(days=2)
+LOST_LIMIT_RETENTION = timedelta(days=2)
 """How long a reported loss stays in the ledger, so that a failed notification is retried."""
 
 
-def limit_lost_by(snapshot: Snapshot, successor: KnownKey | None = None) -> LostLimit | None:
+def detect_lost_limit(snapshot: Snapshot, successor: TrackedKey | None = None) -> LostLimit | None:
     """Return the limit that the target loses by serving another key, or None.
 
     Args:
         successor: the key that is served next; None for a key that is created without a limit.
     """
-    previous = _previous_key(snapshot, successor)
-    terms = _latest_terms(snapshot, previous) if previous is not None else None
+    previous = _find_previous_key(snapshot, successor)
+    terms = _get_latest_terms(snapshot, previous) if previous is not None else None
     if previous is None or terms is None or terms.limit is None:
         return None
     return LostLimit(previous.hash, terms.limit, terms.limit_reset)
 
 
-def looks_for_lost_limit(snapshot: Snapshot, successor: KnownKey) -> tuple[NeedLook, ...]:
+def request_lost_limit_lookups(
+    snapshot: Snapshot, successor: TrackedKey
+) -> tuple[NeedKeyLookup, ...]:
     """Return the lookup that shows whether the previous key's limit changed since the last listing."""
-    previous = _previous_key(snapshot, successor)
-    if previous is None or snapshot.look(previous.hash) is not None:
+    previous = _find_previous_key(snapshot, successor)
+    if previous is None or snapshot.find_lookup(previous.hash) is not None:
         return ()
-    return (NeedLook(previous.hash),)
+    return (NeedKeyLookup(previous.hash),)
 
 
-def _previous_key(snapshot: Snapshot, successor: KnownKey | None) -> KnownKey | None:
+def _find_previous_key(snapshot: Snapshot, successor: TrackedKey | None) -> TrackedKey | None:
     """Return the key that was served last, or None if serving the successor cannot lose a limit."""
     ledger = snapshot.ledger
     if snapshot.target.key.limit is not None:
         return None
-    previous = ledger.served or ledger.last_retired() or next(reversed(ledger.deleted), None)
+    previous = (
+        ledger.served or ledger.find_last_retired_key() or next(reversed(ledger.deleted), None)
+    )
     if successor is None or previous is None:
         return previous
     if successor.hash == previous.hash or not _is_unlimited(snapshot, successor):
@@ -55,64 +59,71 @@ def _previous_key(snapshot: Snapshot, successor: KnownKey | None) -> KnownKey | 
     return previous
 
 
-def _latest_terms(snapshot: Snapshot, key: KnownKey) -> KeyTerms | None:
+def _get_latest_terms(snapshot: Snapshot, key: TrackedKey) -> KeyTerms | None:
     """Return a key's terms as OpenRouter shows them, or else as the ledger remembers them."""
-    look = snapshot.look(key.hash)
-    shown = terms_of(look.key) if look is not None and look.key is not None else None
+    look = snapshot.find_lookup(key.hash)
+    shown = extract_key_terms(look.key) if look is not None and look.key is not None else None
     return shown or key.terms
 
 
-def _is_unlimited(snapshot: Snapshot, key: KnownKey) -> bool:
-    terms = _latest_terms(snapshot, key)
+def _is_unlimited(snapshot: Snapshot, key: TrackedKey) -> bool:
+    terms = _get_latest_terms(snapshot, key)
     return terms is not None and terms.limit is None
 
 
-def follow_own_limit(snapshot: Snapshot) -> Plan | None:
+def plan_key_limit_drift(snapshot: Snapshot) -> Plan | None:
     """Plan to remember the served key's own limit, or to report or forget a lost one."""
-    if not snapshot.may_read_values or snapshot.demand is not None:
+    if not snapshot.may_read_values or snapshot.request is not None:
         return None  # commands do not wait for this
-    return _remember_terms(snapshot) or _report_or_forget(snapshot)
+    return _plan_record_terms(snapshot) or _plan_report_or_clear(snapshot)
 
 
-def _remember_terms(snapshot: Snapshot) -> Plan | None:
+def _plan_record_terms(snapshot: Snapshot) -> Plan | None:
     """Plan to record a change made in the console, so that a deleted key's replacement inherits it."""
     served, listing = snapshot.ledger.served, snapshot.listing
     if served is None or listing is None or snapshot.target.key.limit is not None:
         return None
-    if served.is_left_alone:
+    if served.is_read_only:
         return None
     # Only the listing counts: it is constant during a pass, so the ledger cannot flip back and forth.
     key = listing.keys.get(served.hash)
-    terms = terms_of(key) if key is not None else None
+    terms = extract_key_terms(key) if key is not None else None
     if terms is None or served.terms is None:
         return None
     # Tags alone are no reason to write: release 4 would stop managing the target.
     terms = replace(terms, creator_user_id=served.terms.creator_user_id, tags=served.terms.tags)
     if terms == served.terms:
         return None
-    return Plan(Reason.LIMIT_DIFFERS, Record(edits.TermsSeen(served.hash, terms)))
+    return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(edits.RecordKeyTerms(served.hash, terms)))
 
 
-def _report_or_forget(snapshot: Snapshot) -> Plan | None:
+def _plan_report_or_clear(snapshot: Snapshot) -> Plan | None:
     lost, served = snapshot.ledger.lost_limit, snapshot.ledger.served
     if lost is None:
         return None
-    expired = lost.reported_at is not None and snapshot.safe_now - lost.reported_at > REMEMBERED_FOR
+    expired = (
+        lost.reported_at is not None
+        and snapshot.earliest_now - lost.reported_at > LOST_LIMIT_RETENTION
+    )
     limited = served is not None and not _is_unlimited(snapshot, served)
     if expired or limited or snapshot.target.key.limit is not None:
-        return Plan(Reason.LIMIT_DIFFERS, Record(edits.FORGET_LOST_LIMIT))
+        return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(edits.CLEAR_LOST_LIMIT))
     if lost.reported_at is not None or served is None:
         return None
     # The loss may rest on remembered terms, and either limit may have changed in the console since.
-    previous = snapshot.look(lost.key)
-    if previous is None or snapshot.look(served.hash) is None:
-        return Plan(Reason.LIMIT_DIFFERS, needs=(NeedLook(lost.key), NeedLook(served.hash)))
+    previous = snapshot.find_lookup(lost.key)
+    if previous is None or snapshot.find_lookup(served.hash) is None:
+        return Plan(
+            Reason.LIMIT_DIFFERS, needs=(NeedKeyLookup(lost.key), NeedKeyLookup(served.hash))
+        )
     if previous.key is not None and previous.key.limits_known and previous.key.limit is None:
-        return Plan(Reason.LIMIT_DIFFERS, Record(edits.FORGET_LOST_LIMIT))
-    return Plan(Reason.LIMIT_DIFFERS, Record(edits.ReportLostLimit(snapshot.late_now)))
+        return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(edits.CLEAR_LOST_LIMIT))
+    return Plan(
+        Reason.LIMIT_DIFFERS, UpdateLedger(edits.MarkLostLimitReported(snapshot.latest_now))
+    )
 
 
-def describe_lost_limit(lost: LostLimit, served: KnownKey) -> str:
+def describe_lost_limit(lost: LostLimit, served: TrackedKey) -> str:
     """Return the text of the log line, the audit event and the notification."""
     limit = f"${lost.limit:,.15g} {lost.reset or 'lifetime'}"
     return (
@@ -122,9 +133,9 @@ def describe_lost_limit(lost: LostLimit, served: KnownKey) -> str:
     )
 
 
-def lost_limit_notifications(snapshot: Snapshot) -> dict[str, str]:
+def build_lost_limit_alerts(snapshot: Snapshot) -> dict[str, str]:
     """Return the notification about a reported loss, under a name that is stable while it lasts."""
-    ledger = snapshot.stored.ledger
+    ledger = snapshot.observed_ledger.ledger
     lost = ledger.lost_limit if ledger is not None else None
     if lost is None or lost.reported_at is None or snapshot.served is None:
         return {}

@@ -26,55 +26,63 @@ from rotator.core.ledger.model import (
     ClaimKind,
     KeyTerms,
     Ledger,
-    Removal,
+    RemovalMode,
     RetiringKey,
     ServedKey,
 )
-from rotator.core.model.actions import Need, NeedLook, NeedValue, Plan, Settle
-from rotator.core.model.backoff import Cause, failure_after
-from rotator.core.model.expiry import is_lifetime_kept
+from rotator.core.model.actions import (
+    NeedKeyLookup,
+    NeedSecretValue,
+    ObservationNeed,
+    Plan,
+    RecoverClaim,
+)
+from rotator.core.model.backoff import FailureCause, build_target_failure
+from rotator.core.model.expiry import should_inherit_lifetime
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 
-VERSIONS_READ = 20
+MAX_VERSIONS_PER_POLL = 20
 """How many older versions of a secret are read at most; more count as unreadable."""
 
 
-def recover(snapshot: Snapshot) -> Plan:
+def plan_claim_recovery(snapshot: Snapshot) -> Plan:
     """Plan the end of the claim in the snapshot's ledger, which is over."""
     claim = snapshot.ledger.claim
     assert claim is not None
     if claim.kind in (ClaimKind.DISABLE, ClaimKind.DELETE):
-        return _settled(claim, edits.DropClaim())  # the next look shows what was done
-    if needs := needed_value(snapshot):
-        return _needs(*needs)
+        return _build_recovery_plan(
+            claim, edits.ReleaseClaim()
+        )  # the next look shows what was done
+    if needs := request_value_if_unread(snapshot):
+        return _build_needs_plan(*needs)
     if claim.kind is ClaimKind.ROTATE:
-        return _recover_rotation(snapshot, claim)
+        return _plan_rotation_recovery(snapshot, claim)
     if claim.kind is ClaimKind.ROLLBACK:
-        return _recover_rollback(snapshot, claim)
-    return _settled(claim, edits.DropClaim(), fence=_can_fence(snapshot))
+        return _plan_rollback_recovery(snapshot, claim)
+    return _build_recovery_plan(claim, edits.ReleaseClaim(), fence=_can_fence(snapshot))
 
 
-def needed_value(snapshot: Snapshot) -> tuple[Need, ...]:
+def request_value_if_unread(snapshot: Snapshot) -> tuple[ObservationNeed, ...]:
     """Return the need to read the value, if there is one and it was not read."""
     if snapshot.secret.live and snapshot.secret.value is None:
-        return (NeedValue(),)
+        return (NeedSecretValue(),)
     return ()
 
 
-def versions_since(snapshot: Snapshot, version: int) -> tuple[int, ...] | None:
+def list_intermediate_versions(snapshot: Snapshot, version: int) -> tuple[int, ...] | None:
     """Return the versions between one and the current, or None if they cannot all be read.
 
     A current version that is not newer means that the secret was deleted and made again.
     """
     gap = range(version + 1, snapshot.secret.version)
-    if snapshot.secret.version <= version or len(gap) > VERSIONS_READ:
+    if snapshot.secret.version <= version or len(gap) > MAX_VERSIONS_PER_POLL:
         return None
     return tuple(gap)
 
 
-def terms_of(key: IssuedKey) -> KeyTerms | None:
+def extract_key_terms(key: IssuedKey) -> KeyTerms | None:
     """Return what a key was made with, as far as OpenRouter says."""
     if not key.limits_known:
         return None
@@ -82,7 +90,7 @@ def terms_of(key: IssuedKey) -> KeyTerms | None:
     return KeyTerms(key.limit, key.limit_reset, byok, key.creator_user_id, key.tags)
 
 
-def served_from(
+def build_served_key(
     snapshot: Snapshot,
     key: IssuedKey,
     *,
@@ -107,8 +115,8 @@ def served_from(
         workspace=key.workspace_id,
         minted_at=minted_at,
         expires_at=key.expires_at,
-        terms=terms_of(key),
-        lifetime_kept=is_lifetime_kept(snapshot.target, key),
+        terms=extract_key_terms(key),
+        lifetime_kept=should_inherit_lifetime(snapshot.target, key),
         claimed_at=claimed_at,
         published_at=published_at,
         due_from=minted_at if claimed_at is None else min(published_at, now),
@@ -118,21 +126,21 @@ def served_from(
     )
 
 
-def following(ledger: Ledger, served: ServedKey) -> ServedKey:
+def keep_last_observed_version(ledger: Ledger, served: ServedKey) -> ServedKey:
     """Return the record with the version that the ledger last saw, if others came in between.
 
     The next plan then reads those, in which an old key may have been served. Do not use the
     claim's version. It follows other writers, and nobody has read the versions it skipped.
     """
     seen = ledger.served or ledger.foreign
-    version = ledger.version_seen() or 0
+    version = ledger.get_last_observed_version() or 0
     if served.secret_version == version + 1 or not ledger.retiring:
         return served
     created = seen.secret_created_time if seen is not None else None
     return replace(served, secret_version=version, secret_created_time=created)
 
 
-def retiring_from(
+def build_retiring_key(
     key: IssuedKey,
     secret: SecretRef,
     *,
@@ -149,56 +157,60 @@ def retiring_from(
         workspace=key.workspace_id,
         minted_at=key.created_at,
         expires_at=key.expires_at,
-        terms=terms_of(key),
+        terms=extract_key_terms(key),
         secret=secret,
         since=since,
         why=why,
-        removal=Removal.AT_ONCE if never_served else Removal.AFTER_GRACE,
+        removal=RemovalMode.AT_ONCE if never_served else RemovalMode.AFTER_GRACE,
         never_served=never_served,
         disabled_at=since if key.disabled else None,
     )
 
 
-def _settled(claim: Claim, then: edits.Edit, *, fence: bool = False) -> Plan:
-    return Plan(Reason.CLAIM_EXPIRED, Settle(claim, then, fence))
+def _build_recovery_plan(claim: Claim, then: edits.LedgerEdit, *, fence: bool = False) -> Plan:
+    return Plan(Reason.CLAIM_EXPIRED, RecoverClaim(claim, then, fence))
 
 
-def _needs(*needs: Need) -> Plan:
+def _build_needs_plan(*needs: ObservationNeed) -> Plan:
     return Plan(Reason.CLAIM_EXPIRED, needs=needs)
 
 
-def _recover_rotation(snapshot: Snapshot, claim: Claim) -> Plan:
+def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
     """Record the claimed key if the secret serves it, else give the attempt up."""
     value, served = snapshot.secret.value, snapshot.ledger.served
     digest = value.sha256 if value is not None else None
     if digest is not None and (served is None or digest != served.value_sha256):
         candidate = claim.key if claim.key and digest == claim.value_sha256 else digest
-        look = snapshot.look(candidate)
+        look = snapshot.find_lookup(candidate)
         if look is None:
-            return _needs(NeedLook(candidate))
-        marker = snapshot.marker_of(look.key) if look.key is not None else None
+            return _build_needs_plan(NeedKeyLookup(candidate))
+        marker = snapshot.find_own_marker(look.key) if look.key is not None else None
         ours = candidate == claim.key or (marker is not None and marker.nonce == claim.nonce)
         if look.key is not None and ours:
-            return _settled(claim, edits.Promote(_promoted(snapshot, claim, look.key)))
-    fence, demand = _can_fence(snapshot), snapshot.demand
+            return _build_recovery_plan(
+                claim, edits.PromoteKey(_build_promoted_key(snapshot, claim, look.key))
+            )
+    fence, demand = _can_fence(snapshot), snapshot.request
     unmoved = claim.is_based_on(snapshot.secret.version, snapshot.secret.created_time)
-    lost = Cause(Reason.CLAIM_EXPIRED, f"It was {claim.holder} ({claim.kind}).")
-    failure = failure_after(snapshot, lost)
+    lost = FailureCause(Reason.CLAIM_EXPIRED, f"It was {claim.holder} ({claim.kind}).")
+    failure = build_target_failure(snapshot, lost)
     assert claim.nonce is not None
     if fence and (unmoved or (demand is not None and demand.compromised)):
-        return _settled(claim, edits.Abandon(claim.nonce, failure=failure), fence=True)
-    return _settled(claim, edits.DropClaim(failure, claim.nonce), fence=fence)
+        return _build_recovery_plan(
+            claim, edits.AbandonAttempt(claim.nonce, failure=failure), fence=True
+        )
+    return _build_recovery_plan(claim, edits.ReleaseClaim(failure, claim.nonce), fence=fence)
 
 
-def _promoted(snapshot: Snapshot, claim: Claim, key: IssuedKey) -> ServedKey:
+def _build_promoted_key(snapshot: Snapshot, claim: Claim, key: IssuedKey) -> ServedKey:
     """Return the record of the claimed key."""
-    record = served_from(
+    record = build_served_key(
         snapshot, key, value_sha256=claim.value_sha256, claimed_at=claim.started_at
     )
     old = snapshot.ledger.served or record
     record = replace(record, attached=old.attached, guardrail=old.guardrail)
     record = replace(record, unguarded=bool(old.attached))  # nobody knows
-    return following(snapshot.ledger, replace(record, minted_by_us=True))
+    return keep_last_observed_version(snapshot.ledger, replace(record, minted_by_us=True))
 
 
 def _can_fence(snapshot: Snapshot) -> bool:
@@ -206,28 +218,30 @@ def _can_fence(snapshot: Snapshot) -> bool:
     return snapshot.secret.live and snapshot.ledger.secret.path == snapshot.target.secret.path
 
 
-def _recover_rollback(snapshot: Snapshot, claim: Claim) -> Plan:
+def _plan_rollback_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
     """Settle a claimed rollback: the secret decides which key is served."""
     ledger, value = snapshot.ledger, snapshot.secret.value
-    entry = ledger.entry(claim.key) if claim.key else None
+    entry = ledger.find_retiring_key(claim.key) if claim.key else None
     if entry is None:
-        return _settled(claim, edits.DropClaim(), fence=_can_fence(snapshot))
+        return _build_recovery_plan(claim, edits.ReleaseClaim(), fence=_can_fence(snapshot))
     if value is not None and value.sha256 == entry.value_sha256:
-        served = following(ledger, served_again(snapshot, entry))
-        return _settled(claim, edits.Promote(served, Reason.PUT_ASIDE))
-    afresh = edits.GraceAfresh(entry.hash, snapshot.late_now)
-    return _settled(claim, afresh, fence=_can_fence(snapshot))
+        served = keep_last_observed_version(ledger, build_restored_key(snapshot, entry))
+        return _build_recovery_plan(claim, edits.PromoteKey(served, Reason.PUT_ASIDE))
+    afresh = edits.RestartGrace(entry.hash, snapshot.latest_now)
+    return _build_recovery_plan(claim, afresh, fence=_can_fence(snapshot))
 
 
-def served_again(snapshot: Snapshot, entry: RetiringKey) -> ServedKey:
+def build_restored_key(snapshot: Snapshot, entry: RetiringKey) -> ServedKey:
     """Return the record of a retiring key that the current version serves once more.
 
     Its schedule starts afresh, else the next heartbeat would rotate it away.
     """
-    left_lists = entry.removed_by_us and any(place.kind.is_list for place in entry.attached)
+    left_lists = entry.has_removal_claim and any(
+        place.kind.is_allowlist for place in entry.attached
+    )
     left_guardrail = entry.delete_claimed and bool(entry.attached)
     return ServedKey(
-        **{**entry.known(), "minted_at": entry.minted_at or entry.since},
+        **{**entry.get_common_fields(), "minted_at": entry.minted_at or entry.since},
         unguarded=left_lists or left_guardrail,
         claimed_at=None,
         published_at=snapshot.secret.created_time or snapshot.now,

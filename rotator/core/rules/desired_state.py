@@ -9,79 +9,88 @@ from __future__ import annotations
 from dataclasses import replace
 
 from rotator.core.keys.model import IssuedKey
-from rotator.core.ledger.model import Paused, Removal, RetiringKey, ServedKey
+from rotator.core.ledger.model import Deactivation, RemovalMode, RetiringKey, ServedKey
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.rules.drain import Should, Wish, stage_by_all
-from rotator.core.spending.limits import is_over_limit
-from rotator.core.target import Access
+from rotator.core.rules.drain import DesiredState, KeyState, compute_stage_with_peers
+from rotator.core.spending.limits import should_deactivate_for_limit
+from rotator.core.target import AccessState
 
-_PAUSED = {Access.SUSPENDED: Reason.SUSPENDED, Access.ENDED: Reason.ENDED}
+_DEACTIVATION_REASON_BY_ACCESS = {
+    AccessState.SUSPENDED: Reason.SUSPENDED,
+    AccessState.ENDED: Reason.ENDED,
+}
 
 
-def wish(snapshot: Snapshot, key: ServedKey | RetiringKey, used: IssuedKey | None = None) -> Wish:
+def compute_desired_state(
+    snapshot: Snapshot, key: ServedKey | RetiringKey, used: IssuedKey | None = None
+) -> DesiredState:
     """Return what a key of the target should be. An old one may go once a look shows it unused.
 
     If an old key leaked from another target, it is that one's to disable.
     """
-    now, paused = snapshot.safe_now, snapshot.ledger.paused or pause(snapshot)
-    leaked, look = is_leaked(snapshot, key.hash), snapshot.look(key.hash)
+    now, paused = snapshot.earliest_now, snapshot.ledger.paused or compute_deactivation(snapshot)
+    leaked, look = is_compromised(snapshot, key.hash), snapshot.find_lookup(key.hash)
     if isinstance(key, ServedKey):
-        if key.is_left_alone:
-            return Wish(Should.LEFT_ALONE, None, Reason.BORROWED)
+        if key.is_read_only:
+            return DesiredState(KeyState.UNCHANGED, None, Reason.BORROWED)
         if paused:
-            return Wish(Should.OFF, now, paused.why)
+            return DesiredState(KeyState.DISABLED, now, paused.why)
         if leaked:  # it is replaced, and then it is an old one
-            return Wish(Should.LEFT_ALONE, None, Reason.PUT_BACK_COMPROMISED)
+            return DesiredState(KeyState.UNCHANGED, None, Reason.PUT_BACK_COMPROMISED)
         if look is None or look.key is None or not look.key.disabled:
-            return Wish(Should.ON, now, Reason.STILL_SERVED)
+            return DesiredState(KeyState.ENABLED, now, Reason.STILL_SERVED)
         if key.disable_claimed:
-            return Wish(Should.ON, now, Reason.DISABLED_BY_US)
-        return Wish(Should.LEFT_ALONE, None, Reason.DISABLED_BY_HAND)
-    back = snapshot.demand.rollback if snapshot.demand is not None else None
-    if not paused and back and back.key == key.hash and not (back.chosen and leaked):
-        return Wish(Should.ON, now, Reason.ROLLED_BACK)  # who names a leaked key means it
-    if key.disabled_at is None or key.enabled_by_hand or snapshot.works(key.hash):
+            return DesiredState(KeyState.ENABLED, now, Reason.DISABLED_BY_US)
+        return DesiredState(KeyState.UNCHANGED, None, Reason.DISABLED_BY_HAND)
+    back = snapshot.request.rollback if snapshot.request is not None else None
+    if not paused and back and back.key == key.hash and not (back.is_auto_selected and leaked):
+        return DesiredState(
+            KeyState.ENABLED, now, Reason.ROLLED_BACK
+        )  # who names a leaked key means it
+    if key.disabled_at is None or key.enabled_by_hand or snapshot.is_key_valid(key.hash):
         if paused and paused.why is not Reason.OVER_LIMIT:
-            return Wish(Should.OFF, now, paused.why)
-        if key.compromised and key.removal is not Removal.NEVER:
-            return Wish(Should.OFF, now, Reason.COMPROMISED)
-    return stage_by_all(snapshot, key, used)
+            return DesiredState(KeyState.DISABLED, now, paused.why)
+        if key.compromised and key.removal is not RemovalMode.NEVER:
+            return DesiredState(KeyState.DISABLED, now, Reason.COMPROMISED)
+    return compute_stage_with_peers(snapshot, key, used)
 
 
-def may_be_enabled(snapshot: Snapshot, key: str) -> bool:
+def can_reenable_key(snapshot: Snapshot, key: str) -> bool:
     """Tell whether a key that its target serves, and that rotator itself disabled, may work again."""
-    paused = snapshot.ledger.paused or pause(snapshot)
-    return paused is None and not is_leaked(snapshot, key)
+    paused = snapshot.ledger.paused or compute_deactivation(snapshot)
+    return paused is None and not is_compromised(snapshot, key)
 
 
-def is_leaked(snapshot: Snapshot, key: str) -> bool:
+def is_compromised(snapshot: Snapshot, key: str) -> bool:
     """Tell whether anybody says that a key leaked: a ledger, or an operator whose word it lacks yet."""
-    ledger, demand = snapshot.stored.ledger, snapshot.demand
-    said = [each for each in (ledger.known_keys() if ledger else ()) if each.hash == key]
-    said += [each.key for each in snapshot.words.get(key, ())]
+    ledger, demand = snapshot.observed_ledger.ledger, snapshot.request
+    said = [each for each in (ledger.list_tracked_keys() if ledger else ()) if each.hash == key]
+    said += [each.key for each in snapshot.peer_entries.get(key, ())]
     if any(each.compromised for each in said):
         return True
     if demand is None or not demand.compromised or ledger is None:
         return False
-    if demand.elsewhere:
-        return demand.before is not None and demand.before.served == key
-    return not demand.is_rotated(ledger)
+    if demand.single_key:
+        return demand.baseline is not None and demand.baseline.served_hash == key
+    return not demand.is_rotation_done(ledger)
 
 
-def pause(snapshot: Snapshot) -> Paused | None:
+def compute_deactivation(snapshot: Snapshot) -> Deactivation | None:
     """Return why no key of the target may work now, and since when; None if they may."""
     before, access = snapshot.ledger.paused, snapshot.access
-    if not snapshot.target.configured or (before is not None and before.why is Reason.LEDGER_NEWER):
+    if not snapshot.target.is_configured or (
+        before is not None and before.why is Reason.LEDGER_NEWER
+    ):
         return before  # only the newer rotator knows when that ends
-    locks = (each.paused for each in snapshot.beside if each.paused and each.paused.locked)
+    locks = (each.paused for each in snapshot.sibling_ledgers if each.paused and each.paused.locked)
     by_hand = next(locks, before if before and before.by else None)
-    if by_hand and not by_hand.locked and access is not Access.ACTIVE:
+    if by_hand and not by_hand.locked and access is not AccessState.ACTIVE:
         by_hand = None  # the settings say the same by now
-    why = _PAUSED.get(access) or (Reason.SUSPENDED if by_hand else None)
-    if why is None and is_over_limit(snapshot):
+    why = _DEACTIVATION_REASON_BY_ACCESS.get(access) or (Reason.SUSPENDED if by_hand else None)
+    if why is None and should_deactivate_for_limit(snapshot):
         why = Reason.OVER_LIMIT
     if why is None:
         return None
-    at = before.at if before is not None and before.why is why else snapshot.late_now
-    return replace(by_hand, why=why, at=at) if by_hand else Paused(why, at)
+    at = before.at if before is not None and before.why is why else snapshot.latest_now
+    return replace(by_hand, why=why, at=at) if by_hand else Deactivation(why, at)

@@ -17,18 +17,18 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from rotator.core.keys.model import IssuedKey
-from rotator.core.ledger.model import Ledger, PolicyDurations, Removal, RetiringKey
-from rotator.core.model.snapshot import VAULT_SECOND, Snapshot
+from rotator.core.ledger.model import Ledger, RemovalMode, RetirementPolicy, RetiringKey
+from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
 
-SETTLEMENT = timedelta(minutes=15)
+MAX_BILLING_DELAY = timedelta(minutes=15)
 """How long after a request its cost may still be added to the key's spending."""
 
 
-def _settlement(policy: PolicyDurations) -> timedelta:
-    return min(SETTLEMENT, policy.quiet_for)
+def _get_billing_delay(policy: RetirementPolicy) -> timedelta:
+    return min(MAX_BILLING_DELAY, policy.quiet_for)
 
 
-def late_use_silence(policy: PolicyDurations) -> timedelta:
+def get_idle_duration_after_late_use(policy: RetirementPolicy) -> timedelta:
     """Return how long a key must be idle if it was used after its successor was published.
 
     The application still has the key, for example a nightly job that reads it once. The wait is capped
@@ -37,83 +37,83 @@ def late_use_silence(policy: PolicyDurations) -> timedelta:
     return min(policy.grace + policy.quiet_for, policy.deadline)
 
 
-def has_grown(entry: RetiringKey, key: IssuedKey) -> bool:
+def has_spending_grown(entry: RetiringKey, key: IssuedKey) -> bool:
     """Return whether a key has spent more than its recorded reading says."""
     return entry.usage is not None and key.usage is not None and key.usage > entry.usage
 
 
-def unchanged_since(entry: RetiringKey) -> datetime | None:
+def get_spending_unchanged_time(entry: RetiringKey) -> datetime | None:
     """Return since when the key's spending is known to be the recorded total, or None without a reading."""
     if entry.usage is None:
         return None
     return entry.quiet_since or max(entry.since, entry.looked_at or entry.since)
 
 
-def with_reading(
-    entry: RetiringKey, key: IssuedKey, policy: PolicyDurations, now: datetime
+def apply_reading(
+    entry: RetiringKey, key: IssuedKey, policy: RetirementPolicy, now: datetime
 ) -> RetiringKey:
     """Return the entry with a new reading. The caller sets `looked_at`."""
-    quiet_since = unchanged_since(entry) if key.usage == entry.usage else now
+    quiet_since = get_spending_unchanged_time(entry) if key.usage == entry.usage else now
     return replace(
         entry,
         usage=key.usage,
         quiet_since=quiet_since if key.usage is not None else None,
-        last_used_at=_last_known_use(entry, key, policy, now),
+        last_used_at=_find_last_known_use(entry, key, policy, now),
     )
 
 
-def _last_known_use(
-    entry: RetiringKey, key: IssuedKey, policy: PolicyDurations, now: datetime
+def _find_last_known_use(
+    entry: RetiringKey, key: IssuedKey, policy: RetirementPolicy, now: datetime
 ) -> datetime | None:
     uses = [key.last_used_at]
     if entry.last_used_at is not None and entry.last_used_at <= now:  # else a clock was wrong
         uses.append(entry.last_used_at)
-    if has_grown(entry, key) and entry.looked_at is not None:
+    if has_spending_grown(entry, key) and entry.looked_at is not None:
         # The request cannot be older than this, or the previous reading would have included it.
-        earliest = entry.looked_at - _settlement(policy)
+        earliest = entry.looked_at - _get_billing_delay(policy)
         uses.append(earliest if earliest > entry.since else None)
     return max((use for use in uses if use is not None), default=None)
 
 
-def spending_is_quiet_at(entry: RetiringKey, policy: PolicyDurations) -> datetime | None:
+def compute_spending_drained_time(entry: RetiringKey, policy: RetirementPolicy) -> datetime | None:
     """Return from when an equal reading shows that the key spends nothing, or None without a reading.
 
     A total that was first read well after the publication may include use after the publication,
     whether or not an earlier reading exists, so it needs the same wait as a late `last_used_at`.
     """
-    since = unchanged_since(entry)
+    since = get_spending_unchanged_time(entry)
     if since is None:
         return None
-    if since > entry.since + _settlement(policy):
-        return since + late_use_silence(policy)
+    if since > entry.since + _get_billing_delay(policy):
+        return since + get_idle_duration_after_late_use(policy)
     return since + max(policy.grace, policy.quiet_for)
 
 
-def settlement_reading_at(
-    entry: RetiringKey, policy: PolicyDurations, now: datetime
+def compute_baseline_reading_time(
+    entry: RetiringKey, policy: RetirementPolicy, now: datetime
 ) -> datetime | None:
     """Return when to take the reading that includes the last requests before the publication.
 
     Without it, their cost would look like use after the publication. Returns None if that reading
     was taken, would come too late, or is pointless because the key has never spent anything.
     """
-    window = _settlement(policy)
+    window = _get_billing_delay(policy)
     due = entry.since + window * 2 / 3  # leaves a busy daemon some time
     taken = entry.looked_at is not None and entry.looked_at >= due
     too_late = now > entry.since + window or due >= entry.since + policy.grace
     return None if taken or too_late or not entry.usage else due
 
 
-def with_first_reading(snapshot: Snapshot, before: Ledger, after: Ledger) -> Ledger:
+def apply_first_reading(snapshot: Snapshot, before: Ledger, after: Ledger) -> Ledger:
     """Record what the served key had spent, if a change retires it.
 
     A rotation has just looked the key up, so this reading costs no call, and a cron job has it too.
     """
-    entry = after.entry(before.served.hash) if before.served is not None else None
-    look = snapshot.look(entry.hash) if entry is not None else None
+    entry = after.find_retiring_key(before.served.hash) if before.served is not None else None
+    look = snapshot.find_lookup(entry.hash) if entry is not None else None
     if entry is None or look is None or look.key is None:
         return after
-    was_read_before_grace = snapshot.vault_now <= entry.since + VAULT_SECOND
-    if entry.removal is not Removal.AFTER_GRACE or not was_read_before_grace:
+    was_read_before_grace = snapshot.vault_now <= entry.since + VAULT_CLOCK_RESOLUTION
+    if entry.removal is not RemovalMode.AFTER_GRACE or not was_read_before_grace:
         return after
-    return after.with_entry(replace(entry, usage=look.key.usage))
+    return after.with_retiring_key(replace(entry, usage=look.key.usage))

@@ -11,14 +11,14 @@ from datetime import timedelta
 from decimal import Decimal
 from itertools import pairwise
 
-LEGAL = "a number and one of ms, s, m, h, d, w, as in 90s, 1.5h or 1h30m"
+DURATION_SYNTAX = "a number and one of ms, s, m, h, d, w, as in 90s, 1.5h or 1h30m"
 """What `parse_duration` accepts, for messages."""
 
-LONGEST = timedelta(days=36500)
+MAX_DURATION = timedelta(days=36500)
 """The longest duration that is accepted; beyond it, sums with a date could overflow."""
 
 _MICROSECOND = timedelta(microseconds=1)
-_MICROSECONDS = {
+_MICROSECONDS_PER_UNIT = {
     "w": 604_800_000_000,
     "d": 86_400_000_000,
     "h": 3_600_000_000,
@@ -26,8 +26,8 @@ _MICROSECONDS = {
     "s": 1_000_000,
     "ms": 1_000,
 }
-_ORDER = list(_MICROSECONDS)
-_PART = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,12})?)(ms|[smhdw])")
+_UNIT_ORDER = list(_MICROSECONDS_PER_UNIT)
+_COMPONENT_REGEX = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,12})?)(ms|[smhdw])")
 
 
 def parse_duration(text: str) -> timedelta:
@@ -39,17 +39,17 @@ def parse_duration(text: str) -> timedelta:
     Raises:
         ValueError: the text is not a duration; the message says what is.
     """
-    parts = list(_PART.finditer(text))
+    parts = list(_COMPONENT_REGEX.finditer(text))
     if not parts or "".join(part.group() for part in parts) != text:
-        raise ValueError(f"a duration is {LEGAL}")
-    ranks = [_ORDER.index(part.group(2)) for part in parts]
+        raise ValueError(f"a duration is {DURATION_SYNTAX}")
+    ranks = [_UNIT_ORDER.index(part.group(2)) for part in parts]
     if any(left >= right for left, right in pairwise(ranks)):
         raise ValueError("each unit may stand once, the larger before the smaller, as in 1h30m")
-    total = sum(Decimal(part.group(1)) * _MICROSECONDS[part.group(2)] for part in parts)
+    total = sum(Decimal(part.group(1)) * _MICROSECONDS_PER_UNIT[part.group(2)] for part in parts)
     if total != int(total):
         raise ValueError("a duration is a whole number of microseconds")
-    if int(total) > LONGEST // _MICROSECOND:
-        raise ValueError(f"a duration is at most {LONGEST.days}d")
+    if int(total) > MAX_DURATION // _MICROSECOND:
+        raise ValueError(f"a duration is at most {MAX_DURATION.days}d")
     return timedelta(microseconds=int(total))
 
 
@@ -64,7 +64,7 @@ def format_duration(duration: timedelta) -> str:
     rest = duration // _MICROSECOND
     parts = []
     for unit in ("d", "h", "m", "s"):
-        count, rest = divmod(rest, _MICROSECONDS[unit])
+        count, rest = divmod(rest, _MICROSECONDS_PER_UNIT[unit])
         if count:
             parts.append(f"{count}{unit}")
     if rest:

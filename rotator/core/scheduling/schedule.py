@@ -2,7 +2,7 @@
 
 Nothing here depends on when the process started, so a restart neither resets nor
 repeats anything, and nothing is drawn at random: a target's offset comes from a hash
-of its name. One function answers both "when" and "is it due" (`rotation_due_at`).
+of its name. One function answers both "when" and "is it due" (`compute_scheduled_rotation`).
 
 All instants are aware and in UTC; `now` is always an argument.
 """
@@ -20,8 +20,13 @@ from zoneinfo import ZoneInfo
 from cronsim import CronSim, CronSimError
 
 from rotator.core.reasons import Reason
-from rotator.core.scheduling.windows import after_blackouts, instant, longest_closed, opens_at
-from rotator.core.target import Policy
+from rotator.core.scheduling.windows import (
+    compute_max_closed_duration,
+    find_next_opening,
+    skip_blackouts,
+    wall_time_to_utc,
+)
+from rotator.core.target import RotationPolicy
 
 BACKOFF_BASE = timedelta(seconds=30)
 """The wait after a first failure, before its jitter is taken off."""
@@ -29,7 +34,7 @@ BACKOFF_BASE = timedelta(seconds=30)
 BACKOFF_CAP = timedelta(hours=1)
 """The longest wait after a failure."""
 
-_TICK = timedelta(microseconds=1)
+_MICROSECOND = timedelta(microseconds=1)
 
 # Questions about a cron expression as a whole are answered from a fixed stretch of time, so that
 # the answer does not change from day to day. It begins with a leap year, and its size is more
@@ -41,7 +46,7 @@ _SAMPLE_MIDNIGHTS = 400
 
 
 @dataclass(frozen=True, slots=True)
-class Due:
+class RotationDue:
     """From when a key may be replaced, and why.
 
     It is due now if `at` is not after now.
@@ -51,15 +56,15 @@ class Due:
     reason: Reason
 
 
-def rotation_due_at(
-    policy: Policy,
+def compute_scheduled_rotation(
+    policy: RotationPolicy,
     name: str,
     now: datetime,
     *,
     due_from: datetime,
     first_seen: datetime | None,
     adopt_over: timedelta,
-) -> Due:
+) -> RotationDue:
     """Return from when the served key of a target may be replaced by schedule.
 
     The answer's `at` is not after `now` exactly where the rotation may start now. Where
@@ -78,26 +83,28 @@ def rotation_due_at(
         ValueError: the policy leaves no opening, or its cron expression no time; the
             configuration's check refuses both.
     """
-    since, why = _scheduled(policy, name, due_from)
+    since, why = _compute_nominal_due_time(policy, name, due_from)
     oldest = None if policy.max_age is None else due_from + policy.max_age
     ripe = since if oldest is None else min(since, oldest)
     # What was ripe by then was made before: jitter is shorter than the period.
     if first_seen is not None and ripe <= first_seen:
-        since, why = first_seen + offset(name, adopt_over), Reason.ADOPTED
+        since, why = first_seen + compute_stable_jitter(name, adopt_over), Reason.ADOPTED
         if oldest is not None:
             # Even a key past its greatest age waits for its turn, and for the first window
             # after it. Only when that was missed are windows passed over.
-            oldest = max(oldest, opens_at(policy, since))
-    due = Due(_standing(partial(opens_at, policy), since, now), why)
+            oldest = max(oldest, find_next_opening(policy, since))
+    due = RotationDue(
+        _find_current_or_next_opening(partial(find_next_opening, policy), since, now), why
+    )
     if oldest is None:
         return due
-    last_resort = _standing(partial(after_blackouts, policy), oldest, now)
+    last_resort = _find_current_or_next_opening(partial(skip_blackouts, policy), oldest, now)
     if last_resort < due.at:
-        return Due(last_resort, Reason.MAX_AGE)
+        return RotationDue(last_resort, Reason.MAX_AGE)
     return due
 
 
-def shortest_life(policy: Policy) -> timedelta:
+def get_min_rotation_age(policy: RotationPolicy) -> timedelta:
     """Return the least age at which any schedule of the policy replaces a key."""
     lives = [policy.min_age, policy.max_age]
     if policy.every is not None:
@@ -105,17 +112,17 @@ def shortest_life(policy: Policy) -> timedelta:
     return min(each for each in lives if each is not None)
 
 
-def offset(name: str, within: timedelta) -> timedelta:
+def compute_stable_jitter(name: str, within: timedelta) -> timedelta:
     """Return a target's own share of a duration: at least zero, less than `within`.
 
     It comes from the SHA-256 of the name, so it is the same in every process and for
     ever, and the offsets of many targets are spread evenly.
     """
     share = int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])
-    return (within // _TICK * share >> 64) * _TICK
+    return (within // _MICROSECOND * share >> 64) * _MICROSECOND
 
 
-def backoff(count: int, name: str, *, cap: timedelta = BACKOFF_CAP) -> timedelta:
+def compute_backoff(count: int, name: str, *, cap: timedelta = BACKOFF_CAP) -> timedelta:
     """Return how long to wait after the `count`-th failure in a row.
 
     It doubles with each failure up to `cap`; up to half of it is taken off again by a
@@ -125,10 +132,10 @@ def backoff(count: int, name: str, *, cap: timedelta = BACKOFF_CAP) -> timedelta
     if count < 1:
         return timedelta()
     full = min(cap, BACKOFF_BASE * (1 << min(count - 1, 20)))
-    return full - offset(f"{name} {count}", full / 2)
+    return full - compute_stable_jitter(f"{name} {count}", full / 2)
 
 
-def period(policy: Policy) -> timedelta:
+def get_rotation_period(policy: RotationPolicy) -> timedelta:
     """Return the nominal time from one rotation to the next: `every`, or the shortest cron gap.
 
     Raises:
@@ -136,11 +143,11 @@ def period(policy: Policy) -> timedelta:
     """
     if policy.every is not None:
         return policy.every
-    return min(later - earlier for earlier, later in pairwise(cron_sample(policy)))
+    return min(later - earlier for earlier, later in pairwise(sample_cron_times(policy)))
 
 
 @lru_cache(maxsize=256)
-def longest_gap(policy: Policy) -> timedelta:
+def compute_max_rotation_interval(policy: RotationPolicy) -> timedelta:
     """Return the longest time for which a key stays served while all goes well.
 
     Counted from the making of a key to the rotation that replaces it, with jitter,
@@ -150,18 +157,18 @@ def longest_gap(policy: Policy) -> timedelta:
     Raises:
         ValueError: the cron expression never comes true, or there is no opening.
     """
-    closed = longest_closed(policy)
+    closed = compute_max_closed_duration(policy)
     if policy.every is not None:
         longest = policy.every + closed
     else:
-        longest = _longest_cron_gap(policy) + policy.min_age
+        longest = _compute_max_cron_interval(policy) + policy.min_age
     if policy.max_age is None:
         return longest
-    unwindowed = longest_closed(replace(policy, windows=()))
+    unwindowed = compute_max_closed_duration(replace(policy, windows=()))
     return min(longest, policy.max_age + unwindowed)
 
 
-def next_cron(policy: Policy, after: datetime) -> datetime:
+def find_next_cron_time(policy: RotationPolicy, after: datetime) -> datetime:
     """Return the first time after an instant that the policy's cron expression names.
 
     The semantics are Debian cron's. Where both day fields are restricted, either may
@@ -172,62 +179,68 @@ def next_cron(policy: Policy, after: datetime) -> datetime:
     Raises:
         ValueError: the expression is none, or names no time in fifty years.
     """
-    for found in _cron_times(policy.cron or "", policy.timezone, after):
+    for found in _iter_cron_times(policy.cron or "", policy.timezone, after):
         return found
     raise ValueError(f"cron {policy.cron!r} never comes")
 
 
-def cron_sample(policy: Policy) -> tuple[datetime, ...]:
+def sample_cron_times(policy: RotationPolicy) -> tuple[datetime, ...]:
     """Return cron times of a fixed stretch of years, at least two and in order.
 
     Raises:
         ValueError: the expression is none, or does not come twice in fifty years.
     """
-    return _sampled(policy.cron or "", policy.timezone)
+    return _sample_cron_expression(policy.cron or "", policy.timezone)
 
 
-def _scheduled(policy: Policy, name: str, due_from: datetime) -> tuple[datetime, Reason]:
+def _compute_nominal_due_time(
+    policy: RotationPolicy, name: str, due_from: datetime
+) -> tuple[datetime, Reason]:
     """Return the instant that the schedule names, before windows, blackouts and adoption."""
-    shift = offset(name, policy.jitter)
+    shift = compute_stable_jitter(name, policy.jitter)
     if policy.every is not None and policy.spread:
         # Each target has a moment of its own in every period. The first key is replaced when that
         # comes first, and all later ones when they are as old as `every`.
         soonest = due_from + policy.min_age
-        moment = _SAMPLE_START + offset(name, policy.every)
+        moment = _SAMPLE_START + compute_stable_jitter(name, policy.every)
         return soonest + (moment - soonest) % policy.every, Reason.EVERY
     if policy.every is not None:
         return due_from + policy.every - shift, Reason.EVERY
-    young_until = due_from + max(policy.min_age, _TICK)
-    return next_cron(policy, young_until - _TICK) + shift, Reason.CRON
+    young_until = due_from + max(policy.min_age, _MICROSECOND)
+    return find_next_cron_time(policy, young_until - _MICROSECOND) + shift, Reason.CRON
 
 
-def _longest_cron_gap(policy: Policy) -> timedelta:
+def _compute_max_cron_interval(policy: RotationPolicy) -> timedelta:
     """Return the longest time between rotations of a cron policy, but for `min_age`."""
-    gaps = list(pairwise(cron_sample(policy)))
-    longest = max(opens_at(policy, later + policy.jitter) - earlier for earlier, later in gaps)
-    dense = _midnight_gaps(policy.cron or "", policy.timezone)
+    gaps = list(pairwise(sample_cron_times(policy)))
+    longest = max(
+        find_next_opening(policy, later + policy.jitter) - earlier for earlier, later in gaps
+    )
+    dense = _find_midnight_gaps(policy.cron or "", policy.timezone)
     if policy.blackouts or dense:
         plain = max(later - earlier for earlier, later in (*gaps, *dense))
-        longest = max(longest, plain + policy.jitter + longest_closed(policy))
+        longest = max(longest, plain + policy.jitter + compute_max_closed_duration(policy))
     return longest
 
 
 @lru_cache(maxsize=256)
-def _midnight_gaps(expression: str, zone: ZoneInfo) -> tuple[tuple[datetime, datetime], ...]:
+def _find_midnight_gaps(expression: str, zone: ZoneInfo) -> tuple[tuple[datetime, datetime], ...]:
     """Return the gaps over each midnight of a year, where the sample is too short to have them."""
-    sample = _sampled(expression, zone)
+    sample = _sample_cron_expression(expression, zone)
     if len(sample) < _SAMPLE_SIZE or sample[-1] - sample[0] > timedelta(days=_SAMPLE_MIDNIGHTS):
         return ()
     gaps = []
     for day in range(_SAMPLE_MIDNIGHTS):
-        midnight = instant(zone, _SAMPLE_START.date() + timedelta(days=day))
+        midnight = wall_time_to_utc(zone, _SAMPLE_START.date() + timedelta(days=day))
         before = next(CronSim(expression, midnight.astimezone(zone), reverse=True))
-        after = next(_cron_times(expression, zone, midnight - _TICK))
+        after = next(_iter_cron_times(expression, zone, midnight - _MICROSECOND))
         gaps.append((before.astimezone(UTC), after))
     return tuple(gaps)
 
 
-def _standing(opens: Callable[[datetime], datetime], since: datetime, now: datetime) -> datetime:
+def _find_current_or_next_opening(
+    opens: Callable[[datetime], datetime], since: datetime, now: datetime
+) -> datetime:
     """Return the opening for something due since an instant, or the next one if it was missed."""
     opening = opens(since)
     if opening <= now:
@@ -237,7 +250,7 @@ def _standing(opens: Callable[[datetime], datetime], since: datetime, now: datet
     return opening
 
 
-def _cron_times(expression: str, zone: ZoneInfo, after: datetime) -> Iterator[datetime]:
+def _iter_cron_times(expression: str, zone: ZoneInfo, after: datetime) -> Iterator[datetime]:
     """Yield the times of a cron expression after an instant, ascending and each once.
 
     Raises:
@@ -259,9 +272,9 @@ def _cron_times(expression: str, zone: ZoneInfo, after: datetime) -> Iterator[da
 
 
 @lru_cache(maxsize=256)
-def _sampled(expression: str, zone: ZoneInfo) -> tuple[datetime, ...]:
+def _sample_cron_expression(expression: str, zone: ZoneInfo) -> tuple[datetime, ...]:
     found: list[datetime] = []
-    for moment in _cron_times(expression, zone, _SAMPLE_START - _TICK):
+    for moment in _iter_cron_times(expression, zone, _SAMPLE_START - _MICROSECOND):
         if len(found) >= 2 and (moment > _SAMPLE_END or len(found) == _SAMPLE_SIZE):
             break
         found.append(moment)

@@ -9,19 +9,19 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-EARLIEST = datetime(1970, 1, 1, tzinfo=UTC)
-LATEST = datetime(2500, 1, 1, tzinfo=UTC)
+MIN_TIMESTAMP = datetime(1970, 1, 1, tzinfo=UTC)
+MAX_TIMESTAMP = datetime(2500, 1, 1, tzinfo=UTC)
 """Far enough from the last instant for every sum of durations that the configuration accepts."""
 
 
-def is_believable(at: datetime) -> bool:
+def is_plausible_timestamp(at: datetime) -> bool:
     """Tell whether an aware instant lies in the years from 1970 to 2499."""
-    return EARLIEST <= at < LATEST
+    return MIN_TIMESTAMP <= at < MAX_TIMESTAMP
 
 
-def read_instant(text: str) -> datetime:
+def parse_timestamp(text: str) -> datetime:
     """Return the instant in a document; raises ValueError or TypeError unless it is believable."""
     at = datetime.fromisoformat(text)
-    if at.tzinfo is None or not is_believable(at):
+    if at.tzinfo is None or not is_plausible_timestamp(at):
         raise ValueError(text)
     return at

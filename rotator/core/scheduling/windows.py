@@ -16,23 +16,23 @@ from collections.abc import Iterator
 from datetime import UTC, date, datetime, time, timedelta
 from zoneinfo import ZoneInfo
 
-from rotator.core.target import Blackout, Policy, Window
+from rotator.core.target import Blackout, RotationPolicy, RotationWindow
 
-HORIZON = timedelta(days=5 * 366)
+SEARCH_HORIZON = timedelta(days=5 * 366)
 """How far ahead an opening is searched."""
 
 _DAY = timedelta(days=1)
 _SECOND = timedelta(seconds=1)
-_MINUTES_OF_A_DAY = 24 * 60
+_MINUTES_PER_DAY = 24 * 60
 
 
-def instant(zone: ZoneInfo, day: date, minutes: int = 0) -> datetime:
+def wall_time_to_utc(zone: ZoneInfo, day: date, minutes: int = 0) -> datetime:
     """Return the first instant at which the zone's wall clock shows that time or a later one.
 
     Args:
         minutes: minutes after its midnight by the wall clock, 1440 being the next midnight.
     """
-    days, minutes = divmod(minutes, _MINUTES_OF_A_DAY)
+    days, minutes = divmod(minutes, _MINUTES_PER_DAY)
     wall = datetime.combine(day + days * _DAY, time(*divmod(minutes, 60)))
     found = wall.replace(tzinfo=zone, fold=0).astimezone(UTC)
     # Only a time that the wall clock skips is earlier in its second reading. The two lie on either
@@ -47,54 +47,54 @@ def instant(zone: ZoneInfo, day: date, minutes: int = 0) -> datetime:
     return found
 
 
-def opens_at(policy: Policy, at: datetime) -> datetime:
+def find_next_opening(policy: RotationPolicy, at: datetime) -> datetime:
     """Return the first instant, `at` or later, inside a window and outside all blackouts.
 
     Raises:
         ValueError: there is none within five years.
     """
-    limit = at + HORIZON
+    limit = at + SEARCH_HORIZON
     while at <= limit:
-        start = max(at, _next_window(policy, at))
-        at = after_blackouts(policy, start)
+        start = max(at, _find_next_window_time(policy, at))
+        at = skip_blackouts(policy, start)
         if at == start:
             return at
     raise ValueError("windows and blackouts leave no opening within five years")
 
 
-def is_open(policy: Policy, at: datetime) -> bool:
+def is_window_open(policy: RotationPolicy, at: datetime) -> bool:
     """Tell whether an instant lies inside a window and outside all blackouts."""
-    return opens_at(policy, at) == at
+    return find_next_opening(policy, at) == at
 
 
-def after_blackouts(policy: Policy, at: datetime) -> datetime:
+def skip_blackouts(policy: RotationPolicy, at: datetime) -> datetime:
     """Return the first instant, `at` or later, outside all blackouts, whatever the windows."""
-    for start, end in sorted(blackout_span(policy, each) for each in policy.blackouts):
+    for start, end in sorted(get_blackout_interval(policy, each) for each in policy.blackouts):
         if start <= at < end:
             at = end
     return at
 
 
-def blackout_span(policy: Policy, blackout: Blackout) -> tuple[datetime, datetime]:
+def get_blackout_interval(policy: RotationPolicy, blackout: Blackout) -> tuple[datetime, datetime]:
     """Return the instants at which a blackout begins and ends; the end is not included."""
     zone = policy.timezone
-    return instant(zone, blackout.first), instant(zone, blackout.last + _DAY)
+    return wall_time_to_utc(zone, blackout.first), wall_time_to_utc(zone, blackout.last + _DAY)
 
 
-def window_spans(policy: Policy, day: date) -> Iterator[tuple[datetime, datetime]]:
+def iter_window_intervals(policy: RotationPolicy, day: date) -> Iterator[tuple[datetime, datetime]]:
     """Yield begin and end (not included) of each window that opens on a calendar day.
 
     A window that the missing hour swallows whole is left out.
     """
     for window in policy.windows:
         if day.weekday() in window.days:
-            start = instant(policy.timezone, day, window.start)
-            end = instant(policy.timezone, day, _end_after_start(window))
+            start = wall_time_to_utc(policy.timezone, day, window.start)
+            end = wall_time_to_utc(policy.timezone, day, _get_window_end_minutes(window))
             if start < end:
                 yield start, end
 
 
-def longest_closed(policy: Policy) -> timedelta:
+def compute_max_closed_duration(policy: RotationPolicy) -> timedelta:
     """Return the longest time for which windows and blackouts stay closed in one piece.
 
     Windows are followed through a year and through the weeks around each blackout.
@@ -106,20 +106,20 @@ def longest_closed(policy: Policy) -> timedelta:
     """
     longest = timedelta()
     if policy.windows:
-        longest = _longest_between_windows(policy)
+        longest = _compute_max_window_gap(policy)
     for blackout in policy.blackouts:
-        start, _ = blackout_span(policy, blackout)
-        closing = _last_window_end(policy, start) if policy.windows else start
-        longest = max(longest, opens_at(policy, start) - closing)
+        start, _ = get_blackout_interval(policy, blackout)
+        closing = _find_last_window_end(policy, start) if policy.windows else start
+        longest = max(longest, find_next_opening(policy, start) - closing)
     return longest
 
 
-def _end_after_start(window: Window) -> int:
+def _get_window_end_minutes(window: RotationWindow) -> int:
     """Return the end in minutes after the midnight of the day on which the window opens."""
-    return window.end if window.end > window.start else window.end + _MINUTES_OF_A_DAY
+    return window.end if window.end > window.start else window.end + _MINUTES_PER_DAY
 
 
-def _next_window(policy: Policy, at: datetime) -> datetime:
+def _find_next_window_time(policy: RotationPolicy, at: datetime) -> datetime:
     """Return the first instant, `at` or later, inside a window, whatever the blackouts."""
     if not policy.windows:
         return at
@@ -127,20 +127,20 @@ def _next_window(policy: Policy, at: datetime) -> datetime:
     # From yesterday, whose window may run past midnight, through a week in which a window may
     # fall into the missing hour, to the end of the week after it.
     for ahead in range(-1, 16):
-        spans = window_spans(policy, today + ahead * _DAY)
+        spans = iter_window_intervals(policy, today + ahead * _DAY)
         openings = [max(at, start) for start, end in spans if at < end]
         if openings:
             return min(openings)
     raise ValueError("windows leave no opening within two weeks")
 
 
-def _longest_between_windows(policy: Policy) -> timedelta:
+def _compute_max_window_gap(policy: RotationPolicy) -> timedelta:
     """Return the longest time between the end of a window and the next opening, in 2024."""
     longest = timedelta()
     day = date(2024, 1, 1)
     closed_since: datetime | None = None
     for _ in range(54 * 7):
-        for start, end in sorted(window_spans(policy, day)):
+        for start, end in sorted(iter_window_intervals(policy, day)):
             if closed_since is not None:
                 longest = max(longest, start - closed_since)
             closed_since = end if closed_since is None else max(end, closed_since)
@@ -148,11 +148,11 @@ def _longest_between_windows(policy: Policy) -> timedelta:
     return longest
 
 
-def _last_window_end(policy: Policy, midnight: datetime) -> datetime:
+def _find_last_window_end(policy: RotationPolicy, midnight: datetime) -> datetime:
     """Return up to when a window was open last before a midnight; that itself at most."""
     day = midnight.astimezone(policy.timezone).date()
     for back in range(1, 17):
-        spans = window_spans(policy, day - back * _DAY)
+        spans = iter_window_intervals(policy, day - back * _DAY)
         ends = [min(midnight, end) for _, end in spans]  # a window may run past midnight
         if ends:
             return max(ends)

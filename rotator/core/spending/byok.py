@@ -6,68 +6,80 @@ limit can still spend any amount. The ledger records the warning, so that it is 
 
 from __future__ import annotations
 
-from rotator.core.formatting import moment, money
+from rotator.core.formatting import format_money, format_timestamp
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Warned
-from rotator.core.model.actions import Finding, Plan, Record
+from rotator.core.ledger.model import LimitWarning
+from rotator.core.model.actions import Finding, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.spending.limits import effective_budget, has_configured_limit, observed_served_key
-from rotator.core.spending.thresholds import is_current, period_start
+from rotator.core.spending.limits import (
+    get_effective_budget,
+    get_observed_served_key,
+    has_configured_limit,
+)
+from rotator.core.spending.thresholds import get_current_period_start, is_warning_current
 
-_CLEAR_WARNING = edits.Note("byok_warning_over", {"byok_warned": None})
+_CLEAR_WARNING = edits.SetFields("byok_warning_over", {"byok_warned": None})
 
 
 def plan_byok_warning(snapshot: Snapshot) -> Plan | None:
     """Plan a warning if credits plus BYOK spending exceed the limit for the first time in a period."""
-    if snapshot.listing is None or snapshot.demand is not None or not snapshot.may_read_values:
+    if snapshot.listing is None or snapshot.request is not None or not snapshot.may_read_values:
         return None
-    warning, previous = _observed_excess(snapshot), snapshot.ledger.byok_warned
+    warning, previous = _detect_excess(snapshot), snapshot.ledger.byok_warned
     if warning is None:
         # Earlier releases leave a target alone while its ledger has this field.
-        is_over = previous is not None and _current_warning(snapshot) is None
-        return Plan(Reason.LIMIT_DIFFERS, Record(_CLEAR_WARNING)) if is_over else None
+        is_over = previous is not None and _get_current_warning(snapshot) is None
+        return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(_CLEAR_WARNING)) if is_over else None
     if previous is not None and (previous.since, previous.limit) == (warning.since, warning.limit):
         return None
-    return Plan(Reason.BYOK_OVER_LIMIT, Record(edits.WarnByok(warning)))
+    return Plan(Reason.BYOK_OVER_LIMIT, UpdateLedger(edits.RecordByokWarning(warning)))
 
 
-def byok_exceeds_limit(snapshot: Snapshot) -> Finding | None:
+def check_byok_over_limit(snapshot: Snapshot) -> Finding | None:
     """Report that credits plus BYOK spending exceed a limit that does not count BYOK."""
-    is_observed = observed_served_key(snapshot) is not None
-    warning = _observed_excess(snapshot) if is_observed else _current_warning(snapshot)
-    return _finding(warning) if warning is not None else None
+    is_observed = get_observed_served_key(snapshot) is not None
+    warning = _detect_excess(snapshot) if is_observed else _get_current_warning(snapshot)
+    return _build_finding(warning) if warning is not None else None
 
 
-def byok_notifications(snapshot: Snapshot) -> dict[str, str]:
+def build_byok_alerts(snapshot: Snapshot) -> dict[str, str]:
     """Return the notification for the recorded warning, under a name that lasts for its period."""
-    warning = _current_warning(snapshot)
+    warning = _get_current_warning(snapshot)
     if warning is None:
         return {}
-    return {f"byok {warning.limit:g} {moment(warning.since)}": _finding(warning).sentence}
+    return {
+        f"byok {warning.limit:g} {format_timestamp(warning.since)}": _build_finding(
+            warning
+        ).sentence
+    }
 
 
-def _finding(warning: Warned) -> Finding:
+def _build_finding(warning: LimitWarning) -> Finding:
     detail = (
-        f"With BYOK, it has spent {money(warning.spent)} of {money(warning.limit)}. To enforce the "
+        f"With BYOK, it has spent {format_money(warning.spent)} of {format_money(warning.limit)}. To enforce the "
         "limit on both, configure `limit` together with `include_byok_in_limit = true`."
     )
     return Finding(Reason.BYOK_OVER_LIMIT, detail)
 
 
-def _current_warning(snapshot: Snapshot) -> Warned | None:
+def _get_current_warning(snapshot: Snapshot) -> LimitWarning | None:
     """Return the recorded warning, unless its period is over or the configuration has addressed it."""
-    ledger = snapshot.stored.ledger
+    ledger = snapshot.observed_ledger.ledger
     warning = ledger.byok_warned if ledger is not None else None
     counts_byok = has_configured_limit(snapshot) and snapshot.target.key.include_byok_in_limit
-    if warning is None or counts_byok or not is_current(snapshot, warning):
+    if warning is None or counts_byok or not is_warning_current(snapshot, warning):
         return None
     return warning
 
 
-def _observed_excess(snapshot: Snapshot) -> Warned | None:
-    budget = effective_budget(snapshot) if observed_served_key(snapshot) is not None else None
+def _detect_excess(snapshot: Snapshot) -> LimitWarning | None:
+    budget = (
+        get_effective_budget(snapshot) if get_observed_served_key(snapshot) is not None else None
+    )
     if budget is None or not budget.is_exceeded_with_byok():
         return None
-    spent, reset = round(budget.total + budget.uncounted_byok, 2), budget.limit.reset
-    return Warned(100, spent, budget.whole, reset, period_start(snapshot, reset))
+    spent, reset = round(budget.total_spent + budget.uncounted_byok, 2), budget.limit.reset
+    return LimitWarning(
+        100, spent, budget.limit_amount, reset, get_current_period_start(snapshot, reset)
+    )

@@ -6,61 +6,72 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from math import fsum
 
-from rotator.core.keys.model import window_start
-from rotator.core.spending.usage import Books, Period
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.spending.usage import PeriodUsage, UsageSnapshot
 
-_SOON = timedelta(days=7)
-_LONGEST = 3650.0
-_WEEK = 7
+_LOW_CREDIT_HORIZON = timedelta(days=7)
+_MAX_FORECAST_DAYS = 3650.0
+_DAYS_PER_WEEK = 7
 
 
-def per_day(books: Books, last_week: Period | None) -> float:
+def compute_daily_spend(books: UsageSnapshot, last_week: PeriodUsage | None) -> float:
     """Return what all keys spent in a day, in US dollars, on average of the last seven days.
 
     Of the days before Monday, the average of that week counts; nothing, if nobody kept its books.
     """
-    this_week = fsum(books.of(name).credits.weekly or 0.0 for name in books.targets)
-    days = (books.at - window_start("weekly", books.at)) / timedelta(days=1)
+    this_week = fsum(
+        books.get_target_spending(name).credits.weekly or 0.0 for name in books.targets
+    )
+    days = (books.observed_at - get_limit_period_start("weekly", books.observed_at)) / timedelta(
+        days=1
+    )
     before = 0.0
     if last_week is not None:
-        before = fsum(each.credits for each in (*last_week.targets.values(), last_week.others))
-    return (this_week + before * (_WEEK - days) / _WEEK) / _WEEK
+        before = fsum(
+            each.credits for each in (*last_week.targets.values(), last_week.unmanaged_keys)
+        )
+    return (this_week + before * (_DAYS_PER_WEEK - days) / _DAYS_PER_WEEK) / _DAYS_PER_WEEK
 
 
 @dataclass(frozen=True, slots=True)
-class Credit:
+class CreditBalance:
     """What was left of the credit at one time.
 
     Attributes:
-        at: when that was.
-        left: in US dollars.
-        per_day: what all keys spend in a day.
+        observed_at: when that was.
+        remaining: in US dollars.
+        daily_spend: what all keys spend in a day.
     """
 
-    at: datetime
-    left: float
-    per_day: float = 0.0
+    observed_at: datetime
+    remaining: float
+    daily_spend: float = 0.0
 
     @property
-    def has_ended(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Tell whether not even a cent is left. OpenRouter then refuses all calls (HTTP 402)."""
-        return self.left < 0.01
+        return self.remaining < 0.01
 
     @property
-    def ends_at(self) -> datetime | None:
+    def runs_out_at(self) -> datetime | None:
         """Return when it ends at this pace, or None for never."""
-        if self.has_ended:
-            return self.at
-        if not self.per_day:
+        if self.is_exhausted:
+            return self.observed_at
+        if not self.daily_spend:
             return None
-        return self.at + timedelta(days=min(_LONGEST, self.left / self.per_day))
+        return self.observed_at + timedelta(
+            days=min(_MAX_FORECAST_DAYS, self.remaining / self.daily_spend)
+        )
 
-    def trouble(self) -> dict[str, str]:
+    def build_alerts(self) -> dict[str, str]:
         """Return what a person should know, under the name of its kind."""
-        if self.has_ended:
+        if self.is_exhausted:
             text = "The account's credit has ended, so OpenRouter refuses all calls: buy credits"
             return {"ended": text}
-        if self.ends_at is not None and self.ends_at - self.at < _SOON:
+        if (
+            self.runs_out_at is not None
+            and self.runs_out_at - self.observed_at < _LOW_CREDIT_HORIZON
+        ):
             text = "The account's credit ends within a week at the present pace: buy credits"
             return {"ends": text}
         return {}

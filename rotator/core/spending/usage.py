@@ -19,40 +19,46 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Any, Literal
 
-from rotator.core.formatting import moment
-from rotator.core.keys.interning import once
-from rotator.core.keys.model import SETTLING, IssuedKey, Spent, cause_of_death, window_start
-from rotator.core.ledger.model import Ledger, Spending
+from rotator.core.formatting import format_timestamp
+from rotator.core.keys.interning import intern_value
+from rotator.core.keys.model import (
+    RESET_LAG,
+    IssuedKey,
+    SpendCounters,
+    find_invalid_reason,
+    get_limit_period_start,
+)
+from rotator.core.ledger.model import Ledger, SpendingReading
 
-Length = Literal["weekly", "monthly"]
-_NOTHING = Spent(0.0, 0.0, 0.0, 0.0)
-_DIGITS = 6
+PeriodLength = Literal["weekly", "monthly"]
+_ZERO_SPEND = SpendCounters(0.0, 0.0, 0.0, 0.0)
+_REPORT_DECIMALS = 6
 """Decimals in reports."""
 
-_KEPT_DIGITS = 9
+_STORED_DECIMALS = 9
 """Decimals in the books: more than in reports, so that rounding errors do not add up over keys."""
 
-_RELEASED_DIGITS = 4
+_LEGACY_DECIMALS = 4
 """Decimals of the stored figures that earlier releases read and write."""
 
-OTHERS = ""
+UNMANAGED_KEYS_TARGET = ""
 """Stands for a target's name where the account's other keys are meant."""
 
-_CLOCKS = timedelta(minutes=5)
+_CLOCK_TOLERANCE = timedelta(minutes=5)
 """By how much our clock may be ahead of OpenRouter's."""
 
-_SHORT = 16
+_HASH_PREFIX_CHARS = 16
 """Digits by which the books know a key's hash."""
 
 
-def is_unsure(at: datetime) -> bool:
+def is_near_daily_reset(at: datetime) -> bool:
     """Tell whether figures may be of the day before, or by OpenRouter's clock of the next one."""
-    today = window_start("daily", at)
-    return not today + SETTLING <= at <= today + timedelta(days=1) - SETTLING
+    today = get_limit_period_start("daily", at)
+    return not today + RESET_LAG <= at <= today + timedelta(days=1) - RESET_LAG
 
 
 @dataclass(frozen=True, slots=True)
-class Amount:
+class SpendAmount:
     """US dollars.
 
     Attributes:
@@ -63,48 +69,49 @@ class Amount:
     credits: float = 0.0
     byok: float = 0.0
 
-    def __add__(self, other: Amount) -> Amount:
-        return Amount(self.credits + other.credits, self.byok + other.byok)
+    def __add__(self, other: SpendAmount) -> SpendAmount:
+        return SpendAmount(self.credits + other.credits, self.byok + other.byok)
 
 
 @dataclass(frozen=True, slots=True)
-class Period:
+class PeriodUsage:
     """A week or month that is over.
 
     Attributes:
-        began: when the first day began that is counted.
-        ended: when it was over.
+        started_at: when the first day began that is counted.
+        ended_at: when it was over.
         targets: what each target spent that spent something.
-        others: what the account's other keys spent.
-        at_least: the targets of which a key was gone before all that it spent was seen.
+        unmanaged_keys: what the account's other keys spent.
+        undercounted_targets: the targets of which a key was gone before all that it spent was seen.
     """
 
-    began: datetime
-    ended: datetime
-    targets: Mapping[str, Amount]
-    others: Amount = Amount()
-    at_least: frozenset[str] = frozenset()
+    started_at: datetime
+    ended_at: datetime
+    targets: Mapping[str, SpendAmount]
+    unmanaged_keys: SpendAmount = SpendAmount()
+    undercounted_targets: frozenset[str] = frozenset()
 
     def to_json(self) -> dict[str, Any]:
         document: dict[str, Any] = {
-            "from": self.began.isoformat(),
-            "to": self.ended.isoformat(),
+            "from": self.started_at.isoformat(),
+            "to": self.ended_at.isoformat(),
             "targets": {name: [each.credits, each.byok] for name, each in self.targets.items()},
         }
-        if self.others != Amount():
-            document["others"] = [self.others.credits, self.others.byok]
-        if self.at_least:
-            document["at_least"] = sorted(self.at_least)
+        if self.unmanaged_keys != SpendAmount():
+            document["others"] = [self.unmanaged_keys.credits, self.unmanaged_keys.byok]
+        if self.undercounted_targets:
+            document["at_least"] = sorted(self.undercounted_targets)
         return document
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> Period:
+    def from_json(cls, document: Mapping[str, Any]) -> PeriodUsage:
         """Read what `to_json` returned; raises ValueError, TypeError or KeyError for anything else."""
         targets = {
-            str(name): Amount(*map(float, each[:2])) for name, each in document["targets"].items()
+            str(name): SpendAmount(*map(float, each[:2]))
+            for name, each in document["targets"].items()
         }
         began, ended = (datetime.fromisoformat(document[name]) for name in ("from", "to"))
-        others = Amount(*map(float, document.get("others", ())[:2]))
+        others = SpendAmount(*map(float, document.get("others", ())[:2]))
         return cls(began, ended, targets, others, frozenset(document.get("at_least", ())))
 
 
@@ -115,23 +122,23 @@ class Allowance:
     Attributes:
         spent: in US dollars, since the limit last started again.
         limit: in US dollars.
-        until: when it resets next, None for never.
+        resets_at: when it resets next, None for never.
     """
 
     spent: float
     limit: float
-    until: datetime | None
+    resets_at: datetime | None
 
     @property
-    def share(self) -> float | None:
+    def spent_fraction(self) -> float | None:
         """How much of the limit is spent: 1.0 is all of it, None that there was nothing to spend."""
         return round(self.spent / self.limit, 4) if self.limit else None
 
     def to_json(self) -> dict[str, Any]:
         return {
-            "spent": round(self.spent, _DIGITS),
+            "spent": round(self.spent, _REPORT_DECIMALS),
             "limit": self.limit,
-            "until": moment(self.until),
+            "until": format_timestamp(self.resets_at),
         }
 
     @classmethod
@@ -143,105 +150,117 @@ class Allowance:
 
 
 @dataclass(frozen=True, slots=True)
-class KeySpending:
+class KeyUsage:
     """What a key had spent when it was last seen.
 
     Attributes:
         target: for which it counts what the key spends next.
         spent: its figures.
-        over: whether it could spend no more.
+        is_final: whether it could spend no more.
     """
 
     target: str
-    spent: Spending
-    over: bool = False
+    spent: SpendingReading
+    is_final: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Books:
+class UsageSnapshot:
     """What each target had spent at one time.
 
     Attributes:
-        at: when that was.
+        observed_at: when that was.
         targets: by name. One that has spent nothing since is here as it was then.
         allowances: by name, those of the targets that have a limit and could be read then.
         keys: by the beginning of their hashes, all keys of the account.
-        sharing: by name, the targets whose key counts for another one, and which that is.
+        attributed_to: by name, the targets whose key counts for another one, and which that is.
     """
 
-    at: datetime
-    targets: Mapping[str, Spending]
+    observed_at: datetime
+    targets: Mapping[str, SpendingReading]
     allowances: Mapping[str, Allowance] = field(default_factory=dict)
-    keys: Mapping[str, KeySpending] = field(default_factory=dict)
-    sharing: Mapping[str, str] = field(default_factory=dict)
+    keys: Mapping[str, KeyUsage] = field(default_factory=dict)
+    attributed_to: Mapping[str, str] = field(default_factory=dict)
 
-    def of(self, target: str) -> Spending:
+    def get_target_spending(self, target: str) -> SpendingReading:
         """Return what a target had spent."""
         found = self.targets.get(target)
-        return Spending(self.at, _NOTHING, _NOTHING) if found is None else found.current(self.at)
+        return (
+            SpendingReading(self.observed_at, _ZERO_SPEND, _ZERO_SPEND)
+            if found is None
+            else found.without_past_periods(self.observed_at)
+        )
 
-    def of_key(self, key_hash: str) -> KeySpending | None:
+    def get_key_usage(self, key_hash: str) -> KeyUsage | None:
         """Return what a key had spent when it was last seen, or None if it never was."""
-        return self.keys.get(key_hash[:_SHORT])
+        return self.keys.get(key_hash[:_HASH_PREFIX_CHARS])
 
-    def sharing_with(self, target: str) -> frozenset[str]:
+    def find_targets_sharing_key(self, target: str) -> frozenset[str]:
         """Return the other targets that serve the same key."""
-        owner = self.sharing.get(target, target)
-        return frozenset({owner, *(x for x, y in self.sharing.items() if y == owner)}) - {target}
+        owner = self.attributed_to.get(target, target)
+        return frozenset({owner, *(x for x, y in self.attributed_to.items() if y == owner)}) - {
+            target
+        }
 
-    def at_least(self, since: datetime) -> frozenset[str]:
+    def find_undercounted_targets(self, since: datetime) -> frozenset[str]:
         """Return the targets that may have spent more since some time: a key was gone before all was seen."""
         return frozenset(
             each.target
             for each in self.keys.values()
-            if not each.over and since <= each.spent.seen_at != self.at
+            if not each.is_final and since <= each.spent.seen_at != self.observed_at
         )
 
-    def with_unseen(self, ledgers: Mapping[str, Ledger]) -> Books:
+    def with_unobserved_keys(self, ledgers: Mapping[str, Ledger]) -> UsageSnapshot:
         """Return the books, for a report, with keys that were gone before anybody saw what they spent.
 
         To limits, what these spent must stay unknown.
         """
         unseen = {
-            each.hash[:_SHORT]: KeySpending(name, Spending(each.minted_at, _NOTHING, _NOTHING))
+            each.hash[:_HASH_PREFIX_CHARS]: KeyUsage(
+                name, SpendingReading(each.minted_at, _ZERO_SPEND, _ZERO_SPEND)
+            )
             for name, ledger in ledgers.items()
-            for each in (*ledger.known_keys(), *ledger.deleted)
-            if each.minted_at is not None and each.minted_at < self.at - _CLOCKS
+            for each in (*ledger.list_tracked_keys(), *ledger.deleted)
+            if each.minted_at is not None and each.minted_at < self.observed_at - _CLOCK_TOLERANCE
             if not each.delete_claimed and _may_have_been_served(ledger, each.hash)
         }
         return replace(self, keys={**unseen, **self.keys})
 
-    def with_seen(self, other: Books) -> Books:
+    def merge(self, other: UsageSnapshot) -> UsageSnapshot:
         """Return the books with what only another process saw: a key may be gone by now."""
         if not self.keys or not other.keys:
             return self if self.keys else other
-        keys, targets, at = dict(self.keys), dict(self.targets), max(self.at, other.at)
-        recent = _recent(self.at)
+        keys, targets, at = (
+            dict(self.keys),
+            dict(self.targets),
+            max(self.observed_at, other.observed_at),
+        )
+        recent = _get_retention_start(self.observed_at)
         for name, theirs in other.keys.items():
             mine = keys.get(name)
             if mine is None and theirs.spent.seen_at < recent:
                 continue  # it was counted, and forgotten
-            if mine is None or _total(mine) < _total(theirs):
+            if mine is None or _get_total_spent(mine) < _get_total_spent(theirs):
                 more = theirs.spent - mine.spent if mine is not None else theirs.spent
-                total = targets.get(theirs.target, Spending(at, _NOTHING, _NOTHING))
-                targets[theirs.target] = more + total.current(at)
+                total = targets.get(theirs.target, SpendingReading(at, _ZERO_SPEND, _ZERO_SPEND))
+                targets[theirs.target] = more + total.without_past_periods(at)
                 keys[name] = theirs
-        return replace(self, at=at, keys=keys, targets=targets)
+        return replace(self, observed_at=at, keys=keys, targets=targets)
 
-    def worth_keeping(self) -> Any:
+    def get_change_fingerprint(self) -> Any:
         """Return what is worth writing down again if it has changed: nothing of that changes by itself."""
         figures = {
-            name: (each.target, each.over, _packed(each.spent, each.spent.seen_at))
+            name: (each.target, each.is_final, _pack_reading(each.spent, each.spent.seen_at))
             for name, each in self.keys.items()
         }
-        return figures, self.sharing
+        return figures, self.attributed_to
 
     def to_json(self) -> dict[str, Any]:
         document: dict[str, Any] = {
-            "at": self.at.isoformat(),
+            "at": self.observed_at.isoformat(),
             "targets": {
                 # Release 2 reads the document without keys, and fails on remainders.
-                name: _packed(each, self.at, exact=bool(self.keys))
+                name: _pack_reading(each, self.observed_at, exact=bool(self.keys))
                 for name, each in self.targets.items()
             },
         }
@@ -251,40 +270,44 @@ class Books:
             }
         if self.keys:
             document["keys"] = {
-                name: [each.target, int(each.over), *_packed(each.spent, self.at)]
+                name: [
+                    each.target,
+                    int(each.is_final),
+                    *_pack_reading(each.spent, self.observed_at),
+                ]
                 for name, each in self.keys.items()
             }
-        if self.sharing:
-            document["sharing"] = dict(self.sharing)
+        if self.attributed_to:
+            document["sharing"] = dict(self.attributed_to)
         return document
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> Books:
+    def from_json(cls, document: Mapping[str, Any]) -> UsageSnapshot:
         """Read what `to_json` returned; raises ValueError, TypeError or KeyError for anything else."""
         at = datetime.fromisoformat(document["at"])
         allowances, keys = document.get("allowances", {}), document.get("keys", {})
         return cls(
             at,
-            {str(name): _unpacked(each, at) for name, each in document["targets"].items()},
+            {str(name): _unpack_reading(each, at) for name, each in document["targets"].items()},
             {str(name): Allowance.from_json(each) for name, each in allowances.items()},
             {
-                str(name): KeySpending(str(target), _unpacked(figures, at), bool(over))
+                str(name): KeyUsage(str(target), _unpack_reading(figures, at), bool(over))
                 for name, (target, over, *figures) in keys.items()
             },
             {str(name): str(each) for name, each in document.get("sharing", {}).items()},
         )
 
 
-def _recent(at: datetime) -> datetime:
+def _get_retention_start(at: datetime) -> datetime:
     """Return since when books remember keys that are gone: last month is still to be reported."""
-    return window_start("monthly", window_start("monthly", at) - SETTLING)
+    return get_limit_period_start("monthly", get_limit_period_start("monthly", at) - RESET_LAG)
 
 
-def _total(key: KeySpending) -> float:
+def _get_total_spent(key: KeyUsage) -> float:
     return (key.spent.credits.total or 0.0) + (key.spent.byok.total or 0.0)
 
 
-def _packed(seen: Spending, at: datetime, *, exact: bool = True) -> list[float | None]:
+def _pack_reading(seen: SpendingReading, at: datetime, *, exact: bool = True) -> list[float | None]:
     """Return some spending in few characters, since a document of 1 MiB holds thousands.
 
     The list has the age in seconds, up to six rounded figures, and then what rounding removed from
@@ -296,9 +319,9 @@ def _packed(seen: Spending, at: datetime, *, exact: bool = True) -> list[float |
         for each in (seen.credits, seen.byok)
         for figure in (each.total, each.weekly, each.monthly)
     ]
-    rounded = [_rounded(figure, _RELEASED_DIGITS) for figure in figures]
+    rounded = [_round_amount(figure, _LEGACY_DECIMALS) for figure in figures]
     remainders = [
-        round(((figure or 0.0) - (short or 0.0)) * 10**_KEPT_DIGITS)
+        round(((figure or 0.0) - (short or 0.0)) * 10**_STORED_DECIMALS)
         for figure, short in zip(figures, rounded, strict=True)
     ]
     age = round((at - seen.seen_at).total_seconds())
@@ -310,40 +333,43 @@ def _packed(seen: Spending, at: datetime, *, exact: bool = True) -> list[float |
     return [age, *rounded[:3], 0, 0, 0, *remainders[:3]]
 
 
-def _rounded(figure: float | None, digits: int = _KEPT_DIGITS) -> float | None:
+def _round_amount(figure: float | None, digits: int = _STORED_DECIMALS) -> float | None:
     return None if figure is None else round(float(figure), digits)
 
 
-def _as_written(seen: Spending) -> Spending:
+def _round_reading(seen: SpendingReading) -> SpendingReading:
     """Return figures as the books keep them: else a rounded one could seem to be more than its key spent."""
-    used, byok = (once(Spent(*map(_rounded, astuple(each)))) for each in (seen.credits, seen.byok))
-    return Spending(seen.seen_at, used, byok)
+    used, byok = (
+        intern_value(SpendCounters(*map(_round_amount, astuple(each))))
+        for each in (seen.credits, seen.byok)
+    )
+    return SpendingReading(seen.seen_at, used, byok)
 
 
-def _unpacked(figures: list[float | None], at: datetime) -> Spending:
+def _unpack_reading(figures: list[float | None], at: datetime) -> SpendingReading:
     age, *rest = (None if each is None else float(each) for each in figures)  # Vault drops ".0"
     for index, remainder in enumerate(rest[6:12]):
         if remainder and (figure := rest[index]) is not None:
-            rest[index] = _rounded(figure + remainder / 10**_KEPT_DIGITS)
+            rest[index] = _round_amount(figure + remainder / 10**_STORED_DECIMALS)
     credits_and_byok = [
-        once(Spent(total, weekly=weekly, monthly=monthly))
+        intern_value(SpendCounters(total, weekly=weekly, monthly=monthly))
         for total, weekly, monthly in (rest[:3], rest[3:6] or (0.0, 0.0, 0.0))
     ]
-    return Spending(at - timedelta(seconds=age or 0), *credits_and_byok)
+    return SpendingReading(at - timedelta(seconds=age or 0), *credits_and_byok)
 
 
-def name_of(length: Length, at: datetime) -> str:
+def format_period_name(length: PeriodLength, at: datetime) -> str:
     """Return how the week or month is called in which some time is: ``2026-W51`` or ``2026-12``."""
     return at.strftime("%G-W%V" if length == "weekly" else "%Y-%m")
 
 
-def looked_at(
-    before: Books | None,
+def advance_usage(
+    before: UsageSnapshot | None,
     at: datetime,
     keys: Mapping[str, IssuedKey],
     ledgers: Mapping[str, Ledger],
     marked: Mapping[str, Iterable[str]],
-) -> Books:
+) -> UsageSnapshot:
     """Return the books as another look at the account's keys leaves them.
 
     Args:
@@ -353,17 +379,19 @@ def looked_at(
         ledgers: by name, of the targets that could be read.
         marked: by target, the hashes of the keys that were made for it.
     """
-    base = before or Books(at, {})
+    base = before or UsageSnapshot(at, {})
     made_for = {key_hash: name for name, hashes in marked.items() for key_hash in hashes}
-    serving, knowing = _who_has(ledgers)
+    serving, knowing = _index_targets_by_key(ledgers)
     maybe_served = {
         key_hash
         for key_hash, names in (*serving.items(), *knowing.items())
         if any(_may_have_been_served(ledgers[name], key_hash) for name in names)
     }
-    recent = _recent(at)
+    recent = _get_retention_start(at)
     known = {name: each for name, each in base.keys.items() if each.spent.seen_at >= recent}
-    more: dict[str, Spending] = defaultdict(lambda: Spending(at, _NOTHING, _NOTHING))
+    more: dict[str, SpendingReading] = defaultdict(
+        lambda: SpendingReading(at, _ZERO_SPEND, _ZERO_SPEND)
+    )
     sharing: dict[str, str] = {}
     counted = set[str]()
     if not base.keys:  # the first look: what deleted keys had spent is only known together
@@ -372,10 +400,10 @@ def looked_at(
             for total in (ledger.deleted_spending, ledger.uncounted):
                 if total is not None:
                     more[name] = total + more[name]
-        for name, duplicate in _counted_twice(ledgers):
+        for name, duplicate in _find_double_counted_spending(ledgers):
             more[name] -= duplicate
-    for key_hash, (spent, over) in _figures(at, keys, ledgers, recent).items():
-        former, made, key = base.of_key(key_hash), made_for.get(key_hash), keys.get(key_hash)
+    for key_hash, (spent, over) in _collect_key_readings(at, keys, ledgers, recent).items():
+        former, made, key = base.get_key_usage(key_hash), made_for.get(key_hash), keys.get(key_hash)
         if former is not None and key is None and former.spent.seen_at >= spent.seen_at:
             continue
         if former is not None and _is_ahead(former.spent, spent):
@@ -387,31 +415,33 @@ def looked_at(
             continue
         serves = serving.get(key_hash, ())
         names = serves or knowing.get(key_hash, ())
-        target = former.target if former is not None else made or OTHERS
+        target = former.target if former is not None else made or UNMANAGED_KEYS_TARGET
         if names and target not in names:
             target = min(names)
         sharing |= {name: target for name in serves if name != target}
-        known[key_hash[:_SHORT]] = KeySpending(target, spent, over)
+        known[key_hash[:_HASH_PREFIX_CHARS]] = KeyUsage(target, spent, over)
         if former is not None:
             if (former.spent.credits, former.spent.byok) != (spent.credits, spent.byok):
                 more[former.target] = (spent - former.spent) + more[former.target]
         elif key_hash not in counted:
             created_at = key.created_at if key is not None and base.keys else None
-            is_new = created_at is None or created_at > base.at - _CLOCKS
-            name = made or (target if is_new else OTHERS)
+            is_new = created_at is None or created_at > base.observed_at - _CLOCK_TOLERANCE
+            name = made or (target if is_new else UNMANAGED_KEYS_TARGET)
             more[name] = spent + more[name]
-    targets = _added(base, more, first=bool(ledgers) and not base.keys)
+    targets = _add_spending_deltas(base, more, is_first_snapshot=bool(ledgers) and not base.keys)
     current = {each.target for each in known.values()}
     kept = {name: x for name, x in targets.items() if name in current or x.seen_at >= recent}
-    return Books(at, kept, keys=known, sharing=sharing)
+    return UsageSnapshot(at, kept, keys=known, attributed_to=sharing)
 
 
-def _counted_twice(ledgers: Mapping[str, Ledger]) -> Iterator[tuple[str, Spending]]:
+def _find_double_counted_spending(
+    ledgers: Mapping[str, Ledger],
+) -> Iterator[tuple[str, SpendingReading]]:
     """Yield what a ledger's deleted keys spent that another ledger includes too, by target.
 
     Each target that shared a key records the key's total from when it let go of the key.
     """
-    shares: dict[str, list[tuple[str, Spending]]] = defaultdict(list)
+    shares: dict[str, list[tuple[str, SpendingReading]]] = defaultdict(list)
     for name, ledger in sorted(ledgers.items()):
         for key in ledger.deleted:
             if key.spending is not None:
@@ -422,52 +452,56 @@ def _counted_twice(ledgers: Mapping[str, Ledger]) -> Iterator[tuple[str, Spendin
             yield name, earlier
 
 
-def _is_ahead(stored: Spending, listed: Spending) -> bool:
+def _is_ahead(stored: SpendingReading, listed: SpendingReading) -> bool:
     """Return whether a stored total exceeds a listed one, other than by an earlier release's rounding."""
     stored_total, total = stored.credits.total or 0.0, listed.credits.total or 0.0
-    return stored_total > total and stored_total != _rounded(total, _RELEASED_DIGITS)
+    return stored_total > total and stored_total != _round_amount(total, _LEGACY_DECIMALS)
 
 
 def _may_have_been_served(ledger: Ledger, key_hash: str) -> bool:
     """Return whether an application may have had a key that the ledger knows."""
-    entry = ledger.entry(key_hash)
+    entry = ledger.find_retiring_key(key_hash)
     return entry is None or not entry.never_served
 
 
-def _added(base: Books, more: Mapping[str, Spending], *, first: bool) -> dict[str, Spending]:
+def _add_spending_deltas(
+    base: UsageSnapshot, more: Mapping[str, SpendingReading], *, is_first_snapshot: bool
+) -> dict[str, SpendingReading]:
     """Return what targets had spent with what they have spent since.
 
     Earlier versions kept no books of keys: what they noted includes what is seen now. The first look
     that knows ledgers needs nothing of it.
     """
-    found = {} if first else dict(base.targets)
+    found = {} if is_first_snapshot else dict(base.targets)
     for name, amount in more.items():
-        before = found.get(name, Spending(base.at, _NOTHING, _NOTHING))
-        found[name] = before + amount if base.keys or first else before.at_least(amount)
+        before = found.get(name, SpendingReading(base.observed_at, _ZERO_SPEND, _ZERO_SPEND))
+        found[name] = (
+            before + amount if base.keys or is_first_snapshot else before.fieldwise_max(amount)
+        )
     return found
 
 
-def _figures(
+def _collect_key_readings(
     at: datetime, keys: Mapping[str, IssuedKey], ledgers: Mapping[str, Ledger], since: datetime
-) -> Mapping[str, tuple[Spending, bool]]:
+) -> Mapping[str, tuple[SpendingReading, bool]]:
     """Return by key what it has spent, and whether it can spend no more.
 
     Of a key that rotator has deleted its ledger tells: maybe no listing was made after its last use.
     """
-    found, unsure = {}, is_unsure(at)
+    found, unsure = {}, is_near_daily_reset(at)
     for key_hash, key in keys.items():
-        spent = _as_written(Spending(at, key.credits, key.byok))
-        over = cause_of_death(key, at) is not None
-        found[key_hash] = (spent.current(at) if unsure else spent, over)
+        spent = _round_reading(SpendingReading(at, key.credits, key.byok))
+        over = find_invalid_reason(key, at) is not None
+        found[key_hash] = (spent.without_past_periods(at) if unsure else spent, over)
     for ledger in ledgers.values():
         for each in (*ledger.retiring, *ledger.deleted):
             last = each.spending if each.delete_claimed else None
             if last is not None and last.seen_at >= (at if each.hash in keys else since):
-                found[each.hash] = (_as_written(last), True)
+                found[each.hash] = (_round_reading(last), True)
     return found
 
 
-def _who_has(
+def _index_targets_by_key(
     ledgers: Mapping[str, Ledger],
 ) -> tuple[Mapping[str, list[str]], Mapping[str, list[str]]]:
     """Return by key the targets that serve it, and those of which it is an old one."""
@@ -481,7 +515,9 @@ def _who_has(
     return serving, knowing
 
 
-def last(length: Length, before: Books, now: Books) -> Period:
+def compute_last_period(
+    length: PeriodLength, before: UsageSnapshot, now: UsageSnapshot
+) -> PeriodUsage:
     """Return the week or month that ended last.
 
     Args:
@@ -489,25 +525,33 @@ def last(length: Length, before: Books, now: Books) -> Period:
         before: what was seen before its end.
         now: what was seen after it.
     """
-    ended = window_start(length, now.at)
-    looked_at = min(before.at, ended - timedelta.resolution)
-    began = window_start(length, looked_at)
-    found: dict[str, Amount] = {}
+    ended = get_limit_period_start(length, now.observed_at)
+    looked_at = min(before.observed_at, ended - timedelta.resolution)
+    began = get_limit_period_start(length, looked_at)
+    found: dict[str, SpendAmount] = {}
     for name in now.targets:
         if name not in before.targets and not before.keys:
             continue  # nobody can tell which part of its spending is older
-        first, seen = replace(before, at=looked_at).of(name), now.of(name)
-        amount = Amount(
-            _between(length, first.credits, seen.credits), _between(length, first.byok, seen.byok)
+        first, seen = (
+            replace(before, observed_at=looked_at).get_target_spending(name),
+            now.get_target_spending(name),
         )
-        if amount != Amount():
+        amount = SpendAmount(
+            _compute_closed_period_spend(length, first.credits, seen.credits),
+            _compute_closed_period_spend(length, first.byok, seen.byok),
+        )
+        if amount != SpendAmount():
             found[name] = amount
-    others = found.pop(OTHERS, Amount())
-    return Period(began, ended, found, others, now.at_least(began) & found.keys())
+    others = found.pop(UNMANAGED_KEYS_TARGET, SpendAmount())
+    return PeriodUsage(
+        began, ended, found, others, now.find_undercounted_targets(began) & found.keys()
+    )
 
 
-def _between(length: Length, before: Spent, after: Spent) -> float:
+def _compute_closed_period_spend(
+    length: PeriodLength, before: SpendCounters, after: SpendCounters
+) -> float:
     """Return what was spent in the window that ended between two looks."""
-    since = (after.total or 0.0) - (after.within(length) or 0.0) - (before.total or 0.0)
+    since = (after.total or 0.0) - (after.get_period_amount(length) or 0.0) - (before.total or 0.0)
     # It can only be negative if a key vanished with its figures.
-    return round((before.within(length) or 0.0) + max(0.0, since), _DIGITS)
+    return round((before.get_period_amount(length) or 0.0) + max(0.0, since), _REPORT_DECIMALS)

@@ -13,7 +13,7 @@ from apscheduler.triggers.interval import IntervalTrigger
 from rotator.adapters.clock import SystemClock
 
 
-class _FromNow(IntervalTrigger):  # type: ignore[misc]
+class _NoCatchUpIntervalTrigger(IntervalTrigger):  # type: ignore[misc]
     """An interval that begins anew with each run.
 
     The library's own goes through every run that was missed, which takes all the memory if the
@@ -24,7 +24,7 @@ class _FromNow(IntervalTrigger):  # type: ignore[misc]
         return now + timedelta(seconds=self.interval_length)
 
 
-class Schedule:
+class TimerScheduler:
     """Runs short functions at intervals, or once after a while."""
 
     def __init__(self) -> None:
@@ -46,17 +46,17 @@ class Schedule:
         self._scheduler.get_jobs()
         self._scheduler.shutdown(wait=False)
 
-    def every(self, interval: timedelta, work: Callable[[], object], name: str) -> None:
+    def run_every(self, interval: timedelta, work: Callable[[], object], name: str) -> None:
         """Run something at an interval. It replaces a job of the same name."""
         self._scheduler.add_job(
             work,
-            _FromNow(seconds=interval.total_seconds(), timezone=UTC),
+            _NoCatchUpIntervalTrigger(seconds=interval.total_seconds(), timezone=UTC),
             id=name,
             next_run_time=SystemClock().now() + interval,
             replace_existing=True,
         )
 
-    def after(self, wait: timedelta, work: Callable[[], object], name: str) -> None:
+    def run_after(self, wait: timedelta, work: Callable[[], object], name: str) -> None:
         """Run something once, after a while. It replaces a job of the same name."""
         self._scheduler.add_job(
             work,
@@ -65,7 +65,7 @@ class Schedule:
             replace_existing=True,
         )
 
-    def keep_pace(self) -> None:
+    def correct_for_clock_step(self) -> None:
         """Bring jobs nearer that lie further away than their interval: the clock was set back.
 
         APScheduler waits for a time on the wall clock
@@ -73,7 +73,7 @@ class Schedule:
         """
         now = SystemClock().now()
         for job in self._scheduler.get_jobs():
-            if isinstance(job.trigger, _FromNow):
+            if isinstance(job.trigger, _NoCatchUpIntervalTrigger):
                 latest = now + job.trigger.interval
                 if job.next_run_time > latest:
                     job.modify(next_run_time=latest)

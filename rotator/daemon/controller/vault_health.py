@@ -6,46 +6,46 @@ import logging
 import threading
 from collections.abc import Callable
 
-from rotator.core.formatting import span
-from rotator.daemon.controller.state import Away, State
-from rotator.errors import ServiceError, Transient, Unauthorised
+from rotator.core.formatting import format_age
+from rotator.daemon.controller.state import DaemonState, Outage
+from rotator.errors import ServiceError, TransientError, UnauthorizedError
 
 _log = logging.getLogger(__name__)
 
 
-class VaultWatch:
+class VaultOutageDetector:
     """Stops the work on all targets while Vault does not answer or refuses the login, and says so once."""
 
-    def __init__(self, state: State, read: Callable[[], object]) -> None:
+    def __init__(self, state: DaemonState, read: Callable[[], object]) -> None:
         """Prepare. `read` reads a document that every change needs."""
         self._state = state
-        self._read = read
+        self._read_probe_document = read
         self._lock = threading.Lock()
 
-    def failed(self, error: ServiceError) -> None:
+    def handle_failure(self, error: ServiceError) -> None:
         """Find out whether a call failed because Vault is away. One thread asks for all."""
-        if not isinstance(error, Transient | Unauthorised):
+        if not isinstance(error, TransientError | UnauthorizedError):
             return
         with self._lock:
-            if self._state.vault_away is None and (why := self._why()) is not None:
-                self._state.vault_away = Away(self._state.clock.now(), why)
+            if self._state.outage is None and (why := self._probe_outage_cause()) is not None:
+                self._state.outage = Outage(self._state.clock.now(), why)
                 _log.error("nothing is done until Vault answers again: %s", why)
-            error.told = self._state.vault_away is not None
+            error.already_logged = self._state.outage is not None
 
-    def is_back(self) -> bool:
+    def check_recovery(self) -> bool:
         """Tell whether work goes on from now."""
-        away = self._state.vault_away
-        if away is None or self._why() is not None:
+        away = self._state.outage
+        if away is None or self._probe_outage_cause() is not None:
             return False
         seconds = (self._state.clock.now() - away.since).total_seconds()
-        _log.warning("Vault answers again, after %s", span(seconds))
-        self._state.vault_away = None
+        _log.warning("Vault answers again, after %s", format_age(seconds))
+        self._state.outage = None
         return True
 
-    def _why(self) -> str | None:
+    def _probe_outage_cause(self) -> str | None:
         try:
-            self._read()
-        except (Transient, Unauthorised) as error:
+            self._read_probe_document()
+        except (TransientError, UnauthorizedError) as error:
             return str(error)
         except ServiceError:
             return None  # it answers

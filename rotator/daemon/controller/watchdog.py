@@ -17,13 +17,13 @@ from rotator.ports import Clock
 
 P = TypeVar("P")
 
-BETWEEN_CALLS = 300.0
+MAX_SECONDS_BETWEEN_CALLS = 300.0
 """Seconds that a thread may work on a target without a call. It may have to wait for its turn to
 write to OpenRouter."""
 
 
 @dataclass(frozen=True, slots=True)
-class Activity:
+class ThreadActivity:
     """What one thread is doing.
 
     Attributes:
@@ -31,38 +31,40 @@ class Activity:
         task: the target or the job that it works on.
         call: the call that it waits for, such as ``openrouter.create``, or None.
         since: the monotonic time at which that call began, or the last one ended.
-        until: the monotonic time after which the thread counts as hanging.
+        deadline: the monotonic time after which the thread counts as hanging.
     """
 
     thread: str
     task: str
     call: str | None
     since: float
-    until: float
+    deadline: float
 
 
-class Progress:
+class ActivityTracker:
     """What all threads are doing. Safe to use from several threads."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._activities: dict[int, Activity] = {}
+        self._activities: dict[int, ThreadActivity] = {}
 
-    def now(self) -> tuple[Activity, ...]:
+    def activities(self) -> tuple[ThreadActivity, ...]:
         """Return what each busy thread is doing."""
         return tuple(self._activities.copy().values())
 
     @contextmanager
-    def task(self, name: str, between: float = BETWEEN_CALLS) -> Iterator[None]:
+    def track_task(
+        self, name: str, max_seconds_between_calls: float = MAX_SECONDS_BETWEEN_CALLS
+    ) -> Iterator[None]:
         """Note that this thread works on something inside the block.
 
         Args:
             name: what it works on.
-            between: how many seconds it may take between two calls.
+            max_seconds_between_calls: how many seconds it may take between two calls.
         """
         thread, now = threading.current_thread(), self._clock.monotonic()
-        self._activities[threading.get_ident()] = Activity(
-            thread.name, name, None, now, now + between
+        self._activities[threading.get_ident()] = ThreadActivity(
+            thread.name, name, None, now, now + max_seconds_between_calls
         )
         try:
             yield
@@ -70,7 +72,7 @@ class Progress:
             del self._activities[threading.get_ident()]
 
     @contextmanager
-    def call(self, name: str, longest: float) -> Iterator[None]:
+    def track_call(self, name: str, longest: float) -> Iterator[None]:
         """Note that this thread waits for a call inside the block, for some seconds at most."""
         thread = threading.get_ident()
         task = self._activities.get(thread)
@@ -78,19 +80,19 @@ class Progress:
             yield
             return
         now = self._clock.monotonic()
-        self._activities[thread] = replace(task, call=name, since=now, until=now + longest)
+        self._activities[thread] = replace(task, call=name, since=now, deadline=now + longest)
         try:
             yield
         finally:
             now = self._clock.monotonic()
-            between = task.until - task.since
-            self._activities[thread] = replace(task, since=now, until=now + between)
+            between = task.deadline - task.since
+            self._activities[thread] = replace(task, since=now, deadline=now + between)
 
 
-def watched(
+def track_port_calls(
     port: P,
     name: str,
-    progress: Progress,
+    progress: ActivityTracker,
     longest: Callable[[str], float],
     failed: Callable[[ServiceError], None] = lambda _: None,
 ) -> P:
@@ -108,7 +110,7 @@ def watched(
             found = getattr(port, method)
 
             def call(*arguments: Any, **named: Any) -> Any:
-                with progress.call(f"{name}.{method}", longest(method)):
+                with progress.track_call(f"{name}.{method}", longest(method)):
                     try:
                         return found(*arguments, **named)
                     except ServiceError as error:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rotator.core.keys.model import NewKey, lost_settings
-from rotator.core.planner.rotation import predecessor
-from rotator.engine.actions.attempt import Attempt
+from rotator.core.keys.model import NewKeySpec, find_lost_settings
+from rotator.core.planner.rotation import find_predecessor
+from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.context import log
-from rotator.errors import Refused, ServiceError
+from rotator.errors import RejectedError, ServiceError
 from rotator.ports import MintedKey
 
 CREATOR_ADVICE = (
@@ -16,10 +16,10 @@ CREATOR_ADVICE = (
     "(that member's policies and budget then do not apply to new keys)"
 )
 
-_INVALID_REQUEST = frozenset({400, 403, 404, 422})
+_INVALID_REQUEST_STATUSES = frozenset({400, 403, 404, 422})
 
 
-def create_key(attempt: Attempt, new: NewKey, *, hurried: bool) -> MintedKey:
+def create_key(attempt: ActionAttempt, new: NewKeySpec, *, emergency: bool) -> MintedKey:
     """Create a key. If its tags are refused in an emergency, create it without them.
 
     The second request is safe, because a refusal proves that the first created no key.
@@ -29,44 +29,44 @@ def create_key(attempt: Attempt, new: NewKey, *, hurried: bool) -> MintedKey:
     """
     try:
         return attempt.context.issuer.create(new)
-    except Refused as error:
-        if error.status not in _INVALID_REQUEST:
+    except RejectedError as error:
+        if error.status not in _INVALID_REQUEST_STATUSES:
             raise
-        if not (hurried and new.tags):
-            raise _with_advice(error, new) from None
+        if not (emergency and new.tags):
+            raise _add_rejection_advice(error, new) from None
         why = error.detail.rstrip(".")
-    minted = create_key(attempt, replace(new, tags=()), hurried=hurried)
+    minted = create_key(attempt, replace(new, tags=()), emergency=emergency)
     report_not_inherited(attempt, f"The new key has no tags, because they were refused: {why}.")
     return minted
 
 
-def _with_advice(error: Refused, new: NewKey) -> Refused:
+def _add_rejection_advice(error: RejectedError, new: NewKeySpec) -> RejectedError:
     """Name the inherited settings that can cause a refusal; OpenRouter's wording is undocumented."""
-    advice = [error.to_do] if error.to_do else []
+    advice = [error.advice] if error.advice else []
     if new.creator_user_id is not None:
         advice.append(CREATOR_ADVICE)
     if new.tags:
         advice.append("if OpenRouter rejects the tags, remove them from the old key")
     detail = f"{error.detail}\n{'; '.join(advice)}"
-    return Refused(error.service, error.operation, detail, status=error.status)
+    return RejectedError(error.service, error.operation, detail, status=error.status)
 
 
-def report_lost_settings(attempt: Attempt, *, hurried: bool) -> None:
+def report_lost_settings(attempt: ActionAttempt, *, emergency: bool) -> None:
     """Log each setting that the old key has and the new key lacks, once for each process."""
-    context, before = attempt.context, predecessor(attempt.snapshot)
-    look = attempt.snapshot.look(before.hash) if before is not None else None
+    context, before = attempt.context, find_predecessor(attempt.snapshot)
+    look = attempt.snapshot.find_lookup(before.hash) if before is not None else None
     if look is None or look.key is None:
         return
     old, warnings = look.key, context.fleet.inheritance
-    new = attempt.key.key
-    if not warnings.has_unreported_settings(lost_settings(old, new)):
+    new = attempt.candidate_key.key
+    if not warnings.has_unreported_settings(find_lost_settings(old, new)):
         return
-    if not hurried:
+    if not emergency:
         try:  # The response to a create may have fewer fields than a lookup.
             new = context.issuer.get(new.hash) or new
         except ServiceError:
             return
-    if lost := warnings.mark_settings_reported(lost_settings(old, new)):
+    if lost := warnings.mark_settings_reported(find_lost_settings(old, new)):
         report_not_inherited(
             attempt,
             f"The new key lacks settings of the old key: {', '.join(sorted(lost))}. Set them at "
@@ -74,7 +74,7 @@ def report_lost_settings(attempt: Attempt, *, hurried: bool) -> None:
         )
 
 
-def report_not_inherited(attempt: Attempt, sentence: str) -> None:
+def report_not_inherited(attempt: ActionAttempt, sentence: str) -> None:
     """Log what the new key does not get, and keep it for the command that asked for the rotation."""
     name = attempt.snapshot.target.name
     log.warning("target %s: %s", name, sentence)

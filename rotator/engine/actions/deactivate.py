@@ -8,25 +8,25 @@ from functools import partial
 from rotator.core.keys.marker import parse_marker
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import ClaimKind
-from rotator.core.model.actions import SwitchOff, Withdraw
-from rotator.core.model.snapshot import ValueSeen
+from rotator.core.model.actions import DeactivateKey, WithdrawField
+from rotator.core.model.snapshot import ObservedValue
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
-from rotator.engine.actions.attempt import Attempt, ChangeFailed, obtain_place
-from rotator.engine.actions.retire import give_way
+from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError, acquire_write_permit
+from rotator.engine.actions.retire import abort_on_conflicting_claim
 from rotator.engine.context import Context
-from rotator.engine.observation.key_listing import list_account
-from rotator.engine.observation.observe import held_outside
-from rotator.engine.observation.peer_ledgers import look_at_others
-from rotator.engine.rate_limiter import Rank
-from rotator.engine.storage.audit import audited
-from rotator.engine.storage.propagation import note_propagation
-from rotator.errors import CheckAndSetConflict
+from rotator.engine.observation.key_listing import list_account_keys
+from rotator.engine.observation.observe import find_unmanaged_refs
+from rotator.engine.observation.peer_ledgers import observe_stale_peers
+from rotator.engine.rate_limiter import WritePriority
+from rotator.engine.storage.audit import run_audited
+from rotator.engine.storage.propagation import record_propagation
+from rotator.errors import CheckAndSetConflictError
 from rotator.events import KeyDisable, Phase, SecretWithdraw
-from rotator.wait_budget import EMERGENCY
+from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
 
-def switch_off(attempt: Attempt, change: SwitchOff) -> None:
+def deactivate_key(attempt: ActionAttempt, change: DeactivateKey) -> None:
     """Disable a key of a paused target, served or not, unless another target serves it.
 
     As in an emergency, other targets that cannot be read in time stop nothing.
@@ -37,29 +37,31 @@ def switch_off(attempt: Attempt, change: SwitchOff) -> None:
     """
     key, name = change.claim.key, attempt.snapshot.target.name
     assert key is not None  # the plan names one
-    look_at_others(attempt.context, name, EMERGENCY)
-    known = next(each for each in attempt.snapshot.ledger.known_keys() if each.hash == key)
-    outside = held_outside(attempt.context, attempt.snapshot.target, known, at_last=True)
+    observe_stale_peers(attempt.context, name, EMERGENCY_WAIT_SECONDS)
+    known = next(each for each in attempt.snapshot.ledger.list_tracked_keys() if each.hash == key)
+    outside = find_unmanaged_refs(attempt.context, attempt.snapshot.target, known, final_check=True)
     waits = outside and change.claim.reason is not Reason.SUSPENDED
     if waits or attempt.context.fleet.index.other_targets_serving(key, name):
-        raise ChangeFailed(Reason.STILL_SERVED, quiet=True)
-    obtain_place(attempt)
-    attempt.take_claim(change.claim)
-    give_way(attempt, ClaimKind.ROLLBACK)
-    intent = attempt.intent(KeyDisable, "disable", key_hash=key)
-    disabled = attempt.do(intent, lambda: attempt.context.issuer.set_disabled(key, disabled=True))
-    note_propagation(attempt.context, intent, disabled.propagation_seconds)
-    attempt.write(edits.KeyDisabled(key, attempt.late_now()))
+        raise ActionFailedError(Reason.STILL_SERVED, is_expected=True)
+    acquire_write_permit(attempt)
+    attempt.acquire_claim(change.claim)
+    abort_on_conflicting_claim(attempt, ClaimKind.ROLLBACK)
+    intent = attempt.build_intent(KeyDisable, "disable", key_hash=key)
+    disabled = attempt.change_key(
+        intent, lambda: attempt.context.issuer.set_disabled(key, disabled=True)
+    )
+    record_propagation(attempt.context, intent, disabled.propagation_seconds)
+    attempt.edit_ledger(edits.RecordKeyDisabled(key, attempt.latest_now()))
 
 
-def switch_off_by_name(context: Context, target: Target, off: set[str]) -> bool:
+def disable_keys_by_name(context: Context, target: Target, disabled_keys: set[str]) -> bool:
     """Disable every key that was made for a target, as the keys' names say. This needs no Vault.
 
     One stays on that is known to be served by another target.
 
     Args:
         target: whose keys they are, also those that it brought from another group.
-        off: takes the hashes of those that worked until now.
+        disabled_keys: takes the hashes of those that worked until now.
 
     Returns:
         Whether there is any such key.
@@ -69,11 +71,11 @@ def switch_off_by_name(context: Context, target: Target, off: set[str]) -> bool:
         AuditUnavailable: it could not be recorded, so it was not done.
     """
     workspace, me = target.key.workspace_id, context.identity
-    account = list_account(context, frozenset({workspace} if workspace else ()))
-    found, names = False, (target.name, *target.beside)
+    account = list_account_keys(context, frozenset({workspace} if workspace else ()))
+    found, names = False, (target.name, *target.sibling_targets)
     for key in account.keys.values():
         marker = parse_marker(key.name)
-        if marker is None or marker.target not in names or not marker.is_of(me.instance):
+        if marker is None or marker.target not in names or not marker.matches_instance(me.instance):
             continue
         found = True
         if not key.disabled and not context.fleet.index.other_targets_serving(
@@ -81,19 +83,21 @@ def switch_off_by_name(context: Context, target: Target, off: set[str]) -> bool:
         ):
             event = KeyDisable(
                 phase=Phase.INTENT,
-                op=f"{context.draw()}/disable",
+                op=f"{context.new_id()}/disable",
                 target=target.name,
                 reason=str(Reason.SUSPENDED),
                 key_hash=key.hash,
             )
-            context.gate.obtain(Rank.URGENT)
-            off.add(key.hash)
+            context.rate_limiter.acquire(WritePriority.URGENT)
+            disabled_keys.add(key.hash)
             disable = partial(context.issuer.set_disabled, key.hash, disabled=True)
-            note_propagation(context, event, audited(context, event, disable).propagation_seconds)
+            record_propagation(
+                context, event, run_audited(context, event, disable).propagation_seconds
+            )
     return found
 
 
-def withdraw(attempt: Attempt, change: Withdraw) -> None:
+def withdraw_field(attempt: ActionAttempt, change: WithdrawField) -> None:
     """Write the secret without the target's field. The next plan sees that nothing is served.
 
     Raises:
@@ -101,15 +105,15 @@ def withdraw(attempt: Attempt, change: Withdraw) -> None:
         ServiceError: as the call raised it.
     """
     secret = attempt.snapshot.target.secret
-    attempt.take_claim(change.claim)
+    attempt.acquire_claim(change.claim)
     read = attempt.context.secrets.read(secret.path)
-    dropped = edits.DropClaim()
+    dropped = edits.ReleaseClaim()
     if read.fields is None or not change.claim.is_based_on(read.version, read.created_time):
-        raise ChangeFailed(Reason.READ_STALE, ending=dropped, quiet=True)
-    fields = read.fields.without(secret.field)
+        raise ActionFailedError(Reason.READ_STALE, closing_edit=dropped, is_expected=True)
+    fields = read.fields.without_field(secret.field)
     try:
         written = attempt.write_secret(SecretWithdraw, "withdraw", fields, read.version)
-    except CheckAndSetConflict:
-        raise ChangeFailed(Reason.READ_STALE, ending=dropped, quiet=True) from None
-    attempt.secret = replace(written, value=ValueSeen(None))
-    attempt.write(dropped)
+    except CheckAndSetConflictError:
+        raise ActionFailedError(Reason.READ_STALE, closing_edit=dropped, is_expected=True) from None
+    attempt.written_secret = replace(written, value=ObservedValue(None))
+    attempt.edit_ledger(dropped)

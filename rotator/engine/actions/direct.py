@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from rotator.core.keys.model import IssuedKey
 from rotator.engine.context import Context
-from rotator.engine.rate_limiter import Rank
-from rotator.engine.storage.audit import append, audited
-from rotator.engine.storage.propagation import note_propagation
+from rotator.engine.rate_limiter import WritePriority
+from rotator.engine.storage.audit import append_audit_event, run_audited
+from rotator.engine.storage.propagation import record_propagation
 from rotator.events import KeyDelete, KeyDisable, KeyEnable, OperatorCommand, Phase, Result
 
 
@@ -28,8 +28,8 @@ def set_key_disabled(
         AuditUnavailable: the intent could not be audited, so nothing was changed.
     """
     verb, event = ("disable", KeyDisable) if disabled else ("enable", KeyEnable)
-    op = context.draw()
-    append(
+    op = context.new_id()
+    append_audit_event(
         context,
         OperatorCommand(
             phase=Phase.OUTCOME,
@@ -40,13 +40,15 @@ def set_key_disabled(
             by=by,
         ),
     )
-    context.gate.obtain(Rank.URGENT)
+    context.rate_limiter.acquire(WritePriority.URGENT)
     intent = event(phase=Phase.INTENT, op=f"{op}/{verb}", key_hash=key.hash)
-    updated = audited(
+    updated = run_audited(
         context, intent, lambda: context.issuer.set_disabled(key.hash, disabled=disabled)
     )
     if disabled:
-        note_propagation(context, intent, updated.propagation_seconds, was_enabled=not key.disabled)
+        record_propagation(
+            context, intent, updated.propagation_seconds, was_enabled=not key.disabled
+        )
 
 
 def force_delete_key(context: Context, key: IssuedKey, target: str | None) -> None:
@@ -55,9 +57,9 @@ def force_delete_key(context: Context, key: IssuedKey, target: str | None) -> No
     Raises:
         ServiceError, AuditUnavailable: as `set_key_disabled`.
     """
-    context.gate.obtain(Rank.URGENT)
+    context.rate_limiter.acquire(WritePriority.URGENT)
     intent = KeyDelete(
-        phase=Phase.INTENT, op=f"{context.draw()}/delete", key_hash=key.hash, target=target
+        phase=Phase.INTENT, op=f"{context.new_id()}/delete", key_hash=key.hash, target=target
     )
-    seconds = audited(context, intent, lambda: context.issuer.delete(key.hash))
-    note_propagation(context, intent, seconds, was_enabled=not key.disabled)
+    seconds = run_audited(context, intent, lambda: context.issuer.delete(key.hash))
+    record_propagation(context, intent, seconds, was_enabled=not key.disabled)

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from rotator.core.ledger import edits
-from rotator.core.model.actions import Announce
+from rotator.core.model.actions import RunHooks
 from rotator.core.reasons import Reason
 from rotator.core.target import HookEvent, SecretRef
-from rotator.engine.actions.attempt import Attempt, ChangeFailed
-from rotator.engine.storage.audit import audited
+from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.storage.audit import run_audited
 from rotator.errors import ServiceError
 from rotator.events import HookRun
 
 
-def announce(attempt: Attempt, change: Announce) -> None:
+def run_publish_hooks(attempt: ActionAttempt, change: RunHooks) -> None:
     """Run the hooks for a published key, and remember that it is done.
 
     If the process dies in between, they run once more.
@@ -26,11 +26,16 @@ def announce(attempt: Attempt, change: Announce) -> None:
     run_hooks(
         attempt, HookEvent.PUBLISHED, change.key, attempt.snapshot.target.secret, version=version
     )
-    attempt.write(edits.Announced(change.key))
+    attempt.edit_ledger(edits.RecordHooksRun(change.key))
 
 
 def run_hooks(
-    attempt: Attempt, event: HookEvent, key: str, secret: SecretRef, *, version: int | None = None
+    attempt: ActionAttempt,
+    event: HookEvent,
+    key: str,
+    secret: SecretRef,
+    *,
+    version: int | None = None,
 ) -> None:
     """Run the hooks for an event, if there are any.
 
@@ -38,7 +43,7 @@ def run_hooks(
         ChangeFailed: one failed.
     """
     context, target = attempt.context, attempt.snapshot.target
-    if event not in attempt.snapshot.hooks:
+    if event not in attempt.snapshot.hook_events:
         return
     facts = {
         "event": str(event),
@@ -48,8 +53,8 @@ def run_hooks(
         "key": key,
         "version": str(version or ""),
     }
-    intent = attempt.intent(HookRun, str(event), key_hash=key, on=str(event))
+    intent = attempt.build_intent(HookRun, str(event), key_hash=key, on=str(event))
     try:
-        audited(context, intent, lambda: context.hooks.run(event, target.name, facts))
+        run_audited(context, intent, lambda: context.hooks.run(event, target.name, facts))
     except ServiceError as error:
-        raise ChangeFailed(Reason.HOOK_FAILED, str(error)) from None
+        raise ActionFailedError(Reason.HOOK_FAILED, str(error)) from None

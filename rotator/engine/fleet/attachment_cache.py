@@ -8,11 +8,11 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from math import inf
 
-from rotator.core.keys.attachments import Attachable, Attachment
+from rotator.core.keys.attachments import Attachment, AttachmentKind
 from rotator.engine.fleet.single_flight import SingleFlight
-from rotator.errors import Refused
+from rotator.errors import RejectedError
 
-ListingScope = tuple[Attachable, str | None]
+ListingScope = tuple[AttachmentKind, str | None]
 """What one listing covers: a kind of attachment and, for allowlists, a workspace."""
 
 
@@ -24,18 +24,18 @@ class AttachmentListing:
         read_at: the monotonic time at which the listing was read.
         expires_at: the monotonic time from which it must be read again.
         by_key: the attachments, by key hash.
-        refused: the error with which OpenRouter rejected the request, or None.
+        rejection: the error with which OpenRouter rejected the request, or None.
     """
 
     read_at: float = -inf
     expires_at: float = -inf
     by_key: Mapping[str, frozenset[Attachment]] = field(default_factory=dict)
-    refused: Refused | None = None
+    rejection: RejectedError | None = None
 
     @property
     def is_known(self) -> bool:
         """Whether the listing was read successfully."""
-        return self.read_at > -inf and self.refused is None
+        return self.read_at > -inf and self.rejection is None
 
 
 class AttachmentCache:

@@ -15,15 +15,15 @@ class DeadKeyTracker:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._targets: set[str] = set()
-        self._missing_workspaces: frozenset[str] = frozenset()
+        self._unknown_workspaces: frozenset[str] = frozenset()
 
     def record_listing(
-        self, dead_targets: Iterable[str], missing_workspaces: Iterable[str]
+        self, dead_targets: Iterable[str], unknown_workspaces: Iterable[str]
     ) -> None:
         """Replace the state with what a listing of the account's keys shows."""
-        targets, workspaces = set(dead_targets), frozenset(missing_workspaces)
+        targets, workspaces = set(dead_targets), frozenset(unknown_workspaces)
         with self._lock:
-            self._targets, self._missing_workspaces = targets, workspaces
+            self._targets, self._unknown_workspaces = targets, workspaces
 
     def mark_dead(self, target: str) -> None:
         with self._lock:
@@ -43,7 +43,7 @@ class DeadKeyTracker:
             return len(self._targets) - (target in self._targets)
 
     @property
-    def missing_workspaces(self) -> frozenset[str]:
+    def unknown_workspaces(self) -> frozenset[str]:
         """Workspaces that targets use, and whose last listing OpenRouter rejected."""
         with self._lock:
-            return self._missing_workspaces
+            return self._unknown_workspaces

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Mapping
 from math import inf
 
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import KnownKey, Ledger, RetiringKey
-from rotator.core.model.snapshot import Word
-from rotator.core.target import Policy, SecretRef, Target
+from rotator.core.ledger.model import Ledger, RetiringKey, TrackedKey
+from rotator.core.model.snapshot import PeerEntry
+from rotator.core.target import RotationPolicy, SecretRef, Target
 
 _MAX_CANARY_KEYS = 3
 
@@ -32,7 +32,7 @@ class KeyIndex:
         self._served_key_by_target: dict[str, str] = {}
         # Tuples, because a set with one element takes four times as much memory.
         self._serving_targets_by_key: dict[str, tuple[str, ...]] = {}
-        self._entries_by_key: dict[str, dict[str, Word]] = {}
+        self._entries_by_key: dict[str, dict[str, PeerEntry]] = {}
         self._entry_keys_by_target: dict[str, tuple[str, ...]] = {}
         self._references_by_key: dict[str, dict[SecretRef, str]] = {}
         self.configure(targets)
@@ -185,8 +185,10 @@ class KeyIndex:
         A healthy served key is not indexed here. The served key of a deactivated target is,
         because other targets must treat it like a retiring key.
         """
-        ledger = edits.with_served_retired(ledger) if ledger.paused is not None else ledger
-        keys = [key for key in ledger.known_keys() if key is not ledger.served or key.compromised]
+        ledger = edits.retire_withdrawn_key(ledger) if ledger.paused is not None else ledger
+        keys = [
+            key for key in ledger.list_tracked_keys() if key is not ledger.served or key.compromised
+        ]
         with self._lock:
             entries = self._entries_by_key
             for key_hash in self._entry_keys_by_target.pop(target.name, ()):
@@ -194,11 +196,15 @@ class KeyIndex:
                 if not entries[key_hash]:
                     del entries[key_hash]
             for key in keys:
-                entries.setdefault(key.hash, {})[target.name] = Word(target, key, ledger.policy)
+                entries.setdefault(key.hash, {})[target.name] = PeerEntry(
+                    target, key, ledger.policy
+                )
             if keys:
                 self._entry_keys_by_target[target.name] = tuple({key.hash for key in keys})
 
-    def peer_entries(self, target: str, hashes: Iterable[str]) -> Mapping[str, tuple[Word, ...]]:
+    def peer_entries(
+        self, target: str, hashes: Iterable[str]
+    ) -> Mapping[str, tuple[PeerEntry, ...]]:
         """Map each of these keys that other targets' ledgers list to their entries for it."""
         with self._lock:
             indexed = self._entries_by_key
@@ -231,7 +237,7 @@ class KeyIndex:
                 if secret not in self._target_by_secret
             }
 
-    def other_references(self, target: Target, key: KnownKey) -> Mapping[SecretRef, str | None]:
+    def other_references(self, target: Target, key: TrackedKey) -> Mapping[SecretRef, str | None]:
         """Map each other field that may contain a target's key to its configured target, or None.
 
         These are candidates: only a read of a field shows whether it still contains the key.
@@ -249,4 +255,4 @@ class KeyIndex:
 
 def build_unconfigured_target(name: str, ledger: Ledger) -> Target:
     """Reconstruct from its ledger a target that was removed or belongs to another configuration."""
-    return Target(name, ledger.secret, Policy(), configured=False)
+    return Target(name, ledger.secret, RotationPolicy(), is_configured=False)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from math import inf
 
 from rotator.engine.fleet.single_flight import SingleFlight
-from rotator.errors import Refused, Unauthorised
+from rotator.errors import RejectedError, UnauthorizedError
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +21,7 @@ class PeerScanResult:
     """
 
     started_at: float = -inf
-    error: Refused | Unauthorised | None = None
+    error: RejectedError | UnauthorizedError | None = None
 
 
 class PeerScan:
@@ -41,6 +41,6 @@ class PeerScan:
         with self._lock:
             return self._last_result
 
-    def record(self, started_at: float, error: Refused | Unauthorised | None) -> None:
+    def record(self, started_at: float, error: RejectedError | UnauthorizedError | None) -> None:
         with self._lock:
             self._last_result = PeerScanResult(started_at, error)

@@ -6,10 +6,10 @@ import threading
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 
-from rotator.core.keys.attachments import Attachable, Attachment
-from rotator.core.keys.policies import PolicySummary, types_in_use
+from rotator.core.keys.attachments import Attachment, AttachmentKind
+from rotator.core.keys.guardrail_policies import PolicySummary, find_policy_types_in_use
 from rotator.engine.fleet.single_flight import SingleFlight
-from rotator.errors import Refused
+from rotator.errors import RejectedError
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,13 +20,13 @@ class WorkspacePolicies:
         read_at: the monotonic time at which the listing was read.
         expires_at: the monotonic time from which it must be read again.
         summaries: the policies.
-        refused: the missing permission, or None.
+        permission_error: the missing permission, or None.
     """
 
     read_at: float
     expires_at: float
     summaries: tuple[PolicySummary, ...] = ()
-    refused: Refused | None = None
+    permission_error: RejectedError | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,16 +36,16 @@ class KeyPolicies:
     Attributes:
         listed_at: the monotonic time of the listing that decided which types to look up.
         types: the policy types that were looked up.
-        own: the key's policies, without those that mirror its guardrail.
+        own_policies: the key's policies, without those that mirror its guardrail.
         opted_out: the types whose default policy the key is exempt from.
-        refused: the missing permission, or None.
+        permission_error: the missing permission, or None.
     """
 
     listed_at: float
-    types: frozenset[Attachable] = frozenset()
-    own: frozenset[Attachment] = frozenset()
-    opted_out: frozenset[Attachable] = frozenset()
-    refused: Refused | None = None
+    types: frozenset[AttachmentKind] = frozenset()
+    own_policies: frozenset[Attachment] = frozenset()
+    opted_out: frozenset[AttachmentKind] = frozenset()
+    permission_error: RejectedError | None = None
 
 
 class PolicyCache:
@@ -75,7 +75,9 @@ class PolicyCache:
     def has_policies_in_use(self) -> bool:
         """Return whether any listed workspace uses guardrail policies."""
         with self._lock:
-            return any(types_in_use(listing.summaries) for listing in self._listings.values())
+            return any(
+                find_policy_types_in_use(listing.summaries) for listing in self._listings.values()
+            )
 
     def get_lookup(self, key_hash: str) -> KeyPolicies | None:
         with self._lock:
@@ -89,7 +91,7 @@ class PolicyCache:
         """Replace a key's own policies in its cached lookup, if it has one."""
         with self._lock:
             if (lookup := self._lookups.get(key_hash)) is not None:
-                self._lookups[key_hash] = replace(lookup, own=own)
+                self._lookups[key_hash] = replace(lookup, own_policies=own)
 
     def evict_lookup(self, key_hash: str) -> None:
         with self._lock:
@@ -104,9 +106,9 @@ class PolicyCache:
                 if lookup.listed_at >= oldest
             }
 
-    def permission_errors(self) -> list[Refused]:
+    def permission_errors(self) -> list[RejectedError]:
         """Return the errors of the cached listings and lookups that lacked a permission."""
         with self._lock:
-            errors = [listing.refused for listing in self._listings.values()]
-            errors += [lookup.refused for lookup in self._lookups.values()]
+            errors = [listing.permission_error for listing in self._listings.values()]
+            errors += [lookup.permission_error for lookup in self._lookups.values()]
         return [error for error in errors if error is not None]

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from rotator.errors import Stopping
+from rotator.errors import ShutdownRequestedError
 
 
 class ShutdownBarrier:
@@ -26,7 +26,7 @@ class ShutdownBarrier:
         """
         with self._lock:
             if self._closed:
-                raise Stopping("the process ends")
+                raise ShutdownRequestedError("the process ends")
             self._active_changes += 1
         try:
             yield

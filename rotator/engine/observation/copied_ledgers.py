@@ -7,13 +7,13 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from rotator.core.ledger.codec import Undecodable, decode_ledger, encode_ledger
-from rotator.engine.context import ledger_name
-from rotator.ports import LedgerRecord, LedgerStore, Written
+from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger, encode_ledger
+from rotator.engine.context import ledger_document_name
+from rotator.ports import LedgerRecord, LedgerStore, WrittenVersion
 
 
 @dataclass(frozen=True, slots=True)
-class CopiedLedgers:
+class CopiedLedgerStore:
     """Shows of the original's ledgers only what the copy takes over.
 
     Attributes:
@@ -26,16 +26,16 @@ class CopiedLedgers:
 
     def read(self, name: str, version: int | None = None) -> LedgerRecord:
         record = self.inner.read(name, version)
-        if record.document is None or not name.startswith(ledger_name("")):
+        if record.document is None or not name.startswith(ledger_document_name("")):
             return record
-        with suppress(Undecodable):  # whoever decodes it next says why
+        with suppress(LedgerDecodeError):  # whoever decodes it next says why
             ledger = decode_ledger(record.document)
             if ledger.installation != self.installation:
-                document = encode_ledger(ledger.of_copy(self.installation))
+                document = encode_ledger(ledger.fork_for_copy(self.installation))
                 return replace(record, document=document)
         return record
 
-    def write(self, name: str, document: Mapping[str, Any], cas: int) -> Written:
+    def write(self, name: str, document: Mapping[str, Any], cas: int) -> WrittenVersion:
         return self.inner.write(name, document, cas)
 
     def names(self, folder: str) -> tuple[str, ...]:

@@ -6,12 +6,14 @@ from contextlib import suppress
 
 from rotator.core.ledger.model import Claim, ClaimKind
 from rotator.core.target import Target
-from rotator.engine.context import Context, ledger_name, log
-from rotator.engine.observation.observe import ledger_seen, look_at
-from rotator.errors import Refused, ServiceError, Transient, Unauthorised
+from rotator.engine.context import Context, ledger_document_name, log
+from rotator.engine.observation.observe import observe_with_value, parse_ledger_record
+from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 
 
-def look_at_others(context: Context, name: str, seconds: float | None = None) -> tuple[str, ...]:
+def observe_stale_peers(
+    context: Context, name: str, seconds: float | None = None
+) -> tuple[str, ...]:
     """Find out which keys the other targets serve, if that was last seen before one resync.
 
     Costs two calls to Vault for each such target, three if its secret moved.
@@ -31,19 +33,21 @@ def look_at_others(context: Context, name: str, seconds: float | None = None) ->
         if seconds is not None and clock.monotonic() - began > seconds:
             return
         try:
-            look_at(context, target)
+            observe_with_value(context, target)
         except ServiceError as error:
             log.warning("target %s: %s", target.name, error)
 
     if others := index.targets_not_observed_since(since, excluding=name):
-        context.in_parallel(look, others, seconds)
+        context.run_in_parallel(look, others, seconds)
     return tuple(each.name for each in index.targets_not_observed_since(since, excluding=name))
 
 
-_LONGEST = 3600.0
+_NO_TIMEOUT_SECONDS = 3600.0
 
 
-def hear_other_ledgers(context: Context, seconds: float = _LONGEST) -> ServiceError | None:
+def scan_peer_ledgers(
+    context: Context, seconds: float = _NO_TIMEOUT_SECONDS
+) -> ServiceError | None:
     """Find out what targets serve that only other configurations with the same state name.
 
     This costs one call, and one for each such target, once for each resync. Without the right to do
@@ -55,36 +59,38 @@ def hear_other_ledgers(context: Context, seconds: float = _LONGEST) -> ServiceEr
     Returns:
         Why not all of it is known, or None. Nobody waits for the end of a refusal.
     """
-    seconds = min(seconds, context.patience.left)
-    timeout = seconds if seconds < _LONGEST else None
+    seconds = min(seconds, context.wait_budget.remaining_seconds)
+    timeout = seconds if seconds < _NO_TIMEOUT_SECONDS else None
     with context.fleet.peer_scan.single_flight(timeout) as acquired:
         if not acquired:
-            return Transient("vault", f"read {ledger_name('')}", "another worker still does")
-        with context.patience.waiting():
-            return _hear_others(context, seconds)
+            return TransientError(
+                "vault", f"read {ledger_document_name('')}", "another worker still does"
+            )
+        with context.wait_budget.charge_wait():
+            return _scan_if_stale(context, seconds)
 
 
-def _hear_others(context: Context, seconds: float) -> ServiceError | None:
-    fleet, now, folder = context.fleet, context.clock.monotonic(), ledger_name("")
+def _scan_if_stale(context: Context, seconds: float) -> ServiceError | None:
+    fleet, now, folder = context.fleet, context.clock.monotonic(), ledger_document_name("")
     last_scan = fleet.peer_scan.last_result
     if now - last_scan.started_at < context.settings.resync.total_seconds():
         return last_scan.error
-    refused: Refused | Unauthorised | None = None
+    refused: RejectedError | UnauthorizedError | None = None
     try:
         names = list(fleet.index.unconfigured_names(context.ledgers.names(folder)))
         for each in [each for each in names if each.endswith("/")]:
             names += [each + name for name in context.ledgers.names(folder + each)]
         for name in (each for each in names if not each.endswith("/")):
             if context.clock.monotonic() - now > seconds:
-                return Transient("vault", f"read {folder}", "there are too many")
+                return TransientError("vault", f"read {folder}", "there are too many")
             try:
-                _hear(context, name)
-            except Refused as error:
+                _read_peer_ledger(context, name)
+            except RejectedError as error:
                 refused = error
-    except Transient as error:
+    except TransientError as error:
         log.warning("ledgers of other configurations: %s", error)
         return error
-    except (Refused, Unauthorised) as error:
+    except (RejectedError, UnauthorizedError) as error:
         refused = error
     if refused is not None:
         log.info("ledgers of other configurations are not read: %s", refused)
@@ -92,7 +98,7 @@ def _hear_others(context: Context, seconds: float) -> ServiceError | None:
     return refused
 
 
-def hear_again(context: Context, target: str, key_hash: str) -> dict[str, ClaimKind]:
+def refresh_peer_ledgers(context: Context, target: str, key_hash: str) -> dict[str, ClaimKind]:
     """Read again what the ledgers of other targets say of a key, before it is switched for one.
 
     It may have leaked since, or be in use there, or be off for a shorter time.
@@ -105,17 +111,17 @@ def hear_again(context: Context, target: str, key_hash: str) -> dict[str, ClaimK
     """
     busy = {}
     for name in sorted(context.fleet.index.targets_listing_key(key_hash) - {target}):
-        with suppress(Refused):
-            claim = _hear(context, name)
+        with suppress(RejectedError):
+            claim = _read_peer_ledger(context, name)
             if claim is not None and claim.key == key_hash:
                 busy[name] = claim.kind
     return busy
 
 
-def _hear(context: Context, name: str) -> Claim | None:
+def _read_peer_ledger(context: Context, name: str) -> Claim | None:
     """Read a ledger, and return its claim unless that has expired."""
-    record = context.ledgers.read(ledger_name(name))
-    seen = ledger_seen(record)
+    record = context.ledgers.read(ledger_document_name(name))
+    seen = parse_ledger_record(record)
     context.fleet.index.update_from_ledger(name, seen.ledger)
     claim = seen.ledger.claim if seen.ledger is not None else None
     return claim if claim is not None and record.vault_time < seen.claim_expires_at() else None

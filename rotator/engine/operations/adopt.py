@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Demand
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
@@ -15,27 +15,27 @@ from rotator.engine.operations.outcome import (
     failure_outcome,
     finding_outcome,
 )
-from rotator.engine.reconcile import Report
+from rotator.engine.reconcile import ReconcileReport
 
 
 def adopt_key(operation: Operation) -> Outcome:
     """Start to manage the served key, without replacing it."""
     operation.audit("adopt")
-    return run_until(operation, Demand(adopt=True), partial(_check_adopted, operation))
+    return run_until(operation, OperatorRequest(adopt=True), partial(_check_adopted, operation))
 
 
-def _check_adopted(operation: Operation, report: Report) -> Outcome | None:
+def _check_adopted(operation: Operation, report: ReconcileReport) -> Outcome | None:
     """Return the outcome once the key is adopted or cannot be, or None to keep trying."""
     plan, ledger, failure = report.plan, report.ledger, report.failure
     recorded_failure = ledger.failure if ledger is not None else None
     if failure is not None and failure != recorded_failure:
         return failure_outcome(operation, report) if failure.reason in NON_RETRYABLE else None
-    if plan is None or ledger is None or plan.change is not None:
+    if plan is None or ledger is None or plan.action is not None:
         return None
     if plan.reason is Reason.CLAIMED:
         return None
     if plan.findings:
         return finding_outcome(operation, plan.findings[0])
     assert ledger.served is not None  # otherwise the plan has a finding
-    verdict = Verdict.UNCHANGED if ledger.served.minted_by_us else Verdict.ADOPTED
+    verdict = ResultCode.UNCHANGED if ledger.served.minted_by_us else ResultCode.ADOPTED
     return confirm_published(operation, report, ledger, ledger.served.hash, verdict)

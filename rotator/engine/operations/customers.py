@@ -7,14 +7,14 @@ from dataclasses import replace
 from functools import partial
 
 from rotator.core.ledger import edits
-from rotator.core.model.actions import Need, NeedListing, NeedLook
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Demand
+from rotator.core.model.actions import NeedKeyListing, NeedKeyLookup, ObservationNeed
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
-from rotator.core.spending.thresholds import refusal
-from rotator.core.target import Access, OverLimit
-from rotator.engine.context import ledger_name
-from rotator.engine.observation.observe import ledger_seen, observe, satisfy
+from rotator.core.spending.thresholds import describe_exhausted_limit
+from rotator.core.target import AccessState, OverLimitAction
+from rotator.engine.context import ledger_document_name
+from rotator.engine.observation.observe import observe, parse_ledger_record, satisfy_needs
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
@@ -25,7 +25,7 @@ from rotator.engine.operations.outcome import (
     finding_outcome,
 )
 from rotator.engine.operations.rotate import replace_served_key
-from rotator.engine.reconcile import Report, reconcile
+from rotator.engine.reconcile import ReconcileReport, reconcile
 
 
 def apply_customer_settings(operation: Operation) -> Outcome:
@@ -36,19 +36,22 @@ def apply_customer_settings(operation: Operation) -> Outcome:
     context, target = operation.context, operation.target
     check = partial(check_settings_applied, operation)
     outcome: Outcome = run_until(operation, None, check)
-    if outcome.verdict is not Verdict.DONE or target.access is not Access.ACTIVE:
+    if outcome.verdict is not ResultCode.DONE or target.access is not AccessState.ACTIVE:
         return outcome
     if target.key.limit is None:
         return outcome
     # A daemon would notice a changed limit in its next key listing. Look the keys up now instead.
     observation = observe(context, target)
-    needs: tuple[Need, ...] = tuple(
-        NeedLook(key.hash) for key in observation.snapshot.ledger.known_keys()
+    needs: tuple[ObservationNeed, ...] = tuple(
+        NeedKeyLookup(key.hash) for key in observation.snapshot.ledger.list_tracked_keys()
     )
-    if target.key.over_limit is OverLimit.DISABLE:  # the planner decides that from a listing
-        needs = (NeedListing(),)
-    satisfy(context, observation, needs)
-    served, detail = observation.snapshot.ledger.served, refusal(observation.snapshot)
+    if target.key.over_limit is OverLimitAction.DISABLE:  # the planner decides that from a listing
+        needs = (NeedKeyListing(),)
+    satisfy_needs(context, observation, needs)
+    served, detail = (
+        observation.snapshot.ledger.served,
+        describe_exhausted_limit(observation.snapshot),
+    )
     if served is not None and served.limit_kept:
         detail = f"its limit is that of the next key: `rotator rotate {target.name}` makes it"
     result = check(reconcile(context, target, observation=observation))
@@ -72,8 +75,10 @@ def resume_customer(operation: Operation, sibling_targets: Iterable[str] = ()) -
     outcome = apply_customer_settings(operation)
     if outcome.reason is not Reason.DISABLED_BY_HAND:
         return outcome
-    rotation = replace_served_key(operation, Demand(named=True))
-    return apply_customer_settings(operation) if rotation.verdict is Verdict.ROTATED else rotation
+    rotation = replace_served_key(operation, OperatorRequest(names_target=True))
+    return (
+        apply_customer_settings(operation) if rotation.verdict is ResultCode.ROTATED else rotation
+    )
 
 
 def clear_manual_suspension(
@@ -92,19 +97,19 @@ def clear_manual_suspension(
     context = operation.context
     # The target's own ledger comes last, because a lock in a sibling also applies to this target.
     for name in (*sibling_targets, operation.name):
-        ledger = ledger_seen(context.ledgers.read(ledger_name(name))).ledger
+        ledger = parse_ledger_record(context.ledgers.read(ledger_document_name(name))).ledger
         suspension = ledger.paused if ledger is not None else None
         if suspension is not None and suspension.by and (resume or not suspension.locked):
-            edit = edits.SetPaused(None if resume else replace(suspension, by=""))
+            edit = edits.SetDeactivation(None if resume else replace(suspension, by=""))
             edit_ledger(context, replace(operation.target, name=name), edit)
 
 
-def check_settings_applied(operation: Operation, report: Report) -> Outcome | None:
+def check_settings_applied(operation: Operation, report: ReconcileReport) -> Outcome | None:
     """Return the outcome once the keys match the settings or cannot, or None to keep trying."""
     plan, snapshot, failure = report.plan, report.snapshot, report.failure
     if failure is not None:
         return failure_outcome(operation, report) if failure.reason in NON_RETRYABLE else None
-    if plan is None or snapshot is None or plan.change is not None or plan.needs:
+    if plan is None or snapshot is None or plan.action is not None or plan.needs:
         return None
     if plan.reason in (Reason.CLAIMED, Reason.BACKING_OFF):
         return None
@@ -115,7 +120,7 @@ def check_settings_applied(operation: Operation, report: Report) -> Outcome | No
         reason = ledger.paused.why
         deleted_at = ledger.paused.at + operation.target.policy.quarantine
         until = deleted_at if reason is Reason.ENDED else None
-        return Outcome(operation.name, Verdict.DONE, reason=reason, until=until)
+        return Outcome(operation.name, ResultCode.DONE, reason=reason, until=until)
     if ledger.served is None:
         return None
-    return confirm_published(operation, report, ledger, None, Verdict.DONE)
+    return confirm_published(operation, report, ledger, None, ResultCode.DONE)

@@ -19,18 +19,26 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 
-from rotator.core.formatting import few
-from rotator.core.keys.leak_response import UNHEARD, replace_outside, stop_anyway
+from rotator.core.formatting import format_names
+from rotator.core.keys.leak_response import (
+    PEER_SCAN_INCOMPLETE_WARNING,
+    format_forced_stop_advice,
+    format_unmanaged_refs_advice,
+)
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Ledger, Removal, RetiringKey
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Before, Demand
-from rotator.core.planner.emergency import keys_not_disabled, replaced_key, serves_own_replacement
+from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest, RequestBaseline
+from rotator.core.planner.emergency import (
+    find_exposed_keys,
+    find_replaced_key,
+    has_unrecorded_replacement,
+)
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from rotator.engine.context import Context
-from rotator.engine.observation.observe import look_at
-from rotator.engine.observation.peer_ledgers import hear_other_ledgers, look_at_others
+from rotator.engine.observation.observe import observe_with_value
+from rotator.engine.observation.peer_ledgers import observe_stale_peers, scan_peer_ledgers
 from rotator.engine.operations.ledger_edits import edit_ledger, edit_peer_ledgers
 from rotator.engine.operations.loop import WaitReporter, run_until
 from rotator.engine.operations.operation import Operation
@@ -43,9 +51,9 @@ from rotator.engine.operations.rotation_checks import (
     ledger_if_rotated,
     may_serve_leaked_key,
 )
-from rotator.engine.reconcile import Report, reconcile
+from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.errors import RotatorError, ServiceError
-from rotator.wait_budget import EMERGENCY, Patience
+from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 
 _REASONS_WITHOUT_ADVICE = frozenset(
     {Reason.SUSPENDED, Reason.ENDED, Reason.OVER_LIMIT, Reason.LEDGER_NEWER}
@@ -63,7 +71,7 @@ _INCOMPLETE_CONFIG_WARNING = (
 )
 
 
-def rotate_compromised(operation: Operation, demand: Demand) -> Outcome:
+def rotate_compromised(operation: Operation, demand: OperatorRequest) -> Outcome:
     """Replace the served key and disable all old keys. The caller has audited the request."""
     outcome = _EmergencyRotation(operation, fail_fast=False).run(demand)
     return _add_leak_advice(operation, outcome)
@@ -76,20 +84,20 @@ def stop_leak(operation: Operation, key: str) -> Outcome:
     After a failure, the operation gives up as soon as the wait budget is spent, so that the caller
     can disable the key without a replacement.
     """
-    operation = replace(operation, context=replace(operation.context, reads_newer=True))
+    operation = replace(operation, context=replace(operation.context, allow_newer_ledgers=True))
     operation.audit("leaked", "", key)
-    return _EmergencyRotation(operation, fail_fast=True).run(_single_key_demand(key))
+    return _EmergencyRotation(operation, fail_fast=True).run(_build_single_key_request(key))
 
 
-def hurried(context: Context) -> Context:
+def with_wait_budget(context: Context) -> Context:
     """Return a context in which reading other targets is charged to an emergency's wait budget.
 
     Each step reads the targets that it does not know yet. Without a shared budget, thousands of
     targets would delay every step.
     """
-    budget = context.patience
-    if budget.left == inf:
-        budget = Patience(context.clock.monotonic, EMERGENCY)
+    budget = context.wait_budget
+    if budget.remaining_seconds == inf:
+        budget = WaitBudget(context.clock.monotonic, EMERGENCY_WAIT_SECONDS)
     has_run = False
 
     def in_parallel(
@@ -98,12 +106,12 @@ def hurried(context: Context) -> Context:
         nonlocal has_run
         targets = tuple(targets)
         # Run at least once: waiting for a full audit disk may have spent the whole budget.
-        if targets and (budget.left > 0 or not has_run):
+        if targets and (budget.remaining_seconds > 0 or not has_run):
             has_run = True
-            with budget.waiting():
-                context.in_parallel(work, targets, budget.for_one(seconds or inf))
+            with budget.charge_wait():
+                context.run_in_parallel(work, targets, budget.attempt_timeout(seconds or inf))
 
-    return replace(context, in_parallel=in_parallel, patience=budget)
+    return replace(context, run_in_parallel=in_parallel, wait_budget=budget)
 
 
 class _EmergencyRotation:
@@ -115,7 +123,7 @@ class _EmergencyRotation:
         Args:
             fail_fast: give up after a retryable failure, once the wait budget is spent.
         """
-        self._operation = replace(operation, context=hurried(operation.context))
+        self._operation = replace(operation, context=with_wait_budget(operation.context))
         # For reads that do not delay a disable, and so may take longer than the budget allows.
         self._follow_up_context = operation.context
         self._fail_fast = fail_fast
@@ -125,7 +133,7 @@ class _EmergencyRotation:
         self._related_outcomes: list[Outcome] = []
         self._rotated_ledger: Ledger | None = None
 
-    def run(self, demand: Demand) -> Outcome:
+    def run(self, demand: OperatorRequest) -> Outcome:
         """Reconcile until the leaked keys are disabled, or that is blocked or times out."""
         outcome = run_until(self._operation, demand, self._check_stopped, reporter=self._reporter)
         outcome = replace(outcome, elsewhere=tuple(self._related_outcomes))
@@ -133,36 +141,40 @@ class _EmergencyRotation:
             return outcome
         return _partial_outcome(outcome, self._rotated_ledger, demand)
 
-    def _check_stopped(self, report: Report) -> Outcome | None:
+    def _check_stopped(self, report: ReconcileReport) -> Outcome | None:
         """Continue after a reconcile, and return the outcome, or None to reconcile again."""
         operation, context = self._operation, self._operation.context
         if (ledger := ledger_if_rotated(report)) is None:
-            if report.ledger is not None and report.ledger.may_not_work():
+            if report.ledger is not None and report.ledger.is_suspended_or_ended():
                 return self._check_deactivated(report, report.ledger)
             return check_blocked(operation, report, fail_fast=self._fail_fast)
-        demand = report.demand
+        demand = report.request
         assert demand is not None  # otherwise the ledger would not count as rotated
         is_stale, leaked = may_serve_leaked_key(report), _keys_to_disable(ledger, demand)
         self._rotated_ledger = None if is_stale else ledger
         if unflagged := [key.hash for key in leaked if not (key.compromised or key.never_served)]:
             # These keys were already retiring, or another process was faster with an ordinary rotation.
             for key_hash in unflagged:
-                edit_ledger(context, operation.target, edits.OldKeyLeaked(key_hash))
-            return self._check_stopped(reconcile(context, operation.target, demand=demand))
+                edit_ledger(context, operation.target, edits.MarkKeyCompromised(key_hash))
+            return self._check_stopped(reconcile(context, operation.target, request=demand))
         if is_stale:
             return check_stale_ledger(operation, report, fail_fast=self._fail_fast)
         return self._check_disabled(report, ledger, demand, leaked)
 
     def _check_disabled(
-        self, report: Report, ledger: Ledger, demand: Demand, leaked: Collection[RetiringKey]
+        self,
+        report: ReconcileReport,
+        ledger: Ledger,
+        demand: OperatorRequest,
+        leaked: Collection[RetiringKey],
     ) -> Outcome | None:
         """Perform steps 3 to 5, once the target serves a new key."""
         operation, context = self._operation, self._operation.context
         hashes, baseline = tuple(key.hash for key in leaked), baseline_key(demand)
-        old = baseline if demand.elsewhere else replaced_key(ledger, baseline)
+        old = baseline if demand.single_key else find_replaced_key(ledger, baseline)
         all_disabled = all(key.disabled_at is not None for key in leaked)
         read_context = self._follow_up_context if all_disabled else context
-        unread = look_at_others(read_context, operation.name, EMERGENCY)
+        unread = observe_stale_peers(read_context, operation.name, EMERGENCY_WAIT_SECONDS)
         if shared := context.fleet.index.find_shared_keys(operation.name, hashes):
             blocked = self._replace_in_other_targets(*next(iter(shared.items())))
             served = ledger.served
@@ -172,18 +184,18 @@ class _EmergencyRotation:
         if not all_disabled:
             return check_blocked(operation, report, fail_fast=self._fail_fast)
         self._flag_in_peer_ledgers(hashes)
-        outcome = confirm_published(operation, report, ledger, old, Verdict.ROTATED)
-        entry = ledger.entry(baseline or "")
-        if entry is not None and entry.removal is Removal.NEVER:
+        outcome = confirm_published(operation, report, ledger, old, ResultCode.ROTATED)
+        entry = ledger.find_retiring_key(baseline or "")
+        if entry is not None and entry.removal is RemovalMode.NEVER:
             return _left_behind_outcome(outcome, entry)
         warnings = "; ".join((*self._external_use_warnings(leaked), *_unread_warnings(unread)))
         return replace(outcome, keys=hashes, detail=outcome.detail or warnings)
 
-    def _check_deactivated(self, report: Report, ledger: Ledger) -> Outcome | None:
+    def _check_deactivated(self, report: ReconcileReport, ledger: Ledger) -> Outcome | None:
         """Handle a target that gets no new key. Other targets must still stop serving its keys."""
         operation = self._operation
-        hashes = tuple(key.hash for key in ledger.known_keys() if key.compromised)
-        look_at_others(self._follow_up_context, operation.name, EMERGENCY)
+        hashes = tuple(key.hash for key in ledger.list_tracked_keys() if key.compromised)
+        observe_stale_peers(self._follow_up_context, operation.name, EMERGENCY_WAIT_SECONDS)
         if shared := operation.context.fleet.index.find_shared_keys(operation.name, hashes):
             return self._replace_in_other_targets(*next(iter(shared.items())))
         if (outcome := check_blocked(operation, report, fail_fast=self._fail_fast)) is not None:
@@ -213,14 +225,14 @@ class _EmergencyRotation:
             )
             outcome: Outcome = run_until(
                 other,
-                _single_key_demand(key),
+                _build_single_key_request(key),
                 partial(check_rotated, other),
                 reporter=WaitReporter(other, failure_warning=_STILL_ENABLED_WARNING),
             )
             self._related_outcomes.append(outcome)
             self._reporter.skip_next()  # the last report still says that this target has the key
             is_deactivated = outcome.reason in (Reason.SUSPENDED, Reason.ENDED)
-            if outcome.verdict is not Verdict.ROTATED and not is_deactivated:
+            if outcome.verdict is not ResultCode.ROTATED and not is_deactivated:
                 first_failure = first_failure or outcome
         if first_failure is None:
             return None
@@ -235,16 +247,20 @@ class _EmergencyRotation:
     def _flag_in_peer_ledgers(self, hashes: Iterable[str]) -> None:
         """Mark keys as compromised in every other ledger that knows them, as far as possible."""
         operation = self._operation
-        hear_other_ledgers(self._follow_up_context, EMERGENCY)
+        scan_peer_ledgers(self._follow_up_context, EMERGENCY_WAIT_SECONDS)
         for key in hashes:
             # A failure is tolerable, because a process that reads this target's ledger sees the flag.
             with suppress(RotatorError, ServiceError):
-                edit_peer_ledgers(operation.context, operation.name, key, edits.OldKeyLeaked(key))
+                edit_peer_ledgers(
+                    operation.context, operation.name, key, edits.MarkKeyCompromised(key)
+                )
 
     def _external_use_warnings(self, disabled: Collection[RetiringKey]) -> Iterator[str]:
         """Yield warnings about applications outside the configuration that may use disabled keys."""
         target, index = self._operation.target, self._operation.context.fleet.index
-        has_unread_peers = hear_other_ledgers(self._follow_up_context, EMERGENCY) is not None
+        has_unread_peers = (
+            scan_peer_ledgers(self._follow_up_context, EMERGENCY_WAIT_SECONDS) is not None
+        )
         external_fields = {
             secret: index.unmanaged_references(key.hash).get(secret, "NAME")
             for key in disabled
@@ -252,33 +268,35 @@ class _EmergencyRotation:
             if name is None
         }
         if external_fields:
-            yield replace_outside(external_fields)
+            yield format_unmanaged_refs_advice(external_fields)
         elif has_unread_peers and not all(key.minted_by_us for key in disabled):
-            yield UNHEARD
+            yield PEER_SCAN_INCOMPLETE_WARNING
         if not index.is_complete:
             yield _INCOMPLETE_CONFIG_WARNING
 
 
-def _single_key_demand(key: str) -> Demand:
+def _build_single_key_request(key: str) -> OperatorRequest:
     """Return the request to stop serving one leaked key."""
-    return Demand(compromised=True, elsewhere=True, before=Before(served=key))
+    return OperatorRequest(
+        compromised=True, single_key=True, baseline=RequestBaseline(served_hash=key)
+    )
 
 
-def _keys_to_disable(ledger: Ledger, demand: Demand) -> list[RetiringKey]:
+def _keys_to_disable(ledger: Ledger, demand: OperatorRequest) -> list[RetiringKey]:
     """Return the leaked key if the request names one, and otherwise all old keys.
 
     Keys that were left behind are excluded, because they are still served at another path.
     """
-    removable = [key for key in ledger.retiring if key.removal is not Removal.NEVER]
-    return [key for key in removable if not demand.elsewhere or key.hash == baseline_key(demand)]
+    removable = [key for key in ledger.retiring if key.removal is not RemovalMode.NEVER]
+    return [key for key in removable if not demand.single_key or key.hash == baseline_key(demand)]
 
 
-def _partial_outcome(outcome: Outcome, ledger: Ledger, demand: Demand) -> Outcome:
+def _partial_outcome(outcome: Outcome, ledger: Ledger, demand: OperatorRequest) -> Outcome:
     """Return the outcome if a new key is served, but leaked keys could not be disabled."""
     served = ledger.served
     assert served is not None  # the ledger records a finished rotation
     enabled = [key.hash[:12] for key in _keys_to_disable(ledger, demand) if key.disabled_at is None]
-    arguments = f"{outcome.name} {enabled[0]}" if demand.elsewhere and enabled else outcome.name
+    arguments = f"{outcome.name} {enabled[0]}" if demand.single_key and enabled else outcome.name
     warning = f"{', '.join(enabled)} still works (`rotator retire {arguments}` tries again)"
     detail = f"{warning}: {outcome.detail}"
     return replace(outcome, new=served.hash, version=served.secret_version, detail=detail)
@@ -291,12 +309,12 @@ def _left_behind_outcome(outcome: Outcome, leaked: RetiringKey) -> Outcome:
         f"{key} still works, because {leaked.secret} has it, which is no longer configured: "
         f"remove it there, then run `rotator retire {outcome.name} {key}`"
     )
-    return replace(outcome, verdict=Verdict.FAILED, reason=Reason.LEFT_BEHIND, detail=detail)
+    return replace(outcome, verdict=ResultCode.FAILED, reason=Reason.LEFT_BEHIND, detail=detail)
 
 
 def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
     """If a leaked key is still enabled, add to the outcome how to stop it without a replacement."""
-    if outcome.reason in _REASONS_WITHOUT_ADVICE or outcome.verdict is Verdict.ROTATED:
+    if outcome.reason in _REASONS_WITHOUT_ADVICE or outcome.verdict is ResultCode.ROTATED:
         return outcome
     cause = outcome.detail.rstrip(".")
     if outcome.new is not None:
@@ -304,23 +322,23 @@ def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
         shared = [
             other.old for other in not_rotated if other.old and other.reason not in SKIP_REASONS
         ]
-        advice = stop_anyway(tuple(dict.fromkeys(shared)))
+        advice = format_forced_stop_advice(tuple(dict.fromkeys(shared)))
         return replace(outcome, detail=f"{cause}. {advice}") if shared else outcome
     keys: tuple[str, ...] = ()
     explanation = "because it has no replacement"
     with suppress(ServiceError):  # without hashes, the advice asks the operator for the key itself
-        snapshot = look_at(operation.context, operation.target).snapshot
-        keys = keys_not_disabled(snapshot)
-        if serves_own_replacement(snapshot):
+        snapshot = observe_with_value(operation.context, operation.target).snapshot
+        keys = find_exposed_keys(snapshot)
+        if has_unrecorded_replacement(snapshot):
             explanation = "although Vault serves a replacement"
         if not keys:
             return outcome
     warning = f"the leaked key was not disabled and may still work, {explanation}"
-    return replace(outcome, detail=f"{warning}: {cause}. {stop_anyway(keys)}")
+    return replace(outcome, detail=f"{warning}: {cause}. {format_forced_stop_advice(keys)}")
 
 
 def _unread_warnings(names: tuple[str, ...]) -> Iterator[str]:
     """Yield a warning about the targets that could not be read in time, if there are any."""
     if names:
         hint = "`rotator check` says who is refused now"
-        yield f"could not check {few(names)}, which may still use an old key: {hint}"
+        yield f"could not check {format_names(names)}, which may still use an old key: {hint}"

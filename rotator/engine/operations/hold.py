@@ -6,9 +6,9 @@ from datetime import datetime
 
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Hold
-from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
-from rotator.core.target import Access
+from rotator.core.target import AccessState
 from rotator.engine.observation.observe import observe
 from rotator.engine.operations.customers import apply_customer_settings
 from rotator.engine.operations.ledger_edits import edit_ledger
@@ -35,12 +35,12 @@ def place_hold(operation: Operation, why: str, until: datetime | None = None) ->
     # A process that took its claim before the hold was written may still change a key.
     while True:
         snapshot = observe(context, target).snapshot
-        if snapshot.claim is None or snapshot.claim_is_over():
-            return Outcome(target.name, Verdict.DONE)
+        if snapshot.claim is None or snapshot.is_claim_recoverable():
+            return Outcome(target.name, ResultCode.DONE)
         busy = f"{snapshot.claim.holder} is still finishing a {snapshot.claim.kind}"
         if (gave_up := operation.reason_to_give_up(CLAIM_POLL_SECONDS)) is not None:
             detail = f"It is on hold, but {busy}: {gave_up}"
-            return Outcome(target.name, Verdict.FAILED, reason=Reason.CLAIMED, detail=detail)
+            return Outcome(target.name, ResultCode.FAILED, reason=Reason.CLAIMED, detail=detail)
         operation.report_progress(f"waiting: {busy}")
         operation.sleep(CLAIM_POLL_SECONDS)
 
@@ -58,15 +58,15 @@ def release_hold(operation: Operation, *, apply_settings: bool = False) -> Outco
     """
     context, target = operation.context, operation.target
     operation.audit("release")
-    edit_ledger(context, target, edits.RELEASE)
-    if apply_settings or target.access is not Access.ACTIVE:
+    edit_ledger(context, target, edits.RELEASE_HOLD)
+    if apply_settings or target.access is not AccessState.ACTIVE:
         return apply_customer_settings(operation)
     reconcile(context, target)
-    return Outcome(target.name, Verdict.DONE)
+    return Outcome(target.name, ResultCode.DONE)
 
 
 def is_backing_off(operation: Operation) -> bool:
     """Return whether the target is waiting to retry after a failure, and is not on hold."""
     snapshot = observe(operation.context, operation.target).snapshot
-    ledger = snapshot.stored.ledger
+    ledger = snapshot.observed_ledger.ledger
     return ledger is not None and ledger.failure is not None and snapshot.hold is None

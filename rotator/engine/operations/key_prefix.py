@@ -7,11 +7,11 @@ from rotator.core.target import Target
 from rotator.errors import RotatorError
 
 
-class UnknownKey(RotatorError):
+class UnknownKeyError(RotatorError):
     """A hash prefix matches none of the target's keys, or more than one."""
 
 
-def whole_hash(target: Target, ledger: Ledger, prefix: str, *, served: bool = True) -> str:
+def resolve_key_prefix(target: Target, ledger: Ledger, prefix: str, *, served: bool = True) -> str:
     """Return the full hash of the only key in the target's ledger that matches a prefix.
 
     Args:
@@ -28,5 +28,5 @@ def whole_hash(target: Target, ledger: Ledger, prefix: str, *, served: bool = Tr
         kind = "key" if served else "old key"
         quantity = f"no {kind}" if not matches else f"more than one {kind}"
         problem = f"{target.name} has {quantity} whose hash begins with {prefix!r}"
-        raise UnknownKey(f"{problem}; `rotator status {target.name}` shows them")
+        raise UnknownKeyError(f"{problem}; `rotator status {target.name}` shows them")
     return matches[0]

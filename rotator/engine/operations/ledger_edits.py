@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from rotator.core.ledger import edits
-from rotator.core.model.actions import Record
+from rotator.core.model.actions import UpdateLedger
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
-from rotator.engine.actions.attempt import Attempt, ChangeFailed
-from rotator.engine.actions.execute import carry_out
+from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
+from rotator.engine.actions.execute import execute_plan
 from rotator.engine.context import Context
 from rotator.engine.observation.observe import Observation, observe
-from rotator.engine.observation.resolve_plan import settled_plan
-from rotator.errors import Refused
+from rotator.engine.observation.resolve_plan import resolve_plan
+from rotator.errors import RejectedError
 
 _MAX_ATTEMPTS = 5
 
@@ -25,18 +25,20 @@ def observe_with_ledger(context: Context, target: Target) -> Observation:
     """
     for _ in range(_MAX_ATTEMPTS):
         observation = observe(context, target)
-        stored = observation.snapshot.stored
+        stored = observation.snapshot.observed_ledger
         if stored.ledger is not None:
             return observation
-        if stored.trouble is not None:
-            raise Refused("vault", f"change {target.name}", stored.trouble.because(stored.detail))
-        plan = settled_plan(context, observation)
-        if isinstance(plan.change, Record):
-            carry_out(context, observation, plan)
-    raise Refused("vault", f"change {target.name}", "its first ledger cannot be written")
+        if stored.error is not None:
+            raise RejectedError(
+                "vault", f"change {target.name}", stored.error.describe(stored.error_detail)
+            )
+        plan = resolve_plan(context, observation)
+        if isinstance(plan.action, UpdateLedger):
+            execute_plan(context, observation, plan)
+    raise RejectedError("vault", f"change {target.name}", "its first ledger cannot be written")
 
 
-def edit_ledger(context: Context, target: Target, edit: edits.Edit) -> None:
+def edit_ledger(context: Context, target: Target, edit: edits.LedgerEdit) -> None:
     """Apply an edit to a target's current ledger, and retry if another process wrote first.
 
     An existing claim is kept: its holder reads the ledger again and continues.
@@ -47,11 +49,13 @@ def edit_ledger(context: Context, target: Target, edit: edits.Edit) -> None:
         ServiceError: a request to Vault failed.
     """
     for attempts_left in reversed(range(_MAX_ATTEMPTS)):
-        attempt = Attempt.of(context, observe_with_ledger(context, target), Reason.REQUESTED)
-        attempt.op = context.draw()
+        attempt = ActionAttempt.start(
+            context, observe_with_ledger(context, target), Reason.REQUESTED
+        )
+        attempt.operation_id = context.new_id()
         try:
-            attempt.write(edit)
-        except ChangeFailed:
+            attempt.edit_ledger(edit)
+        except ActionFailedError:
             if not attempts_left:
                 raise
         else:
@@ -59,7 +63,10 @@ def edit_ledger(context: Context, target: Target, edit: edits.Edit) -> None:
 
 
 def edit_peer_ledgers(
-    context: Context, name: str, key: str, edit: edits.OldKeyLeaked | edits.OldKeyWanted
+    context: Context,
+    name: str,
+    key: str,
+    edit: edits.MarkKeyCompromised | edits.ClearKeyCompromised,
 ) -> None:
     """Set or clear a key's `compromised` flag in the ledgers of all other targets that know the key.
 
@@ -69,7 +76,7 @@ def edit_peer_ledgers(
     Raises:
         ChangeFailed, Refused, ServiceError: as `edit_ledger`.
     """
-    is_leaked = isinstance(edit, edits.OldKeyLeaked)
+    is_leaked = isinstance(edit, edits.MarkKeyCompromised)
     for peer in context.fleet.index.peer_entries(name, [key]).get(key, ()):
         if peer.key.compromised is not is_leaked:
             edit_ledger(context, peer.target, edit)

@@ -6,14 +6,14 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TypeVar
 
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Demand
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.engine.context import Context
 from rotator.engine.observation.observe import Observation
 from rotator.engine.operations.operation import Operation
-from rotator.engine.operations.outcome import baseline_key, why_of
-from rotator.engine.reconcile import Report, reconcile
+from rotator.engine.operations.outcome import baseline_key, describe_blocker
+from rotator.engine.reconcile import ReconcileReport, reconcile
 
 T = TypeVar("T")
 
@@ -42,10 +42,10 @@ class WaitReporter:
         """Do not report the next wait, because its reason no longer applies."""
         self._skips_next = True
 
-    def report_wait(self, report: Report) -> None:
+    def report_wait(self, report: ReconcileReport) -> None:
         """Report why the operation waits after a reconcile, unless the operator knows already."""
         skips, self._skips_next = self._skips_next, False
-        reason = why_of(report)
+        reason = describe_blocker(report)
         if skips or reason == self._last_reason:
             return
         if self._failure_warning is not None and report.failure is not None:
@@ -57,8 +57,8 @@ class WaitReporter:
 
 def run_until(
     operation: Operation,
-    demand: Demand | None,
-    check: Callable[[Report], T | None],
+    demand: OperatorRequest | None,
+    check: Callable[[ReconcileReport], T | None],
     *,
     observation: Observation | None = None,
     reporter: WaitReporter | None = None,
@@ -78,37 +78,41 @@ def run_until(
     reporter = reporter or WaitReporter(operation)
     while True:
         report = reconcile(
-            context, operation.target, demand=demand, observation=observation, earlier=failure
+            context,
+            operation.target,
+            request=demand,
+            observation=observation,
+            previous_failure=failure,
         )
         observation = None
         if (result := check(report)) is not None:
             return result
         failure = report.failure
-        wait = context.patience.for_one(_retry_delay(context, report))
+        wait = context.wait_budget.attempt_timeout(_retry_delay(context, report))
         if demand is not None:
             # Keep the baseline of the first ledger read. With a new baseline, a rotation that has
             # finished in the meantime would not count, and the key would be rotated twice.
-            demand = replace(report.demand or demand, takes_over=False)
+            demand = replace(report.request or demand, preempts_claim=False)
         is_claimed = report.plan is not None and report.plan.reason is Reason.CLAIMED
         if demand is not None and demand.compromised and is_claimed:
             # An emergency waits for another process only until its wait budget is spent.
-            budget = context.patience.left
-            demand = replace(demand, takes_over=budget <= MIN_RETRY_SECONDS)
+            budget = context.wait_budget.remaining_seconds
+            demand = replace(demand, preempts_claim=budget <= MIN_RETRY_SECONDS)
             wait = min(budget, MIN_RETRY_SECONDS) if budget > 0 else MIN_RETRY_SECONDS
         if (gave_up := operation.reason_to_give_up(wait)) is not None:
             return Outcome(
                 operation.name,
-                Verdict.FAILED,
+                ResultCode.FAILED,
                 baseline_key(demand),
                 reason=failure.reason if failure is not None else None,
-                detail=f"{gave_up}: {why_of(report)}",
+                detail=f"{gave_up}: {describe_blocker(report)}",
             )
         reporter.report_wait(report)
-        with context.patience.waiting():
+        with context.wait_budget.charge_wait():
             operation.sleep(wait)
 
 
-def _retry_delay(context: Context, report: Report) -> float:
+def _retry_delay(context: Context, report: ReconcileReport) -> float:
     """Return the seconds to wait before the next reconcile."""
     if report.wake_at is None:
         return MIN_RETRY_SECONDS

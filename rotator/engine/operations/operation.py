@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from rotator.core.target import Target
 from rotator.engine.context import Context
-from rotator.engine.storage.audit import note
+from rotator.engine.storage.audit import audit_command
 
 _STOP_CHECK_SECONDS = 0.2
 
@@ -55,7 +55,7 @@ class Operation:
         Raises:
             AuditUnavailable: the event could not be written.
         """
-        note(self.context, command, self.name, self.operator, detail, key)
+        audit_command(self.context, command, self.name, self.operator, detail, key)
 
     def report_progress(self, message: str) -> None:
         """Send a line about the target to the operator."""
@@ -63,7 +63,7 @@ class Operation:
 
     def reason_to_give_up(self, next_wait: float) -> str | None:
         """Return why the operation must end instead of waiting for `next_wait` seconds, or None."""
-        if self.context.stopping():
+        if self.context.is_stopping():
             return "asked to stop"
         if self.context.clock.monotonic() + next_wait > self.deadline:
             return f"not done within {self.timeout:.0f} s"
@@ -73,5 +73,5 @@ class Operation:
         """Sleep, but return early if the process is asked to stop."""
         clock = self.context.clock
         wake_at = clock.monotonic() + seconds
-        while not self.context.stopping() and (remaining := wake_at - clock.monotonic()) > 0:
+        while not self.context.is_stopping() and (remaining := wake_at - clock.monotonic()) > 0:
             clock.sleep(min(_STOP_CHECK_SECONDS, remaining))

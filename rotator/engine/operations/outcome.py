@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from rotator.core.ledger.model import Ledger, Removal
+from rotator.core.ledger.model import Ledger, RemovalMode
 from rotator.core.model.actions import Finding
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Demand
-from rotator.core.reasons import NO_NEW_KEY, Reason
-from rotator.engine.observation.observe import secret_of
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest
+from rotator.core.reasons import CREATE_REJECTED_REASONS, Reason
+from rotator.engine.observation.observe import extract_key
 from rotator.engine.operations.operation import Operation
-from rotator.engine.reconcile import Report
+from rotator.engine.reconcile import ReconcileReport
 from rotator.errors import ServiceError
 
-NON_RETRYABLE = NO_NEW_KEY | {
+NON_RETRYABLE = CREATE_REJECTED_REASONS | {
     Reason.NOT_AS_ORDERED,
     Reason.REFUSED,
     Reason.UNAUTHORISED,
@@ -22,7 +22,11 @@ NON_RETRYABLE = NO_NEW_KEY | {
 
 
 def confirm_published(
-    operation: Operation, report: Report | None, ledger: Ledger, old: str | None, verdict: Verdict
+    operation: Operation,
+    report: ReconcileReport | None,
+    ledger: Ledger,
+    old: str | None,
+    verdict: ResultCode,
 ) -> Outcome:
     """Check that the secret contains the ledger's served key, and return the outcome.
 
@@ -36,7 +40,7 @@ def confirm_published(
     assert served is not None  # callers only ask about a ledger that has a served key
 
     def unconfirmed(reason: Reason, detail: str) -> Outcome:
-        return Outcome(target.name, Verdict.FAILED, old, served.hash, None, reason, detail)
+        return Outcome(target.name, ResultCode.FAILED, old, served.hash, None, reason, detail)
 
     observed = report.snapshot.secret if report is not None and report.snapshot else None
     if observed is not None and observed.value is not None:
@@ -47,46 +51,52 @@ def confirm_published(
         except ServiceError as error:
             detail = f"done, but the secret could not be read back: {error}"
             return unconfirmed(Reason.UNAVAILABLE, detail)
-        value = secret_of(secret.fields, target.secret)
+        value = extract_key(secret.fields, target.secret)
         version, digest = secret.version, value.sha256() if value is not None else None
     if digest != served.value_sha256:
         detail = f"done, but version {version} of the secret already holds another value"
         return unconfirmed(Reason.FIELD_CHANGED, detail)
     failure, detail = ledger.failure, ""
     if failure is not None and failure.reason is Reason.HOOK_FAILED:
-        detail = failure.reason.because(failure.detail)
+        detail = failure.reason.describe(failure.detail)
     if served.unguarded:
         detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
     detail = " ".join((detail, *context.fleet.inheritance.pop_warnings(target.name))).strip()
-    previous = ledger.entry(old or "")
-    has_grace = previous is not None and previous.removal is Removal.AFTER_GRACE
+    previous = ledger.find_retiring_key(old or "")
+    has_grace = previous is not None and previous.removal is RemovalMode.AFTER_GRACE
     until = previous.since + target.policy.grace if previous and has_grace else None
     return Outcome(target.name, verdict, old, served.hash, version, detail=detail, until=until)
 
 
-def failure_outcome(operation: Operation, report: Report, old: str | None = None) -> Outcome:
+def failure_outcome(
+    operation: Operation, report: ReconcileReport, old: str | None = None
+) -> Outcome:
     """Return the outcome of an operation that ends because of the report's failure or finding."""
     reason = report.failure.reason if report.failure is not None else None
-    return Outcome(operation.name, Verdict.FAILED, old, reason=reason, detail=why_of(report))
+    return Outcome(
+        operation.name, ResultCode.FAILED, old, reason=reason, detail=describe_blocker(report)
+    )
 
 
 def finding_outcome(operation: Operation, finding: Finding, old: str | None = None) -> Outcome:
     """Return the outcome of an operation that a finding prevents."""
-    verdict = Verdict.ATTENTION if finding.attention else Verdict.FAILED
+    verdict = ResultCode.ATTENTION if finding.attention else ResultCode.FAILED
     return Outcome(operation.name, verdict, old, reason=finding.reason, detail=finding.sentence)
 
 
-def baseline_key(demand: Demand | None) -> str | None:
+def baseline_key(demand: OperatorRequest | None) -> str | None:
     """Return the hash of the key that was served when the operation first read the ledger."""
-    return demand.before.served if demand is not None and demand.before is not None else None
+    return (
+        demand.baseline.served_hash if demand is not None and demand.baseline is not None else None
+    )
 
 
-def why_of(report: Report) -> str:
+def describe_blocker(report: ReconcileReport) -> str:
     """Return one line that says what kept a reconcile from making progress."""
-    if report.put_off:
-        return report.put_off
+    if report.deferral_reason:
+        return report.deferral_reason
     if report.failure is not None:
-        return report.failure.reason.because(report.failure.detail)
+        return report.failure.reason.describe(report.failure.detail)
     plan = report.plan
     if plan is None:
         return "nothing could be observed"

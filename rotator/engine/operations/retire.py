@@ -6,13 +6,13 @@ from dataclasses import replace
 
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import RetiringKey
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.engine.operations.key_prefix import whole_hash
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.engine.operations.key_prefix import resolve_key_prefix
 from rotator.engine.operations.ledger_edits import edit_ledger, observe_with_ledger
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.outcome import NON_RETRYABLE, failure_outcome
-from rotator.engine.reconcile import Report
+from rotator.engine.reconcile import ReconcileReport
 
 
 def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
@@ -30,13 +30,13 @@ def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
     ledger = observe_with_ledger(context, target).snapshot.ledger
     selected = ledger.retiring
     if prefix is not None:
-        key_hash = whole_hash(target, ledger, prefix, served=False)
+        key_hash = resolve_key_prefix(target, ledger, prefix, served=False)
         selected = tuple(entry for entry in selected if entry.hash == key_hash)
     keys = tuple(sorted({entry.hash for entry in selected if _check_enabled(operation, entry)}))
     if not keys:
-        return Outcome(target.name, Verdict.UNCHANGED)
+        return Outcome(target.name, ResultCode.UNCHANGED)
     operation.audit("retire", " ".join(keys), keys[0] if len(keys) == 1 else None)
-    edit_ledger(context, target, edits.RetireByHand(frozenset(keys)))
+    edit_ledger(context, target, edits.ForceRetireKeys(frozenset(keys)))
     return _wait_until_disabled(operation, keys)
 
 
@@ -51,7 +51,7 @@ def _check_enabled(operation: Operation, entry: RetiringKey) -> bool:
     key = operation.context.issuer.get(entry.hash)
     if key is None or key.disabled:
         return False
-    edit_ledger(operation.context, operation.target, edits.enabled_by_hand(entry.hash))
+    edit_ledger(operation.context, operation.target, edits.mark_manually_enabled(entry.hash))
     return True
 
 
@@ -59,7 +59,7 @@ def _wait_until_disabled(operation: Operation, keys: tuple[str, ...]) -> Outcome
     """Reconcile until the keys are disabled. A failed outcome names the keys that still work."""
     remaining = keys
 
-    def check_disabled(report: Report) -> Outcome | None:
+    def check_disabled(report: ReconcileReport) -> Outcome | None:
         nonlocal remaining
         remaining = keys  # without a ledger, no key is known to be disabled
         if report.ledger is not None:
@@ -67,19 +67,19 @@ def _wait_until_disabled(operation: Operation, keys: tuple[str, ...]) -> Outcome
             remaining = tuple(key for key in keys if key in enabled)
         if not remaining:
             deleted_at = operation.context.clock.now() + operation.target.policy.quarantine
-            return Outcome(operation.name, Verdict.DONE, keys=keys, until=deleted_at)
+            return Outcome(operation.name, ResultCode.DONE, keys=keys, until=deleted_at)
         return failure_outcome(operation, report) if _is_blocked(report) else None
 
     outcome = run_until(operation, None, check_disabled)
-    if outcome.verdict is Verdict.DONE:
+    if outcome.verdict is ResultCode.DONE:
         return outcome
     short_hashes = ", ".join(key[:12] for key in remaining)
     return replace(outcome, detail=f"{short_hashes} still works: {outcome.detail}")
 
 
-def _is_blocked(report: Report) -> bool:
+def _is_blocked(report: ReconcileReport) -> bool:
     """Return whether a failure or a finding makes further attempts useless."""
-    if report.put_off:
+    if report.deferral_reason:
         return False
     if report.failure is not None and report.failure.reason in NON_RETRYABLE:
         return True

@@ -6,16 +6,16 @@ from dataclasses import replace
 from functools import partial
 
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Failure
+from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import Finding
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Demand, Rollback
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.rollback import choose, key_refuses
+from rotator.core.planner.rollback import choose_rollback_key, find_key_rollback_blocker
 from rotator.core.reasons import Reason
-from rotator.core.rules.desired_state import is_leaked
-from rotator.engine.observation.peer_ledgers import hear_other_ledgers, look_at_others
-from rotator.engine.operations.key_prefix import whole_hash
+from rotator.core.rules.desired_state import is_compromised
+from rotator.engine.observation.peer_ledgers import observe_stale_peers, scan_peer_ledgers
+from rotator.engine.operations.key_prefix import resolve_key_prefix
 from rotator.engine.operations.ledger_edits import edit_ledger, edit_peer_ledgers
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
@@ -26,8 +26,8 @@ from rotator.engine.operations.outcome import (
     failure_outcome,
     finding_outcome,
 )
-from rotator.engine.reconcile import Report, reconcile
-from rotator.wait_budget import EMERGENCY
+from rotator.engine.reconcile import ReconcileReport, reconcile
+from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
 _NON_RETRYABLE_ROLLBACK = NON_RETRYABLE | {
     Reason.OLD_KEY_GONE,
@@ -48,64 +48,68 @@ def roll_back_key(operation: Operation, prefix: str | None) -> Outcome:
     """
     context, target = operation.context, operation.target
     # The planner rejects a key that another target uses, so it has to know the other targets.
-    look_at_others(context, target.name)
-    hear_other_ledgers(context, EMERGENCY)
+    observe_stale_peers(context, target.name)
+    scan_peer_ledgers(context, EMERGENCY_WAIT_SECONDS)
     snapshot: Snapshot | Outcome = run_until(
-        operation, Demand(rollback=Rollback()), partial(_check_idle, operation)
+        operation, OperatorRequest(rollback=RollbackSelection()), partial(_check_idle, operation)
     )
     if isinstance(snapshot, Outcome):
         return snapshot
-    old = baseline_key(snapshot.demand)
+    old = baseline_key(snapshot.request)
     key = _select_key(operation, snapshot, prefix)
     if isinstance(key, Outcome):
         return key
     operation.audit("rollback", key, key)
-    if finding := key_refuses(snapshot, key):
+    if finding := find_key_rollback_blocker(snapshot, key):
         return finding_outcome(operation, finding, old)
-    if prefix is not None and key in snapshot.words and is_leaked(snapshot, key):
+    if prefix is not None and key in snapshot.peer_entries and is_compromised(snapshot, key):
         # Flag the key in this ledger before the peers' flags are cleared, so that the key counts as
         # leaked until it is served again.
-        edit_ledger(context, target, edits.OldKeyLeaked(key))
-        edit_peer_ledgers(context, target.name, key, edits.OldKeyWanted(key))
-    demand = Demand(rollback=Rollback(key, chosen=prefix is None))
+        edit_ledger(context, target, edits.MarkKeyCompromised(key))
+        edit_peer_ledgers(context, target.name, key, edits.ClearKeyCompromised(key))
+    demand = OperatorRequest(rollback=RollbackSelection(key, is_auto_selected=prefix is None))
     check = partial(_check_rolled_back, operation, key, old, snapshot.ledger.failure)
     outcome: Outcome = run_until(operation, demand, check)
     return replace(outcome, old=old)
 
 
-def _check_idle(operation: Operation, report: Report) -> Snapshot | Outcome | None:
+def _check_idle(operation: Operation, report: ReconcileReport) -> Snapshot | Outcome | None:
     """Return the snapshot once no change is in progress, or the outcome if rollback is impossible."""
     plan, snapshot = report.plan, report.snapshot
-    if plan is None or snapshot is None or plan.change is not None:
+    if plan is None or snapshot is None or plan.action is not None:
         return None
     if plan.reason is Reason.CLAIMED or plan.needs:
         return None
     if not plan.findings:
         return snapshot
-    return finding_outcome(operation, plan.findings[0], baseline_key(snapshot.demand))
+    return finding_outcome(operation, plan.findings[0], baseline_key(snapshot.request))
 
 
 def _select_key(operation: Operation, snapshot: Snapshot, prefix: str | None) -> str | Outcome:
     """Return the hash of the key to roll back to, or the outcome if there is nothing to publish."""
-    ledger, old = snapshot.ledger, baseline_key(snapshot.demand)
+    ledger, old = snapshot.ledger, baseline_key(snapshot.request)
     served = ledger.served.hash if ledger.served is not None else None
     if prefix is not None:
-        key = whole_hash(operation.target, ledger, prefix)
+        key = resolve_key_prefix(operation.target, ledger, prefix)
         if key == served:
-            return confirm_published(operation, None, ledger, old, Verdict.UNCHANGED)
+            return confirm_published(operation, None, ledger, old, ResultCode.UNCHANGED)
         return key
     if served != old:
         # "The previous key" is no longer the key that the operator meant.
         detail = "The served key has changed since the command began: see `rotator status`."
         return Outcome(
-            operation.name, Verdict.ATTENTION, old, reason=Reason.VALUE_MOVED, detail=detail
+            operation.name, ResultCode.ATTENTION, old, reason=Reason.VALUE_MOVED, detail=detail
         )
-    choice = choose(snapshot)
+    choice = choose_rollback_key(snapshot)
     return finding_outcome(operation, choice, old) if isinstance(choice, Finding) else choice.hash
 
 
 def _check_rolled_back(
-    operation: Operation, key: str, old: str | None, earlier_failure: Failure | None, report: Report
+    operation: Operation,
+    key: str,
+    old: str | None,
+    earlier_failure: FailureRecord | None,
+    report: ReconcileReport,
 ) -> Outcome | None:
     """Return the outcome once the key is served or cannot be, or None to keep trying.
 
@@ -115,12 +119,12 @@ def _check_rolled_back(
     ledger, plan = report.ledger, report.plan
     if ledger is not None and ledger.served is not None and ledger.served.hash == key:
         if not ledger.served.compromised:
-            return confirm_published(operation, report, ledger, old, Verdict.ROLLED_BACK)
+            return confirm_published(operation, report, ledger, old, ResultCode.ROLLED_BACK)
         reconcile(operation.context, operation.target)  # replaces the key, as a daemon would
         hint = f"`rotator status {operation.name}` says what is served now"
         detail = f"{key[:12]} is called leaked, and does not stay: {hint}."
-        return Outcome(operation.name, Verdict.FAILED, reason=Reason.COMPROMISED, detail=detail)
-    if plan is not None and plan.change is None and plan.findings:
+        return Outcome(operation.name, ResultCode.FAILED, reason=Reason.COMPROMISED, detail=detail)
+    if plan is not None and plan.action is None and plan.findings:
         finding = plan.findings[0]
         return None if finding.reason is Reason.CLAIMED else finding_outcome(operation, finding)
     failure = report.failure if report.failure != earlier_failure else None

@@ -7,25 +7,34 @@ from dataclasses import replace
 from functools import partial
 
 from rotator.core.model.outcome import Outcome
-from rotator.core.model.request import Demand
-from rotator.engine.observation.observe import Observation, look_at, observe, with_others
+from rotator.core.model.request import OperatorRequest
+from rotator.engine.observation.observe import (
+    Observation,
+    observe,
+    observe_with_value,
+    sync_with_fleet,
+)
 from rotator.engine.operations.emergency import rotate_compromised
 from rotator.engine.operations.loop import run_until
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.rotation_checks import check_rotated
-from rotator.engine.storage.usage_reports import open_books
+from rotator.engine.storage.usage_reports import load_usage
 from rotator.errors import ServiceError
 
 
-def rotate_key(operation: Operation, demand: Demand, *, reads_newer: bool = False) -> Outcome:
+def rotate_key(
+    operation: Operation, demand: OperatorRequest, *, allow_newer_ledgers: bool = False
+) -> Outcome:
     """Audit the request, replace the served key, and return once Vault serves the new key.
 
     If the request says that keys have leaked, all old keys are disabled too: see `emergency`.
 
     Args:
-        reads_newer: rotate even if a newer release of rotator wrote the ledger.
+        allow_newer_ledgers: rotate even if a newer release of rotator wrote the ledger.
     """
-    operation = replace(operation, context=replace(operation.context, reads_newer=reads_newer))
+    operation = replace(
+        operation, context=replace(operation.context, allow_newer_ledgers=allow_newer_ledgers)
+    )
     flags = {
         "--compromised": demand.compromised,
         "--overwrite-foreign": demand.overwrite_foreign,
@@ -36,13 +45,15 @@ def rotate_key(operation: Operation, demand: Demand, *, reads_newer: bool = Fals
     return replace_served_key(operation, demand)
 
 
-def replace_served_key(operation: Operation, demand: Demand) -> Outcome:
+def replace_served_key(operation: Operation, demand: OperatorRequest) -> Outcome:
     """Perform an ordinary rotation, in which the old key keeps its grace period."""
     observation = _observe_with_sharing_targets(operation, demand)
     return run_until(operation, demand, partial(check_rotated, operation), observation=observation)
 
 
-def _observe_with_sharing_targets(operation: Operation, demand: Demand) -> Observation | None:
+def _observe_with_sharing_targets(
+    operation: Operation, demand: OperatorRequest
+) -> Observation | None:
     """Observe the target and, if its key was adopted, the other targets that serve the same key.
 
     A daemon already knows those targets. A command finds their names in the stored usage.
@@ -52,14 +63,14 @@ def _observe_with_sharing_targets(operation: Operation, demand: Demand) -> Obser
     """
     context = operation.context
     with suppress(ServiceError):
-        observation = observe(context, operation.target, demand=demand)
+        observation = observe(context, operation.target, request=demand)
         served = observation.snapshot.served
         if served is None or served.minted_by_us:
             return observation
-        usage = open_books(context)
-        names = usage.sharing_with(operation.name) if usage is not None else ()
+        usage = load_usage(context)
+        names = usage.find_targets_sharing_key(operation.name) if usage is not None else ()
         for target in context.fleet.index.find_targets(names):
-            look_at(context, target)
-        observation.snapshot = with_others(context, observation.snapshot)
+            observe_with_value(context, target)
+        observation.snapshot = sync_with_fleet(context, observation.snapshot)
         return observation
     return None

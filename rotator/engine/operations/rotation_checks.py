@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rotator.core.formatting import few, limited
+from rotator.core.formatting import format_limit, format_names
 from rotator.core.ledger.model import Ledger
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.planner.emergency import ledger_is_stale
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.planner.emergency import is_ledger_stale
 from rotator.core.reasons import Reason
 from rotator.engine.operations.loop import MIN_RETRY_SECONDS
 from rotator.engine.operations.operation import Operation
@@ -17,7 +17,7 @@ from rotator.engine.operations.outcome import (
     confirm_published,
     failure_outcome,
 )
-from rotator.engine.reconcile import Report
+from rotator.engine.reconcile import ReconcileReport
 
 SKIP_REASONS = frozenset(
     {
@@ -32,33 +32,33 @@ SKIP_REASONS = frozenset(
 """States that an operator has chosen for a target, and in which `rotate --all` skips the target."""
 
 
-def check_rotated(operation: Operation, report: Report) -> Outcome | None:
+def check_rotated(operation: Operation, report: ReconcileReport) -> Outcome | None:
     """Return the outcome once a new key is served or cannot be, or None to keep trying."""
     if (ledger := ledger_if_rotated(report)) is None:
         return check_blocked(operation, report)
     if may_serve_leaked_key(report):
         return check_stale_ledger(operation, report)
-    old = baseline_key(report.demand)
-    outcome = confirm_published(operation, report, ledger, old, Verdict.ROTATED)
+    old = baseline_key(report.request)
+    outcome = confirm_published(operation, report, ledger, old, ResultCode.ROTATED)
     terms = ledger.served.terms if ledger.served is not None else None
     others = operation.context.fleet.index.other_targets_serving(outcome.old or "", operation.name)
     if not others or terms is None or terms.limit is None or outcome.detail:
         return outcome
     # The targets shared one key and one limit. With a key each, they can spend the limit each.
-    names = few(sorted({operation.name, *others}))
-    limit = limited(terms.limit, terms.limit_reset)
+    names = format_names(sorted({operation.name, *others}))
+    limit = format_limit(terms.limit, terms.limit_reset)
     return replace(outcome, detail=f"its limit of {limit} now holds for each of {names}")
 
 
 def check_blocked(
-    operation: Operation, report: Report, *, fail_fast: bool = False
+    operation: Operation, report: ReconcileReport, *, fail_fast: bool = False
 ) -> Outcome | None:
     """Return the outcome if retrying the rotation is useless, or None to keep trying.
 
     Args:
         fail_fast: also give up after a retryable failure, once the wait budget is spent.
     """
-    failure, plan, demand = report.failure, report.plan, report.demand
+    failure, plan, demand = report.failure, report.plan, report.request
     old = baseline_key(demand)
     is_emergency = demand is not None and demand.compromised
     if is_emergency and plan is not None and plan.reason is Reason.CLAIMED:
@@ -66,7 +66,9 @@ def check_blocked(
         if failure == recorded_failure:
             return None  # an earlier process failed; this one has yet to take the claim over
     if failure is not None:
-        is_out_of_time = fail_fast and operation.context.patience.left < MIN_RETRY_SECONDS
+        is_out_of_time = (
+            fail_fast and operation.context.wait_budget.remaining_seconds < MIN_RETRY_SECONDS
+        )
         is_final = is_out_of_time or failure.reason in NON_RETRYABLE
         return failure_outcome(operation, report, old) if is_final else None
     if plan is None or plan.reason in (Reason.CLAIMED, Reason.BACKING_OFF):
@@ -75,8 +77,10 @@ def check_blocked(
         if finding.reason is Reason.LEFT_BEHIND:
             continue  # concerns a former path of the target, and does not prevent a rotation
         if finding.attention or finding.reason in SKIP_REASONS:
-            is_skipped = finding.reason in SKIP_REASONS and (demand is None or not demand.named)
-            verdict = Verdict.HELD if is_skipped else Verdict.ATTENTION
+            is_skipped = finding.reason in SKIP_REASONS and (
+                demand is None or not demand.names_target
+            )
+            verdict = ResultCode.HELD if is_skipped else ResultCode.ATTENTION
             return Outcome(
                 operation.name, verdict, old, reason=finding.reason, detail=finding.sentence
             )
@@ -84,20 +88,22 @@ def check_blocked(
 
 
 def check_stale_ledger(
-    operation: Operation, report: Report, *, fail_fast: bool = False
+    operation: Operation, report: ReconcileReport, *, fail_fast: bool = False
 ) -> Outcome | None:
     """Return None so that another reconcile records what Vault serves, unless that is blocked."""
     # A reconcile that changed something ended early, because the stale ledger looked rotated.
-    return None if report.changed else check_blocked(operation, report, fail_fast=fail_fast)
+    return (
+        None if report.executed_actions else check_blocked(operation, report, fail_fast=fail_fast)
+    )
 
 
-def ledger_if_rotated(report: Report) -> Ledger | None:
+def ledger_if_rotated(report: ReconcileReport) -> Ledger | None:
     """Return the report's ledger if it records the requested rotation as done."""
-    ledger, demand = report.ledger, report.demand
-    return ledger if demand and ledger and demand.is_rotated(ledger) else None
+    ledger, demand = report.ledger, report.request
+    return ledger if demand and ledger and demand.is_rotation_done(ledger) else None
 
 
-def may_serve_leaked_key(report: Report) -> bool:
+def may_serve_leaked_key(report: ReconcileReport) -> bool:
     """Return whether a named leaked key may be in the secret, although the ledger records another."""
-    snapshot, demand = report.snapshot, report.demand
-    return bool(snapshot and demand and demand.elsewhere and ledger_is_stale(snapshot))
+    snapshot, demand = report.snapshot, report.request
+    return bool(snapshot and demand and demand.single_key and is_ledger_stale(snapshot))

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rotator.core.keys.leak_response import BY_HAND
+from rotator.core.keys.leak_response import MANUAL_DELETE_ADVICE
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Paused
-from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.ledger.model import Deactivation
+from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
-from rotator.engine.actions.attempt import ChangeFailed
-from rotator.engine.actions.deactivate import switch_off_by_name
+from rotator.engine.actions.attempt import ActionFailedError
+from rotator.engine.actions.deactivate import disable_keys_by_name
 from rotator.engine.operations.customers import check_settings_applied
 from rotator.engine.operations.ledger_edits import edit_ledger
 from rotator.engine.operations.loop import MIN_RETRY_SECONDS, run_until
 from rotator.engine.operations.operation import Operation
-from rotator.engine.reconcile import Report
-from rotator.errors import Refused, ServiceError
-from rotator.wait_budget import EMERGENCY
+from rotator.engine.reconcile import ReconcileReport
+from rotator.errors import RejectedError, ServiceError
+from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
 
 class _DisableByNameFallback:
@@ -31,7 +31,9 @@ class _DisableByNameFallback:
     def __init__(self, operation: Operation) -> None:
         context = operation.context
         self._operation = operation
-        self._due_at = context.clock.monotonic() + min(EMERGENCY, context.patience.left)
+        self._due_at = context.clock.monotonic() + min(
+            EMERGENCY_WAIT_SECONDS, context.wait_budget.remaining_seconds
+        )
         self.has_succeeded = False
         self.disabled_keys = set[str]()
 
@@ -41,7 +43,7 @@ class _DisableByNameFallback:
         if self.has_succeeded or not (immediately or context.clock.monotonic() >= self._due_at):
             return None
         try:
-            self.has_succeeded = switch_off_by_name(context, target, self.disabled_keys)
+            self.has_succeeded = disable_keys_by_name(context, target, self.disabled_keys)
         except ServiceError as error:
             return error
         if self.has_succeeded:
@@ -65,19 +67,21 @@ def suspend_customer(operation: Operation, *, listed: bool = True, lock: bool = 
         AuditUnavailable: the audit trail could not be written.
     """
     fallback = _DisableByNameFallback(operation)
-    suspension = Paused(Reason.SUSPENDED, operation.context.clock.now(), operation.operator, lock)
+    suspension = Deactivation(
+        Reason.SUSPENDED, operation.context.clock.now(), operation.operator, lock
+    )
     if not listed:
         fallback_error = fallback.run_if_due(immediately=True)
         if not fallback.has_succeeded:
             detail = "found no key of this name: no list of customers could be read"
             if fallback_error is not None:
                 detail = _keys_may_work_message(str(fallback_error))
-            return Outcome(operation.name, Verdict.FAILED, detail=detail)
+            return Outcome(operation.name, ResultCode.FAILED, detail=detail)
     while True:
         try:
             return _suspend_through_ledger(operation, suspension, fallback)
-        except (ChangeFailed, ServiceError) as error:
-            cause, is_permanent = str(error), isinstance(error, Refused)
+        except (ActionFailedError, ServiceError) as error:
+            cause, is_permanent = str(error), isinstance(error, RejectedError)
         if (fallback_error := fallback.run_if_due(immediately=is_permanent)) is not None:
             cause = str(fallback_error)
         gave_up = operation.reason_to_give_up(MIN_RETRY_SECONDS)
@@ -88,7 +92,7 @@ def suspend_customer(operation: Operation, *, listed: bool = True, lock: bool = 
 
 
 def _suspend_through_ledger(
-    operation: Operation, suspension: Paused, fallback: _DisableByNameFallback
+    operation: Operation, suspension: Deactivation, fallback: _DisableByNameFallback
 ) -> Outcome:
     """Record the suspension in the ledger, and reconcile until the keys are disabled.
 
@@ -97,30 +101,32 @@ def _suspend_through_ledger(
     """
     context, target = operation.context, operation.target
 
-    def check_suspended(report: Report) -> Outcome | None:
+    def check_suspended(report: ReconcileReport) -> Outcome | None:
         if (outcome := check_settings_applied(operation, report)) is None:
             fallback.run_if_due()
         return outcome
 
     recorded_keys = frozenset(fallback.disabled_keys)
-    edit_ledger(context, target, edits.SetPaused(suspension, recorded_keys))
+    edit_ledger(context, target, edits.SetDeactivation(suspension, recorded_keys))
     outcome = run_until(operation, None, check_suspended)
     if fallback.disabled_keys != recorded_keys:
         # Otherwise these keys would look manually disabled, and a resume would not enable them.
-        edit_ledger(context, target, edits.SetPaused(suspension, frozenset(fallback.disabled_keys)))
-    if outcome.verdict is not Verdict.FAILED:
+        edit_ledger(
+            context, target, edits.SetDeactivation(suspension, frozenset(fallback.disabled_keys))
+        )
+    if outcome.verdict is not ResultCode.FAILED:
         return outcome
     if fallback.has_succeeded:  # the process that causes the delay finishes the suspension
         detail = f"its keys are off, and stay off: {outcome.detail}"
-        return replace(outcome, verdict=Verdict.ATTENTION, detail=detail)
+        return replace(outcome, verdict=ResultCode.ATTENTION, detail=detail)
     return replace(outcome, detail=_keys_may_work_message(outcome.detail))
 
 
 def _unrecorded_outcome(operation: Operation, cause: str, *, keys_disabled: bool) -> Outcome:
     """Return the outcome of a suspension that could not be written to the ledger."""
-    verdict, detail = Verdict.FAILED, _keys_may_work_message(cause)
+    verdict, detail = ResultCode.FAILED, _keys_may_work_message(cause)
     if keys_disabled:
-        verdict = Verdict.ATTENTION
+        verdict = ResultCode.ATTENTION
         detail = (
             f"its keys are off, but that is not recorded, so it may get a new one: {cause}. "
             "Repeat the command once that is mended"
@@ -130,4 +136,4 @@ def _unrecorded_outcome(operation: Operation, cause: str, *, keys_disabled: bool
 
 def _keys_may_work_message(cause: str) -> str:
     """Return the warning that the keys may still be enabled, with the operator's next step."""
-    return f"its keys may still work: {cause.rstrip('.')}. {BY_HAND}"
+    return f"its keys may still work: {cause.rstrip('.')}. {MANUAL_DELETE_ADVICE}"

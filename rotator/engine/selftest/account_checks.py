@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from http import HTTPStatus
 
-from rotator.core.selftest import Check, Result
+from rotator.core.selftest import AssumptionResult, SelftestCheck
 from rotator.engine.selftest.calls import InconclusiveError
-from rotator.engine.selftest.state import NotApplicableError, Run
+from rotator.engine.selftest.state import NotApplicableError, SelftestRun
 from rotator.engine.selftest.throwaway import NO_SUCH_HASH
 from rotator.secret import Secret
 
@@ -15,9 +15,9 @@ PAGE_SIZE = 100
 _INVALID_KEY = Secret(f"sk-or-v1-{NO_SUCH_HASH}")
 
 
-def management_key_lookup(run: Run) -> Iterator[Result]:
+def check_management_key_lookup(run: SelftestRun) -> Iterator[AssumptionResult]:
     """``GET /key`` describes a management key. The listing has shown that this one is valid."""
-    check, response = Check.MANAGEMENT_KEY_LOOKUP, run.calls.read(run.probe.current_key)
+    check, response = SelftestCheck.MANAGEMENT_KEY_LOOKUP, run.calls.read(run.probe.current_key)
     run.management_key = data = response.data
     if not data:
         yield check.failed(f"the key can list keys, but GET /key returned {response.summary}")
@@ -27,11 +27,11 @@ def management_key_lookup(run: Run) -> Iterator[Result]:
         yield check.passed("GET /key accepts the management key")
 
 
-def error_format(run: Run) -> Iterator[Result]:
+def check_error_format(run: SelftestRun) -> Iterator[AssumptionResult]:
     """An unknown hash gets 404 and an invalid key 401, with the status in ``error.code``."""
     cases = (
         ("an unknown hash", HTTPStatus.NOT_FOUND, run.get_key(NO_SUCH_HASH)),
-        ("an invalid key", HTTPStatus.UNAUTHORIZED, run.look_up(_INVALID_KEY)),
+        ("an invalid key", HTTPStatus.UNAUTHORIZED, run.look_up_by_secret(_INVALID_KEY)),
     )
     problems = [
         f"{case} got {response.summary}, instead of OpenRouter's {status.value}"
@@ -39,34 +39,38 @@ def error_format(run: Run) -> Iterator[Result]:
         if response.status != status or not response.documented_error
     ]
     if problems:
-        yield Check.ERROR_FORMAT.failed("; ".join(problems))
+        yield SelftestCheck.ERROR_FORMAT.failed("; ".join(problems))
     else:
-        yield Check.ERROR_FORMAT.passed("404 and 401 have the documented format")
+        yield SelftestCheck.ERROR_FORMAT.passed("404 and 401 have the documented format")
 
 
-def listing(run: Run) -> Iterator[Result]:
+def check_listing(run: SelftestRun) -> Iterator[AssumptionResult]:
     """The listing has a stable order, and only its last page is short.
 
     Only two pages are read, because a daemon on this machine shares the rate limit for listings.
     """
     for _ in range(2):
-        first = run.listed_hashes()
+        first = run.list_hashes()
         if len(first) < 2:
             raise NotApplicableError("the workspace has fewer than two keys")
         # As in rotator's own listing, the next page begins with the last key of this one.
-        following, again = run.listed_hashes(len(first) - 1), run.listed_hashes()
+        following, again = run.list_hashes(len(first) - 1), run.list_hashes()
         if [key for key in first if key in again] != [key for key in again if key in first]:
-            yield Check.LISTING_ORDER.failed("two listings had the same keys in different orders")
+            yield SelftestCheck.LISTING_ORDER.failed(
+                "two listings had the same keys in different orders"
+            )
             raise NotApplicableError("needs a stable order")
         if first == again:
             break
     else:
         raise InconclusiveError("another process kept creating or deleting keys during the listing")
     if following[:1] != first[-1:]:
-        yield Check.LISTING_ORDER.failed("a page did not begin at the requested offset")
+        yield SelftestCheck.LISTING_ORDER.failed("a page did not begin at the requested offset")
         raise NotApplicableError("needs a stable order")
-    yield Check.LISTING_ORDER.passed(f"two listings of {len(first)} keys had the same order")
-    check = Check.LISTING_PAGE_SIZE
+    yield SelftestCheck.LISTING_ORDER.passed(
+        f"two listings of {len(first)} keys had the same order"
+    )
+    check = SelftestCheck.LISTING_PAGE_SIZE
     if len(first) >= PAGE_SIZE:
         yield check.passed(f"a full page has {len(first)} keys")
     elif len(following) > 1:
@@ -77,9 +81,9 @@ def listing(run: Run) -> Iterator[Result]:
         )
 
 
-def other_workspace_key(run: Run) -> Iterator[Result]:
+def check_other_workspace_key(run: SelftestRun) -> Iterator[AssumptionResult]:
     """404 means deleted: an existing key in another workspace gets 200 or 403."""
-    check = Check.OTHER_WORKSPACE_KEY
+    check = SelftestCheck.OTHER_WORKSPACE_KEY
     if run.options.other_workspace_key is None:
         raise NotApplicableError("needs --other-workspace-key HASH")
     response = run.get_key(run.options.other_workspace_key)
@@ -95,13 +99,15 @@ def other_workspace_key(run: Run) -> Iterator[Result]:
         yield check.passed("the management key can read the key in the other workspace")
 
 
-def rate_limits(run: Run) -> Iterator[Result]:
+def check_rate_limits(run: SelftestRun) -> Iterator[AssumptionResult]:
     """The calls of this run are not rate-limited. The run does not try to reach a limit."""
     calls = run.calls
-    if calls.rate_limited:
-        yield Check.RATE_LIMITS.failed(f"{calls.rate_limited} of {calls.total} calls got HTTP 429")
+    if calls.rate_limited_count:
+        yield SelftestCheck.RATE_LIMITS.failed(
+            f"{calls.rate_limited_count} of {calls.total} calls got HTTP 429"
+        )
         return
     run.require_primary()
-    yield Check.RATE_LIMITS.passed(
+    yield SelftestCheck.RATE_LIMITS.passed(
         f"none of {calls.total} calls got HTTP 429, at up to {calls.writes_per_minute} writes a minute"
     )

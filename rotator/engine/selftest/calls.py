@@ -5,26 +5,26 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from http import HTTPStatus
 
-from rotator.engine.selftest.probe import Response
-from rotator.errors import Stopping
+from rotator.engine.selftest.probe import ProbeResponse
+from rotator.errors import ShutdownRequestedError
 from rotator.ports import Clock
 
 MAX_WRITES = 30
 MAX_WRITES_PER_MINUTE = 60
 
-_RETRY_PAUSES = (1.0, 4.0)
-_LONGEST_PAUSE = 60.0
-_NAP = 0.25
+_RETRY_DELAYS_SECONDS = (1.0, 4.0)
+_MAX_RETRY_DELAY_SECONDS = 60.0
+_STOP_POLL_SECONDS = 0.25
 """Seconds between two looks at whether the process was asked to stop."""
 
-Call = Callable[[], Response]
+ProbeCall = Callable[[], ProbeResponse]
 
 
 class InconclusiveError(Exception):
     """An error prevented a check, so that nothing is known about its assumption."""
 
 
-class Calls:
+class ProbeCallRunner:
     """Sends the calls of one run, and records how many were writes or were rate-limited."""
 
     def __init__(self, clock: Clock, stopping: Callable[[], bool], writes_per_minute: int) -> None:
@@ -32,17 +32,17 @@ class Calls:
         self.clock = clock
         self.total = 0
         self.writes = 0
-        self.rate_limited = 0
+        self.rate_limited_count = 0
         self.rate_limit_headers: dict[str, str] = {}
         self.writes_per_minute = min(writes_per_minute, MAX_WRITES_PER_MINUTE)
         self._stopping = stopping
-        self._next_write = clock.monotonic()
+        self._next_write_at = clock.monotonic()
 
     def ignore_interrupts(self) -> None:
         """Let all further calls and waits finish, because they delete the test keys."""
         self._stopping = lambda: False
 
-    def read(self, call: Call) -> Response:
+    def read(self, call: ProbeCall) -> ProbeResponse:
         """Send a read, and retry until the response is conclusive.
 
         Raises:
@@ -51,13 +51,13 @@ class Calls:
         """
         return self.retry(lambda: self.send(call))
 
-    def retry(self, attempt: Call, *, idempotent: bool = True) -> Response:
+    def retry(self, attempt: ProbeCall, *, idempotent: bool = True) -> ProbeResponse:
         """Repeat an attempt until its response is conclusive; raises as `read`."""
         response = attempt()
-        for pause in _RETRY_PAUSES:
+        for pause in _RETRY_DELAYS_SECONDS:
             delay = max(pause, response.retry_after or 0.0)
             repeatable = idempotent or response.had_no_effect
-            if response.conclusive or not repeatable or delay > _LONGEST_PAUSE:
+            if response.conclusive or not repeatable or delay > _MAX_RETRY_DELAY_SECONDS:
                 break
             self.sleep(delay)
             response = attempt()
@@ -65,16 +65,16 @@ class Calls:
             raise InconclusiveError(f"a call to OpenRouter failed: {response.summary}")
         return response
 
-    def send(self, call: Call) -> Response:
+    def send(self, call: ProbeCall) -> ProbeResponse:
         """Send a call once."""
         self.sleep(0)
         response = call()
         self.total += 1
-        self.rate_limited += response.status == HTTPStatus.TOO_MANY_REQUESTS
+        self.rate_limited_count += response.status == HTTPStatus.TOO_MANY_REQUESTS
         self.rate_limit_headers.update(response.rate_limit_headers)
         return response
 
-    def send_write(self, call: Call, *, reserve: int = 0) -> Response:
+    def send_write(self, call: ProbeCall, *, reserve: int = 0) -> ProbeResponse:
         """Send a write once, at the allowed pace.
 
         Args:
@@ -85,8 +85,8 @@ class Calls:
         """
         if self.writes + 1 + reserve > MAX_WRITES:
             raise InconclusiveError(f"retries have used up the budget of {MAX_WRITES} writes")
-        self.sleep(self._next_write - self.clock.monotonic())
-        self._next_write = self.clock.monotonic() + 60 / self.writes_per_minute
+        self.sleep(self._next_write_at - self.clock.monotonic())
+        self._next_write_at = self.clock.monotonic() + 60 / self.writes_per_minute
         self.writes += 1
         return self.send(call)
 
@@ -100,11 +100,11 @@ class Calls:
             yield elapsed
 
     def sleep(self, seconds: float) -> None:
-        """Wait, and raise `Stopping` as soon as the process is asked to stop."""
+        """Wait, and raise `ShutdownRequestedError` as soon as the process is asked to stop."""
         deadline = self.clock.monotonic() + seconds
         while not self._stopping():
             remaining = deadline - self.clock.monotonic()
             if remaining <= 0:
                 return
-            self.clock.sleep(min(remaining, _NAP))
-        raise Stopping("interrupted")
+            self.clock.sleep(min(remaining, _STOP_POLL_SECONDS))
+        raise ShutdownRequestedError("interrupted")

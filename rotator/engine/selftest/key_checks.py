@@ -8,27 +8,27 @@ from datetime import UTC, datetime
 from http import HTTPStatus
 from itertools import zip_longest
 
-from rotator.core.keys.marker import LONGEST_NAME, parse_marker
-from rotator.core.keys.model import NewKey
-from rotator.core.selftest import Check, Result
+from rotator.core.keys.marker import MAX_KEY_NAME_CHARS, parse_marker
+from rotator.core.keys.model import NewKeySpec
+from rotator.core.selftest import AssumptionResult, SelftestCheck
 from rotator.engine.selftest.account_checks import PAGE_SIZE
 from rotator.engine.selftest.calls import InconclusiveError
-from rotator.engine.selftest.probe import Fields, Response, number
-from rotator.engine.selftest.state import NotApplicableError, Run
+from rotator.engine.selftest.probe import JsonObject, ProbeResponse, parse_non_negative_number
+from rotator.engine.selftest.state import NotApplicableError, SelftestRun
 from rotator.engine.selftest.throwaway import (
-    MAX_LIMIT,
-    VISIBILITY_TIMEOUT,
+    MAX_LIMIT_DOLLARS,
+    VISIBILITY_TIMEOUT_SECONDS,
     InvisibleKeyError,
-    RejectedError,
+    KeyCreationRejectedError,
     ThrowawayKey,
 )
 
 MAX_CREATORS = 4
 
-_LONG_FRACTIONS = (0.009999999999999998, 0.007999999999999998)
+_ROUNDING_TEST_LIMITS = (0.009999999999999998, 0.007999999999999998)
 """Limits that become higher if they are rounded to any usual number of decimals."""
 
-_SETTINGS = (
+_SETTING_FIELDS = (
     "name",
     "disabled",
     "limit",
@@ -40,110 +40,127 @@ _SETTINGS = (
 )
 
 
-def first_key(run: Run) -> Iterator[Result]:
+def check_key_creation(run: SelftestRun) -> Iterator[AssumptionResult]:
     """A key is created as requested, is named by its SHA-256, and is usable immediately."""
     probed = run.keys.update_missing_key()
     try:
-        key = run.keys.create(NewKey("primary", MAX_LIMIT))
-    except RejectedError as error:
-        yield Check.CREATE_KEY.failed(f"POST /keys returned {error.response.summary}")
+        key = run.keys.create(NewKeySpec("primary", MAX_LIMIT_DOLLARS))
+    except KeyCreationRejectedError as error:
+        yield SelftestCheck.CREATE_KEY.failed(f"POST /keys returned {error.response.summary}")
         if error.response.status == HTTPStatus.FORBIDDEN:
-            yield _permission_probe(probed, may_create=False)
+            yield _check_permission_probe(probed, may_create=False)
         raise NotApplicableError("needs a test key, and none could be created") from None
     except InvisibleKeyError as error:
-        yield Check.NEW_KEY_VISIBLE.failed(str(error))
+        yield SelftestCheck.NEW_KEY_VISIBLE.failed(str(error))
         raise
-    limit, expiry = number(key.created.get("limit")), _instant(key.created.get("expires_at"))
-    if limit != MAX_LIMIT:
-        yield Check.CREATE_KEY.failed(f"a limit of {MAX_LIMIT} came back as {_shown(limit)}")
+    limit, expiry = (
+        parse_non_negative_number(key.created.get("limit")),
+        _parse_timestamp(key.created.get("expires_at")),
+    )
+    if limit != MAX_LIMIT_DOLLARS:
+        yield SelftestCheck.CREATE_KEY.failed(
+            f"a limit of {MAX_LIMIT_DOLLARS} came back as {_format_limit_value(limit)}"
+        )
     elif expiry != key.requested.expires_at:
-        yield Check.CREATE_KEY.failed(
+        yield SelftestCheck.CREATE_KEY.failed(
             f"the expiry {key.requested.expires_at} came back as {expiry}"
         )
     else:
         run.primary = key
-        yield Check.CREATE_KEY.passed("a key was created with the requested limit and expiry")
-    yield _permission_probe(probed, may_create=True)
+        yield SelftestCheck.CREATE_KEY.passed(
+            "a key was created with the requested limit and expiry"
+        )
+    yield _check_permission_probe(probed, may_create=True)
     if key.hash.lower() == key.secret.sha256():
-        yield Check.KEY_HASH.passed("the hash is the SHA-256 of the key")
+        yield SelftestCheck.KEY_HASH.passed("the hash is the SHA-256 of the key")
     else:
-        yield Check.KEY_HASH.failed("the hash is not the SHA-256 of the key")
-    yield from _first_use(run, key)
+        yield SelftestCheck.KEY_HASH.failed("the hash is not the SHA-256 of the key")
+    yield from _check_first_use(run, key)
 
 
-def _permission_probe(probed: Response, *, may_create: bool) -> Result:
+def _check_permission_probe(probed: ProbeResponse, *, may_create: bool) -> AssumptionResult:
     denied = probed.status == HTTPStatus.FORBIDDEN and probed.documented_error
     detail = (
         f"the management key {'may' if may_create else 'may not'} create keys, "
         f"and changing an unknown key got HTTP {probed.status}"
     )
-    check = Check.PERMISSION_PROBE
+    check = SelftestCheck.PERMISSION_PROBE
     return check.failed(detail) if denied == may_create else check.passed(detail)
 
 
-def _first_use(run: Run, key: ThrowawayKey) -> Iterator[Result]:
+def _check_first_use(run: SelftestRun, key: ThrowawayKey) -> Iterator[AssumptionResult]:
     lookup, lookup_lag = wait_until_accepted(run, key)
     run.primary_accepted = lookup.ok
     lags = {"readable": key.read_lag, "accepted": lookup_lag if lookup.ok else 0.0}
-    for elapsed in run.calls.polls(VISIBILITY_TIMEOUT, interval=10.0):
-        hashes = run.listed_hashes()
+    for elapsed in run.calls.polls(VISIBILITY_TIMEOUT_SECONDS, interval=10.0):
+        hashes = run.list_hashes()
         if key.hash in hashes:
             lags["listed"] = elapsed
             break
     delays = [f"{what} after {lag:.0f} s" for what, lag in lags.items() if lag]
     if delays:
-        yield Check.NEW_KEY_VISIBLE.failed(f"the new key was only {', '.join(delays)}")
+        yield SelftestCheck.NEW_KEY_VISIBLE.failed(f"the new key was only {', '.join(delays)}")
     elif key.hash not in hashes and len(hashes) >= PAGE_SIZE:
-        yield Check.NEW_KEY_VISIBLE.skipped("the new key is readable, but not on the first page")
+        yield SelftestCheck.NEW_KEY_VISIBLE.skipped(
+            "the new key is readable, but not on the first page"
+        )
     elif key.hash not in hashes:
-        yield Check.NEW_KEY_VISIBLE.failed(f"the new key was not listed after {elapsed:.0f} s")
+        yield SelftestCheck.NEW_KEY_VISIBLE.failed(
+            f"the new key was not listed after {elapsed:.0f} s"
+        )
     else:
-        yield Check.NEW_KEY_VISIBLE.passed("the new key was readable and listed immediately")
+        yield SelftestCheck.NEW_KEY_VISIBLE.passed(
+            "the new key was readable and listed immediately"
+        )
     if lookup.data:
-        yield Check.KEY_LOOKUP.passed("GET /key accepts the new key from this machine")
+        yield SelftestCheck.KEY_LOOKUP.passed("GET /key accepts the new key from this machine")
     else:
-        yield Check.KEY_LOOKUP.failed(f"GET /key with the new key returned {lookup.summary}")
+        yield SelftestCheck.KEY_LOOKUP.failed(
+            f"GET /key with the new key returned {lookup.summary}"
+        )
 
 
-def wait_until_accepted(run: Run, key: ThrowawayKey) -> tuple[Response, float]:
+def wait_until_accepted(run: SelftestRun, key: ThrowawayKey) -> tuple[ProbeResponse, float]:
     """Poll ``GET /key`` while a new key is unknown. Returns the last response and the delay."""
-    for elapsed in run.calls.polls(VISIBILITY_TIMEOUT):
-        response = run.look_up(key.secret)
+    for elapsed in run.calls.polls(VISIBILITY_TIMEOUT_SECONDS):
+        response = run.look_up_by_secret(key.secret)
         if response.status != HTTPStatus.UNAUTHORIZED:
             return response, elapsed
-    return response, VISIBILITY_TIMEOUT
+    return response, VISIBILITY_TIMEOUT_SECONDS
 
 
-def long_name(run: Run) -> Iterator[Result]:
+def check_long_name(run: SelftestRun) -> Iterator[AssumptionResult]:
     """The longest name, with every special character of a marker, is stored unchanged."""
     run.require_primary()
     try:
-        template = NewKey("name/Ann.Lee_1+test@example.com/", MAX_LIMIT)
-        run.spare = key = run.keys.create(template, pad_name_to=LONGEST_NAME)
-    except RejectedError as error:
-        yield Check.LONG_NAME.failed(
-            f"a name of {LONGEST_NAME} characters got {error.response.summary}"
+        template = NewKeySpec("name/Ann.Lee_1+test@example.com/", MAX_LIMIT_DOLLARS)
+        run.spare = key = run.keys.create(template, pad_name_to=MAX_KEY_NAME_CHARS)
+    except KeyCreationRejectedError as error:
+        yield SelftestCheck.LONG_NAME.failed(
+            f"a name of {MAX_KEY_NAME_CHARS} characters got {error.response.summary}"
         )
         return
     for fields in (key.created, key.stored):
         if (name := str(fields.get("name") or "")) != key.requested.name:
             pairs = enumerate(zip_longest(name, key.requested.name), start=1)
             position = next(index for index, (got, sent) in pairs if got != sent)
-            yield Check.LONG_NAME.failed(
-                f"a name of {LONGEST_NAME} characters came back with {len(name)}, "
+            yield SelftestCheck.LONG_NAME.failed(
+                f"a name of {MAX_KEY_NAME_CHARS} characters came back with {len(name)}, "
                 f"and differs from character {position} on"
             )
             return
-    yield Check.LONG_NAME.passed(f"a name of {LONGEST_NAME} characters with / @ + is unchanged")
+    yield SelftestCheck.LONG_NAME.passed(
+        f"a name of {MAX_KEY_NAME_CHARS} characters with / @ + is unchanged"
+    )
 
 
-def limit_rounding(run: Run) -> Iterator[Result]:
+def check_limit_rounding(run: SelftestRun) -> Iterator[AssumptionResult]:
     """A limit comes back equal or lower, from a create and from an update."""
     run.require_primary()
-    check, (initial, changed) = Check.LIMIT_ROUNDING, _LONG_FRACTIONS
+    check, (initial, changed) = SelftestCheck.LIMIT_ROUNDING, _ROUNDING_TEST_LIMITS
     try:
-        key = run.keys.create(NewKey("rounding", initial))
-    except RejectedError as error:
+        key = run.keys.create(NewKeySpec("rounding", initial))
+    except KeyCreationRejectedError as error:
         yield check.failed(f"a limit of {initial} got {error.response.summary}")
         return
     updated = run.keys.update(key, {"limit": changed})
@@ -151,59 +168,65 @@ def limit_rounding(run: Run) -> Iterator[Result]:
         yield check.failed(f"changing a limit to {changed} got {updated.summary}")
         return
     for sent, fields in ((initial, key.created), (initial, key.stored), (changed, updated.data)):
-        limit = number(fields.get("limit"))
+        limit = parse_non_negative_number(fields.get("limit"))
         if limit is None or limit > sent:
-            yield check.failed(f"a limit of {sent} came back as {_shown(limit)}")
+            yield check.failed(f"a limit of {sent} came back as {_format_limit_value(limit)}")
             return
     yield check.passed("limits with fractions of a cent are not rounded up")
 
 
-def partial_update(run: Run) -> Iterator[Result]:
+def check_partial_update(run: SelftestRun) -> Iterator[AssumptionResult]:
     """An update leaves omitted fields alone, and null clears a field.
 
     Null is tried on the reset interval, because a test key must never be without a limit.
     """
     run.require_primary()
-    key = run.keys.create(NewKey("update", MAX_LIMIT, "daily", include_byok_in_limit=True))
-    before = _settings(key.stored)
-    updates: dict[str, Fields] = {
+    key = run.keys.create(
+        NewKeySpec("update", MAX_LIMIT_DOLLARS, "daily", include_byok_in_limit=True)
+    )
+    before = _extract_settings(key.stored)
+    updates: dict[str, JsonObject] = {
         "disabling a key": {"disabled": True},
-        "changing a limit": {"limit": MAX_LIMIT, "limit_reset": None},
+        "changing a limit": {"limit": MAX_LIMIT_DOLLARS, "limit_reset": None},
     }
     for operation, changes in updates.items():
         response = run.keys.update(key, changes)
         if not response.ok:
-            yield Check.PARTIAL_UPDATE.failed(f"{operation} got {response.summary}")
+            yield SelftestCheck.PARTIAL_UPDATE.failed(f"{operation} got {response.summary}")
             return
-        expected, after = {**before, **changes}, _settings(response.data)
-        if wrong := [name for name in _SETTINGS if after[name] != expected[name]]:
-            yield Check.PARTIAL_UPDATE.failed(f"{operation} left a wrong {', '.join(wrong)}")
+        expected, after = {**before, **changes}, _extract_settings(response.data)
+        if wrong := [name for name in _SETTING_FIELDS if after[name] != expected[name]]:
+            yield SelftestCheck.PARTIAL_UPDATE.failed(
+                f"{operation} left a wrong {', '.join(wrong)}"
+            )
             return
         before = after
-    yield Check.PARTIAL_UPDATE.passed("updates keep omitted fields, and null clears a field")
+    yield SelftestCheck.PARTIAL_UPDATE.passed(
+        "updates keep omitted fields, and null clears a field"
+    )
 
 
-def zero_limit(run: Run) -> Iterator[Result]:
+def check_zero_limit(run: SelftestRun) -> Iterator[AssumptionResult]:
     """A limit of 0 is accepted, and blocks paid requests."""
     run.require_primary()
     try:
-        key = run.keys.create(NewKey("zero", 0.0))
-    except RejectedError as error:
-        result = Check.ZERO_LIMIT.failed(f"a limit of 0 got {error.response.summary}")
+        key = run.keys.create(NewKeySpec("zero", 0.0))
+    except KeyCreationRejectedError as error:
+        result = SelftestCheck.ZERO_LIMIT.failed(f"a limit of 0 got {error.response.summary}")
     else:
-        result = _zero_budget(run, key)
-        if number(key.created.get("limit")) == 0:
+        result = _check_zero_budget(run, key)
+        if parse_non_negative_number(key.created.get("limit")) == 0:
             yield result
-            yield _paid_request(run, key)
+            yield _check_paid_request_blocked(run, key)
             return
     yield result
     raise NotApplicableError("needs a key with a limit of 0")
 
 
-def _zero_budget(run: Run, key: ThrowawayKey) -> Result:
-    check = Check.ZERO_LIMIT
-    if (limit := number(key.created.get("limit"))) != 0:
-        return check.failed(f"a limit of 0 came back as {_shown(limit)}")
+def _check_zero_budget(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
+    check = SelftestCheck.ZERO_LIMIT
+    if (limit := parse_non_negative_number(key.created.get("limit"))) != 0:
+        return check.failed(f"a limit of 0 came back as {_format_limit_value(limit)}")
     if not run.primary_accepted:
         return check.skipped("needs GET /key, and key_lookup did not pass")
     response, _ = wait_until_accepted(run, key)
@@ -215,15 +238,15 @@ def _zero_budget(run: Run, key: ThrowawayKey) -> Result:
     if any(
         isinstance(budget, dict)
         and budget.get("scope") == "key_limit"
-        and number(budget.get("remaining_usd")) == 0
+        and parse_non_negative_number(budget.get("remaining_usd")) == 0
         for budget in budgets
     ):
         return check.passed("a limit of 0 is accepted, and is a budget with nothing left")
     return check.failed("a limit of 0 is accepted, but GET /key shows no exhausted budget for it")
 
 
-def _paid_request(run: Run, key: ThrowawayKey) -> Result:
-    check, model = Check.ZERO_LIMIT_BLOCKS, run.options.paid_model
+def _check_paid_request_blocked(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
+    check, model = SelftestCheck.ZERO_LIMIT_BLOCKS, run.options.paid_model
     if model is None:
         return check.skipped("needs a model call: add --paid-model MODEL")
     run.calls.sleep(0)
@@ -236,7 +259,7 @@ def _paid_request(run: Run, key: ThrowawayKey) -> Result:
     raise InconclusiveError(f"the model call failed for another reason: {response.summary}")
 
 
-def _is_key_limit_error(response: Response) -> bool:
+def _is_key_limit_error(response: ProbeResponse) -> bool:
     """Return whether the key's own limit blocked a request, not a guardrail or a lack of credits."""
     if not response.documented_error or response.status not in {402, 403}:
         return False
@@ -246,13 +269,13 @@ def _is_key_limit_error(response: Response) -> bool:
     return "key limit" in response.summary.lower()
 
 
-def key_creator(run: Run) -> Iterator[Result]:
+def check_key_creator(run: SelftestRun) -> Iterator[AssumptionResult]:
     """The creator of an existing key is shown, and a new key can have the same creator."""
-    check, primary = Check.KEY_CREATOR, run.require_primary()
+    check, primary = SelftestCheck.KEY_CREATOR, run.require_primary()
     if "creator_user_id" not in primary.stored:
         yield check.failed("keys have no creator_user_id field")
         return
-    creators = _creators(run)
+    creators = _find_creators(run)
     if not creators:
         raise NotApplicableError(
             "no key shows a creator: none has one, or the management key may not see creators"
@@ -260,8 +283,8 @@ def key_creator(run: Run) -> Iterator[Result]:
     problems = []
     for creator, source in list(creators.items())[:MAX_CREATORS]:
         try:
-            key = run.keys.create(NewKey("creator", MAX_LIMIT, creator_user_id=creator))
-        except RejectedError as error:
+            key = run.keys.create(NewKeySpec("creator", MAX_LIMIT_DOLLARS, creator_user_id=creator))
+        except KeyCreationRejectedError as error:
             problems.append(f"the creator of {source} got {error.response.summary}")
             continue
         if key.stored.get("creator_user_id") != creator:
@@ -277,7 +300,7 @@ def key_creator(run: Run) -> Iterator[Result]:
         yield check.passed(f"every creator on the first page of keys ({len(creators)}) is accepted")
 
 
-def _creators(run: Run) -> dict[str, str]:
+def _find_creators(run: SelftestRun) -> dict[str, str]:
     """Return the creators of enabled keys, each with one of its keys. rotator's keys come first."""
     enabled = [row for row in run.existing_keys if not row.get("disabled")]
     enabled.sort(key=lambda row: parse_marker(str(row.get("name"))) is None)
@@ -291,12 +314,12 @@ def _creators(run: Run) -> dict[str, str]:
     return creators
 
 
-def _settings(fields: Fields) -> dict[str, object]:
-    settings = {name: fields.get(name) for name in _SETTINGS}
-    return settings | {"expires_at": _instant(fields.get("expires_at"))}
+def _extract_settings(fields: JsonObject) -> dict[str, object]:
+    settings = {name: fields.get(name) for name in _SETTING_FIELDS}
+    return settings | {"expires_at": _parse_timestamp(fields.get("expires_at"))}
 
 
-def _instant(value: object) -> datetime | None:
+def _parse_timestamp(value: object) -> datetime | None:
     if isinstance(value, str):
         with suppress(ValueError):
             instant = datetime.fromisoformat(value)
@@ -304,5 +327,5 @@ def _instant(value: object) -> datetime | None:
     return None
 
 
-def _shown(limit: float | None) -> str:
+def _format_limit_value(limit: float | None) -> str:
     return "no limit" if limit is None else repr(limit)

@@ -12,20 +12,20 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any, Protocol
 
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.model import NewKeySpec
 from rotator.secret import Secret
 
-Fields = Mapping[str, Any]
+JsonObject = Mapping[str, Any]
 """A JSON object as OpenRouter sent it."""
 
-_HASH = re.compile(r"[\w-]{1,256}", re.ASCII)
+_HASH_PATTERN = re.compile(r"[\w-]{1,256}", re.ASCII)
 """Not only SHA-256 digests: that the hash is one is among the assumptions."""
 
-_TRANSIENT = frozenset({408, 409, 425, 429})
+_TRANSIENT_STATUSES = frozenset({408, 409, 425, 429})
 
 
 @dataclass(frozen=True, slots=True)
-class Response:
+class ProbeResponse:
     """The uninterpreted outcome of one call.
 
     Attributes:
@@ -40,7 +40,7 @@ class Response:
 
     status: int | None
     summary: str
-    body: Fields | None = field(default=None, repr=False)
+    body: JsonObject | None = field(default=None, repr=False)
     documented_error: bool = False
     had_no_effect: bool = False
     retry_after: float | None = None
@@ -55,34 +55,36 @@ class Response:
     @property
     def conclusive(self) -> bool:
         """Whether the response is evidence, unlike an outage, a rate limit or a firewall's page."""
-        if self.status is None or self.status in _TRANSIENT:
+        if self.status is None or self.status in _TRANSIENT_STATUSES:
             return False
         if self.status == HTTPStatus.FORBIDDEN:
             return self.body is not None
         return self.ok or 400 <= self.status < 500
 
     @property
-    def data(self) -> Fields:
+    def data(self) -> JsonObject:
         """The key that a successful response describes; empty otherwise."""
         data = (self.body or {}).get("data")
         return data if self.ok and isinstance(data, dict) else {}
 
     @property
-    def rows(self) -> tuple[Fields, ...] | None:
+    def rows(self) -> tuple[JsonObject, ...] | None:
         """The keys of a listing, or None if the response is not a well-formed listing."""
         rows = (self.body or {}).get("data")
         if not self.ok or not isinstance(rows, list):
             return None
-        well_formed = all(isinstance(row, dict) and is_hash(row.get("hash")) for row in rows)
+        well_formed = all(
+            isinstance(row, dict) and is_url_safe_hash(row.get("hash")) for row in rows
+        )
         return tuple(rows) if well_formed else None
 
 
-def is_hash(value: object) -> bool:
+def is_url_safe_hash(value: object) -> bool:
     """Return whether a value can identify a key in a URL."""
-    return isinstance(value, str) and _HASH.fullmatch(value) is not None
+    return isinstance(value, str) and _HASH_PATTERN.fullmatch(value) is not None
 
 
-def number(value: object) -> float | None:
+def parse_non_negative_number(value: object) -> float | None:
     """Return a JSON value if it is a finite number that is not negative."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
@@ -92,30 +94,30 @@ def number(value: object) -> float | None:
 class Probe(Protocol):
     """OpenRouter's API in one workspace. Each call is sent once, and none raises an error."""
 
-    def current_key(self, secret: Secret | None = None) -> Response:
+    def current_key(self, secret: Secret | None = None) -> ProbeResponse:
         """Call ``GET /key`` with a key, by default the management key."""
         ...
 
-    def list_keys(self, offset: int = 0) -> Response:
+    def list_keys(self, offset: int = 0) -> ProbeResponse:
         """Read one page of the key listing."""
         ...
 
-    def get_key(self, key_hash: str) -> Response:
+    def get_key(self, key_hash: str) -> ProbeResponse:
         """Read one key."""
         ...
 
-    def create_key(self, new: NewKey) -> Response:
+    def create_key(self, new: NewKeySpec) -> ProbeResponse:
         """Create a key with the request that a rotation would send."""
         ...
 
-    def update_key(self, key_hash: str, changes: Fields) -> Response:
+    def update_key(self, key_hash: str, changes: JsonObject) -> ProbeResponse:
         """Change some fields of a key."""
         ...
 
-    def delete_key(self, key_hash: str) -> Response:
+    def delete_key(self, key_hash: str) -> ProbeResponse:
         """Delete a key."""
         ...
 
-    def complete(self, secret: Secret, model: str) -> Response:
+    def complete(self, secret: Secret, model: str) -> ProbeResponse:
         """Request one token from a model."""
         ...

@@ -6,64 +6,74 @@ from collections.abc import Callable, Iterator
 from http import HTTPStatus
 from typing import Protocol
 
-from rotator.core.keys.model import MANAGEMENT
-from rotator.core.selftest import Check, LeftoverKey, Options, Report, Result
+from rotator.core.keys.model import MANAGEMENT_KEYS_URL
+from rotator.core.selftest import (
+    AssumptionResult,
+    LeftoverKey,
+    SelftestCheck,
+    SelftestOptions,
+    SelftestReport,
+)
 from rotator.engine.selftest import account_checks, key_checks, timing_checks
-from rotator.engine.selftest.calls import Calls, InconclusiveError
-from rotator.engine.selftest.probe import Fields, Probe
-from rotator.engine.selftest.state import NotApplicableError, Run
-from rotator.engine.selftest.throwaway import RejectedError, ThrowawayKeys
-from rotator.errors import Refused, Stopping, Transient, Unauthorised
+from rotator.engine.selftest.calls import InconclusiveError, ProbeCallRunner
+from rotator.engine.selftest.probe import JsonObject, Probe
+from rotator.engine.selftest.state import NotApplicableError, SelftestRun
+from rotator.engine.selftest.throwaway import KeyCreationRejectedError, ThrowawayKeys
+from rotator.errors import RejectedError, ShutdownRequestedError, TransientError, UnauthorizedError
 
-Step = Callable[[Run], Iterator[Result]]
+SelftestStep = Callable[[SelftestRun], Iterator[AssumptionResult]]
 
-_STEPS: dict[Step, tuple[Check, ...]] = {
-    account_checks.management_key_lookup: (Check.MANAGEMENT_KEY_LOOKUP,),
-    account_checks.error_format: (Check.ERROR_FORMAT,),
-    key_checks.first_key: (
-        Check.CREATE_KEY,
-        Check.PERMISSION_PROBE,
-        Check.KEY_HASH,
-        Check.NEW_KEY_VISIBLE,
-        Check.KEY_LOOKUP,
+_CHECKS_BY_STEP: dict[SelftestStep, tuple[SelftestCheck, ...]] = {
+    account_checks.check_management_key_lookup: (SelftestCheck.MANAGEMENT_KEY_LOOKUP,),
+    account_checks.check_error_format: (SelftestCheck.ERROR_FORMAT,),
+    key_checks.check_key_creation: (
+        SelftestCheck.CREATE_KEY,
+        SelftestCheck.PERMISSION_PROBE,
+        SelftestCheck.KEY_HASH,
+        SelftestCheck.NEW_KEY_VISIBLE,
+        SelftestCheck.KEY_LOOKUP,
     ),
-    key_checks.long_name: (Check.LONG_NAME,),
-    key_checks.limit_rounding: (Check.LIMIT_ROUNDING,),
-    key_checks.partial_update: (Check.PARTIAL_UPDATE,),
-    key_checks.zero_limit: (Check.ZERO_LIMIT, Check.ZERO_LIMIT_BLOCKS),
-    key_checks.key_creator: (Check.KEY_CREATOR,),
-    account_checks.listing: (Check.LISTING_ORDER, Check.LISTING_PAGE_SIZE),
-    timing_checks.propagation: (
-        Check.DISABLE_PROPAGATION,
-        Check.DELETE_PROPAGATION,
-        Check.ENABLE_PROPAGATION,
+    key_checks.check_long_name: (SelftestCheck.LONG_NAME,),
+    key_checks.check_limit_rounding: (SelftestCheck.LIMIT_ROUNDING,),
+    key_checks.check_partial_update: (SelftestCheck.PARTIAL_UPDATE,),
+    key_checks.check_zero_limit: (SelftestCheck.ZERO_LIMIT, SelftestCheck.ZERO_LIMIT_BLOCKS),
+    key_checks.check_key_creator: (SelftestCheck.KEY_CREATOR,),
+    account_checks.check_listing: (SelftestCheck.LISTING_ORDER, SelftestCheck.LISTING_PAGE_SIZE),
+    timing_checks.check_propagation: (
+        SelftestCheck.DISABLE_PROPAGATION,
+        SelftestCheck.DELETE_PROPAGATION,
+        SelftestCheck.ENABLE_PROPAGATION,
     ),
-    timing_checks.deleted_key_not_found: (Check.DELETED_KEY_NOT_FOUND,),
-    account_checks.other_workspace_key: (Check.OTHER_WORKSPACE_KEY,),
-    timing_checks.last_used_at: (Check.LAST_USED_AT,),
-    account_checks.rate_limits: (Check.RATE_LIMITS,),
+    timing_checks.check_deleted_key_not_found: (SelftestCheck.DELETED_KEY_NOT_FOUND,),
+    account_checks.check_other_workspace_key: (SelftestCheck.OTHER_WORKSPACE_KEY,),
+    timing_checks.check_last_used_at: (SelftestCheck.LAST_USED_AT,),
+    account_checks.check_rate_limits: (SelftestCheck.RATE_LIMITS,),
 }
 """Each step with the checks that it decides. Those that it yields no result for are skipped."""
 
-_MAX_ERRORS = 3
+_MAX_STEP_ERRORS = 3
 """Steps that may end in an error before the run gives up, so as not to wait out an outage."""
 
 
-class Observer(Protocol):
+class SelftestObserver(Protocol):
     """Shows the progress of a run."""
 
-    def result(self, result: Result) -> None:
+    def on_result(self, result: AssumptionResult) -> None:
         """Receive a result as soon as it is known."""
         ...
 
-    def leftover_key(self, key: LeftoverKey) -> None:
+    def on_leftover_key(self, key: LeftoverKey) -> None:
         """Receive a key that could not be deleted, even if the run ends in an exception."""
         ...
 
 
 def run_selftest(
-    probe: Probe, calls: Calls, run_id: str, options: Options, observer: Observer
-) -> Report:
+    probe: Probe,
+    calls: ProbeCallRunner,
+    run_id: str,
+    options: SelftestOptions,
+    observer: SelftestObserver,
+) -> SelftestReport:
     """Run all checks, and delete the test keys.
 
     Args:
@@ -74,29 +84,31 @@ def run_selftest(
     """
     started_at, started = calls.clock.now(), calls.clock.monotonic()
     keys = ThrowawayKeys(probe, calls, run_id)
-    results: dict[Check, Result] = {}
+    results: dict[SelftestCheck, AssumptionResult] = {}
     interrupted = False
 
-    def record(result: Result) -> None:
+    def record(result: AssumptionResult) -> None:
         if result.check not in results:
             results[result.check] = result
-            observer.result(result)
+            observer.on_result(result)
 
     try:
-        _run_steps(Run(probe, calls, keys, options, _existing_keys(probe, calls)), record)
-    except Stopping:
+        _run_steps(
+            SelftestRun(probe, calls, keys, options, _list_existing_keys(probe, calls)), record
+        )
+    except ShutdownRequestedError:
         interrupted = True
     finally:
         leftover_keys = keys.clean_up()
         for key in leftover_keys:
-            observer.leftover_key(key)
+            observer.on_leftover_key(key)
     reason = "interrupted" if interrupted else "not attempted after repeated errors"
-    for check in Check:
+    for check in SelftestCheck:
         record(check.skipped(reason, error=True))
-    return Report(
+    return SelftestReport(
         started_at=started_at,
-        seconds=calls.clock.monotonic() - started,
-        results=tuple(results[check] for check in Check),
+        duration_seconds=calls.clock.monotonic() - started,
+        results=tuple(results[check] for check in SelftestCheck),
         writes=calls.writes,
         keys_created=keys.created,
         leftover_keys=leftover_keys,
@@ -105,37 +117,37 @@ def run_selftest(
     )
 
 
-def _run_steps(run: Run, record: Callable[[Result], None]) -> None:
+def _run_steps(run: SelftestRun, record: Callable[[AssumptionResult], None]) -> None:
     errors = 0
-    for step, checks in _STEPS.items():
-        if errors >= _MAX_ERRORS and step is not account_checks.rate_limits:
+    for step, checks in _CHECKS_BY_STEP.items():
+        if errors >= _MAX_STEP_ERRORS and step is not account_checks.check_rate_limits:
             continue
         try:
             for result in step(run):
                 record(result)
-        except (NotApplicableError, InconclusiveError, RejectedError) as error:
+        except (NotApplicableError, InconclusiveError, KeyCreationRejectedError) as error:
             is_error = not isinstance(error, NotApplicableError)
             errors += is_error
             for check in checks:
                 record(check.skipped(str(error), error=is_error))
 
 
-def _existing_keys(probe: Probe, calls: Calls) -> tuple[Fields, ...]:
+def _list_existing_keys(probe: Probe, calls: ProbeCallRunner) -> tuple[JsonObject, ...]:
     """List the keys. Without a listing, a key whose creation response is lost could not be found."""
     operation = "list keys"
     try:
         response = calls.read(probe.list_keys)
     except InconclusiveError as error:
-        raise Transient("openrouter", operation, str(error)) from None
+        raise TransientError("openrouter", operation, str(error)) from None
     if response.rows is not None:
         return response.rows
     if response.status == HTTPStatus.UNAUTHORIZED:
-        advice = f"use a valid management key: {MANAGEMENT}"
-        raise Unauthorised("openrouter", operation, f"{response.summary}\n{advice}")
+        advice = f"use a valid management key: {MANAGEMENT_KEYS_URL}"
+        raise UnauthorizedError("openrouter", operation, f"{response.summary}\n{advice}")
     advice = (
         "use a management key that may list keys, and name its workspace with --workspace if that "
         "is not the default one"
         if response.documented_error
         else "check the base URL"
     )
-    raise Refused("openrouter", operation, f"{response.summary}\n{advice}")
+    raise RejectedError("openrouter", operation, f"{response.summary}\n{advice}")

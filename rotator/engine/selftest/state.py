@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import partial
 
-from rotator.core.selftest import Options
-from rotator.engine.selftest.calls import Calls, InconclusiveError
-from rotator.engine.selftest.probe import Fields, Probe, Response
+from rotator.core.selftest import SelftestOptions
+from rotator.engine.selftest.calls import InconclusiveError, ProbeCallRunner
+from rotator.engine.selftest.probe import JsonObject, Probe, ProbeResponse
 from rotator.engine.selftest.throwaway import ThrowawayKey, ThrowawayKeys
 from rotator.secret import Secret
 
@@ -17,7 +17,7 @@ class NotApplicableError(Exception):
 
 
 @dataclass(slots=True)
-class Run:
+class SelftestRun:
     """The ports of a run, and what earlier checks found for later ones.
 
     Attributes:
@@ -30,11 +30,11 @@ class Run:
     """
 
     probe: Probe
-    calls: Calls
+    calls: ProbeCallRunner
     keys: ThrowawayKeys
-    options: Options
-    existing_keys: tuple[Fields, ...]
-    management_key: Fields = field(default_factory=dict)
+    options: SelftestOptions
+    existing_keys: tuple[JsonObject, ...]
+    management_key: JsonObject = field(default_factory=dict)
     primary: ThrowawayKey | None = None
     primary_accepted: bool = False
     spare: ThrowawayKey | None = None
@@ -46,15 +46,15 @@ class Run:
             raise NotApplicableError("needs a test key, and the first one was not usable")
         return self.primary
 
-    def look_up(self, secret: Secret) -> Response:
+    def look_up_by_secret(self, secret: Secret) -> ProbeResponse:
         """Call ``GET /key`` with a key."""
         return self.calls.read(partial(self.probe.current_key, secret))
 
-    def get_key(self, key_hash: str) -> Response:
+    def get_key(self, key_hash: str) -> ProbeResponse:
         """Read a key by its hash."""
         return self.calls.read(partial(self.probe.get_key, key_hash))
 
-    def listed_hashes(self, offset: int = 0) -> list[str]:
+    def list_hashes(self, offset: int = 0) -> list[str]:
         """Return the hashes on one page of the listing, in order."""
         response = self.calls.read(partial(self.probe.list_keys, offset))
         if response.rows is None:

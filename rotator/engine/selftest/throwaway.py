@@ -8,23 +8,23 @@ from datetime import datetime, timedelta
 from functools import partial
 from http import HTTPStatus
 
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.selftest import LeftoverKey
-from rotator.engine.selftest.calls import Call, Calls, InconclusiveError
-from rotator.engine.selftest.probe import Fields, Probe, Response, is_hash
+from rotator.engine.selftest.calls import InconclusiveError, ProbeCall, ProbeCallRunner
+from rotator.engine.selftest.probe import JsonObject, Probe, ProbeResponse, is_url_safe_hash
 from rotator.secret import Secret
 
-MAX_LIMIT = 0.01
-LIFETIME = timedelta(hours=1)
-VISIBILITY_TIMEOUT = 30.0
+MAX_LIMIT_DOLLARS = 0.01
+KEY_LIFETIME = timedelta(hours=1)
+VISIBILITY_TIMEOUT_SECONDS = 30.0
 """Seconds to wait until OpenRouter shows a new key."""
 
 NO_SUCH_HASH = "0" * 64
 
-_CLEANUP_PAUSES = (0.0, 2.0, 10.0, 50.0)
+_CLEANUP_DELAYS_SECONDS = (0.0, 2.0, 10.0, 50.0)
 """Seconds before each round of deletes. Together they outlast a rate limit of one minute."""
 
-_SEARCHED_PAGES = 3
+_MAX_SEARCH_PAGES = 3
 """Pages that are searched for a key whose hash is unknown. The newest keys come first."""
 
 
@@ -41,10 +41,10 @@ class InvisibleKeyError(InconclusiveError):
     """A key was created, but OpenRouter does not show it."""
 
 
-class RejectedError(Exception):
+class KeyCreationRejectedError(Exception):
     """OpenRouter rejected the request to create a key."""
 
-    def __init__(self, response: Response) -> None:
+    def __init__(self, response: ProbeResponse) -> None:
         """Keep the response, for the checks in which a rejection is a verdict."""
         super().__init__(f"a test key could not be created: {response.summary}")
         self.response = response
@@ -62,14 +62,14 @@ class ThrowawayKey:
 
     hash: str
     secret: Secret
-    requested: NewKey
-    created: Fields = field(repr=False)
-    stored: Fields = field(repr=False)
+    requested: NewKeySpec
+    created: JsonObject = field(repr=False)
+    stored: JsonObject = field(repr=False)
     read_lag: float
 
 
 @dataclass(slots=True)
-class _Pending:
+class _PendingKey:
     """A key that may exist. Without a hash, the response to its creation was lost."""
 
     serial: str
@@ -83,16 +83,16 @@ class _Pending:
 class ThrowawayKeys:
     """Creates, changes and deletes the keys of one run, and no others."""
 
-    def __init__(self, probe: Probe, calls: Calls, run_id: str) -> None:
+    def __init__(self, probe: Probe, calls: ProbeCallRunner, run_id: str) -> None:
         """Create nothing yet."""
         self.created = 0
         self._probe = probe
         self._calls = calls
         self._run_id = run_id
-        self._requests = 0
-        self._pending: list[_Pending] = []
+        self._create_request_count = 0
+        self._pending: list[_PendingKey] = []
 
-    def create(self, template: NewKey, *, pad_name_to: int = 0) -> ThrowawayKey:
+    def create(self, template: NewKeySpec, *, pad_name_to: int = 0) -> ThrowawayKey:
         """Create a key with a short expiry, and wait until it can be read.
 
         Args:
@@ -102,44 +102,46 @@ class ThrowawayKeys:
             RejectedError, InconclusiveError, Stopping: no usable key was created.
         """
         assert template.limit is not None
-        assert template.limit <= MAX_LIMIT
-        self._requests += 1
-        serial = f"{self._requests:02d}"
+        assert template.limit <= MAX_LIMIT_DOLLARS
+        self._create_request_count += 1
+        serial = f"{self._create_request_count:02d}"
         name = f"{name_prefix(self._run_id)}-{serial}-{template.name}"
-        expires_at = (self._calls.clock.now() + LIFETIME).replace(microsecond=0)
+        expires_at = (self._calls.clock.now() + KEY_LIFETIME).replace(microsecond=0)
         new = replace(template, name=name.ljust(pad_name_to, "x"), expires_at=expires_at)
-        pending = _Pending(serial, new.name, expires_at, "the response to its creation was lost")
+        pending = _PendingKey(serial, new.name, expires_at, "the response to its creation was lost")
 
-        def send() -> Response:
+        def send() -> ProbeResponse:
             # Recorded first: whatever happens from here on, the cleanup looks for the key.
             self._pending.append(pending)
             response = self._probe.create_key(new)
             if response.had_no_effect:
                 self._pending.remove(pending)
-            elif is_hash(key_hash := response.data.get("hash")) and self._is_own(response):
+            elif is_url_safe_hash(key_hash := response.data.get("hash")) and self._is_own_key(
+                response
+            ):
                 pending.hash = key_hash
                 self.created += 1
             return response
 
         response = self._calls.retry(partial(self._write, send, creates=1), idempotent=False)
         if response.had_no_effect:
-            raise RejectedError(response)
+            raise KeyCreationRejectedError(response)
         if pending.hash is None or response.secret is None:
             raise InconclusiveError("the response to a create lacks the key or its hash")
         stored, lag = self._wait_until_visible(pending)
         return ThrowawayKey(pending.hash, response.secret, new, response.data, stored, lag)
 
-    def update(self, key: ThrowawayKey, changes: Fields) -> Response:
+    def update(self, key: ThrowawayKey, changes: JsonObject) -> ProbeResponse:
         """Change a test key."""
         call = partial(self._probe.update_key, key.hash, changes)
         return self._calls.retry(partial(self._write, call))
 
-    def update_missing_key(self) -> Response:
+    def update_missing_key(self) -> ProbeResponse:
         """Disable a key that cannot exist, which is how `rotator check` tests the permission."""
         call = partial(self._probe.update_key, NO_SUCH_HASH, {"disabled": True})
         return self._calls.retry(partial(self._write, call))
 
-    def delete(self, key: ThrowawayKey) -> Response:
+    def delete(self, key: ThrowawayKey) -> ProbeResponse:
         """Delete a test key. It remains in the cleanup until `forget` is called."""
         return self._calls.retry(partial(self._write, partial(self._probe.delete_key, key.hash)))
 
@@ -150,7 +152,7 @@ class ThrowawayKeys:
     def clean_up(self) -> tuple[LeftoverKey, ...]:
         """Delete all keys of this run, even after an interrupt, and return those that remain."""
         self._calls.ignore_interrupts()
-        for pause in _CLEANUP_PAUSES:
+        for pause in _CLEANUP_DELAYS_SECONDS:
             if not self._pending:
                 break
             self._calls.sleep(pause)
@@ -162,26 +164,26 @@ class ThrowawayKeys:
             for pending in self._pending
         )
 
-    def _is_own(self, created: Response) -> bool:
+    def _is_own_key(self, created: ProbeResponse) -> bool:
         """Return whether a create response is about this run's key. Any other key must never be deleted."""
         has_hash = created.secret is not None and created.secret.sha256() == created.data["hash"]
         return has_hash or self._run_id in str(created.data.get("name"))
 
-    def _write(self, call: Call, creates: int = 0) -> Response:
+    def _write(self, call: ProbeCall, creates: int = 0) -> ProbeResponse:
         return self._calls.send_write(call, reserve=len(self._pending) + creates)
 
-    def _wait_until_visible(self, pending: _Pending) -> tuple[Fields, float]:
+    def _wait_until_visible(self, pending: _PendingKey) -> tuple[JsonObject, float]:
         assert pending.hash is not None
-        for elapsed in self._calls.polls(VISIBILITY_TIMEOUT):
+        for elapsed in self._calls.polls(VISIBILITY_TIMEOUT_SECONDS):
             response = self._calls.read(partial(self._probe.get_key, pending.hash))
             if response.ok:
                 pending.was_visible = True
                 return response.data, elapsed
         raise InvisibleKeyError(
-            f"a new key could not be read within {VISIBILITY_TIMEOUT:.0f} s: {response.summary}"
+            f"a new key could not be read within {VISIBILITY_TIMEOUT_SECONDS:.0f} s: {response.summary}"
         )
 
-    def _delete_all(self, keys: list[_Pending]) -> None:
+    def _delete_all(self, keys: list[_PendingKey]) -> None:
         for pending in keys:
             assert pending.hash is not None
             try:
@@ -190,17 +192,17 @@ class ThrowawayKeys:
                 return
             # OpenRouter also returns 404 for a key that it does not show yet.
             not_found = response.status == HTTPStatus.NOT_FOUND and response.documented_error
-            if is_deleted(response) or (not_found and pending.was_visible):
+            if is_delete_confirmed(response) or (not_found and pending.was_visible):
                 self._pending.remove(pending)
             else:
                 pending.reason = f"the delete failed: {response.summary}"
 
-    def _find_lost_keys(self) -> list[_Pending]:
+    def _find_lost_keys(self) -> list[_PendingKey]:
         """Search the listing for the keys whose hash is unknown, and return those that were found."""
         lost = [pending for pending in self._pending if pending.hash is None]
         offset = 0
         with suppress(InconclusiveError):
-            for _ in range(_SEARCHED_PAGES):
+            for _ in range(_MAX_SEARCH_PAGES):
                 if all(pending.hash is not None for pending in lost):
                     break
                 rows = self._calls.read(partial(self._probe.list_keys, offset)).rows
@@ -208,10 +210,10 @@ class ThrowawayKeys:
                     break
                 offset += len(rows)
                 for row in rows:
-                    self._match(row, lost)
+                    self._match_lost_key(row, lost)
         return [pending for pending in lost if pending.hash is not None]
 
-    def _match(self, row: Fields, lost: list[_Pending]) -> None:
+    def _match_lost_key(self, row: JsonObject, lost: list[_PendingKey]) -> None:
         """Identify a listed key by its run id and serial: the rest of its name may have changed."""
         name = "".join(filter(str.isalnum, str(row.get("name")).lower()))
         for pending in lost:
@@ -220,6 +222,6 @@ class ThrowawayKeys:
                 self.created += 1
 
 
-def is_deleted(response: Response) -> bool:
+def is_delete_confirmed(response: ProbeResponse) -> bool:
     """Return whether the response to a delete confirms it."""
     return response.ok and (response.body or {}).get("deleted") is True

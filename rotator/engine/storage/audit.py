@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from rotator.engine.context import Context, log
 from rotator.errors import (
-    AuditUnavailable,
-    OutcomeUnknown,
-    Refused,
+    AuditUnavailableError,
+    OutcomeUnknownError,
+    RejectedError,
     RotatorError,
     ServiceError,
-    Transient,
-    Unauthorised,
+    TransientError,
+    UnauthorizedError,
 )
 
 if TYPE_CHECKING:
@@ -26,28 +26,28 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_RETRY_AUDIT_EVERY = 1.0
+_RETRY_INTERVAL_SECONDS = 1.0
 
 
-def audited(
+def run_audited(
     context: Context,
     intent: Event,
     call: Callable[[], T],
     *,
-    guard: Callable[[], None] = lambda: None,
-    patience: float = 0.0,
-    tell: Callable[[T], dict[str, Any]] | None = None,
+    precondition: Callable[[], None] = lambda: None,
+    retry_seconds: float = 0.0,
+    outcome_fields: Callable[[T], dict[str, Any]] | None = None,
 ) -> T:
     """Write the intent, act, write the outcome, and return what the call returned.
 
     Args:
         intent: the event, in its intent phase.
         call: does the one thing.
-        guard: what allows the call, asked after the intent is on disk, since writing it
+        precondition: what allows the call, asked after the intent is on disk, since writing it
             may have taken long; it raises where the call must not be sent any more.
-        patience: for how many seconds an audit trail that cannot be written is tried
+        retry_seconds: for how many seconds an audit trail that cannot be written is tried
             again, because the new key would be lost otherwise.
-        tell: returns the outcome's further fields.
+        outcome_fields: returns the outcome's further fields.
 
     Raises:
         AuditUnavailable: the intent could not be written, and nothing was done; or the
@@ -58,50 +58,52 @@ def audited(
     from rotator.events import Phase, Result  # a command that only looks has no use for them
 
     def ended(result: Result, **more: Any) -> None:
-        append(context, replace(intent, phase=Phase.OUTCOME, result=result, **more), patience)
+        append_audit_event(
+            context, replace(intent, phase=Phase.OUTCOME, result=result, **more), retry_seconds
+        )
 
     # The process must not exit between an intent and its outcome.
     with context.fleet.shutdown.track_change():
-        append(context, intent, patience)
+        append_audit_event(context, intent, retry_seconds)
         try:
-            guard()
+            precondition()
         except RotatorError as error:
             ended(Result.FAILED, error=str(error))
             raise
         try:
             done = call()
         except ServiceError as error:
-            _heed(context, error)
-            ended(_result_of(error), error=str(error))
+            _handle_provider_error(context, error)
+            ended(_classify_error(error), error=str(error))
             raise
-        more = tell(done) if tell is not None else {}
+        more = outcome_fields(done) if outcome_fields is not None else {}
         ended(Result.DONE, **more)
-        if intent.told:
+        if intent.log_message:
             key = more.get("key_hash") or intent.key_hash or ""
             whose = f"target {intent.target}" if intent.target else "account"
-            log.info("%s: %s %s", whose, intent.told, key[:12])
+            log.info("%s: %s %s", whose, intent.log_message, key[:12])
         return done
 
 
-def append(context: Context, event: Event, patience: float = 0.0) -> None:
+def append_audit_event(context: Context, event: Event, retry_seconds: float = 0.0) -> None:
     """Write one event, trying again for a while where there is something to lose.
 
     Raises:
         AuditUnavailable: it could not be written.
     """
-    give_up = context.clock.monotonic() + patience
+    give_up = context.clock.monotonic() + retry_seconds
     while True:
         try:
             context.audit.append(event)
             return
-        except AuditUnavailable as error:
+        except AuditUnavailableError as error:
             log.error("the audit trail cannot be written: %s", error)
-            if context.clock.monotonic() + _RETRY_AUDIT_EVERY > give_up:
+            if context.clock.monotonic() + _RETRY_INTERVAL_SECONDS > give_up:
                 raise
-            context.clock.sleep(_RETRY_AUDIT_EVERY)
+            context.clock.sleep(_RETRY_INTERVAL_SECONDS)
 
 
-def note(
+def audit_command(
     context: Context,
     command: str,
     target: str | None,
@@ -114,7 +116,7 @@ def note(
 
     event = OperatorCommand(
         phase=Phase.OUTCOME,
-        op=f"{context.draw()}/{command}",
+        op=f"{context.new_id()}/{command}",
         target=target,
         key_hash=key,
         result=Result.DONE,
@@ -122,10 +124,10 @@ def note(
         by=by,
         detail=detail,
     )
-    append(context, event)
+    append_audit_event(context, event)
 
 
-def note_attention(
+def audit_attention(
     context: Context, target: str, detail: str, reason: str | None = None, key: str | None = None
 ) -> None:
     """Write into the audit trail that a target needs attention."""
@@ -133,37 +135,37 @@ def note_attention(
 
     event = TargetAttention(
         phase=Phase.OUTCOME,
-        op=f"{context.draw()}/attention",
+        op=f"{context.new_id()}/attention",
         target=target,
         reason=reason,
         key_hash=key,
         result=Result.FOUND,
         detail=detail,
     )
-    append(context, event)
+    append_audit_event(context, event)
 
 
-def _result_of(error: ServiceError) -> Result:
+def _classify_error(error: ServiceError) -> Result:
     """Return how an outcome names a failure."""
     from rotator.events import Result
 
-    if isinstance(error, OutcomeUnknown):
+    if isinstance(error, OutcomeUnknownError):
         return Result.UNKNOWN
-    return Result.FAILED if isinstance(error, Transient) else Result.REFUSED
+    return Result.FAILED if isinstance(error, TransientError) else Result.REFUSED
 
 
-def _heed(context: Context, error: ServiceError) -> None:
+def _handle_provider_error(context: Context, error: ServiceError) -> None:
     """Pause all writes on a 429, and stop all changes where our own credential is refused."""
     if error.service != "openrouter":
         return
-    if isinstance(error, Transient) and error.pauses_writes:
-        context.gate.pause(error.retry_after or None)
-    if isinstance(error, Refused) and error.status == 403:
+    if isinstance(error, TransientError) and error.pauses_writes:
+        context.rate_limiter.throttle(error.retry_after or None)
+    if isinstance(error, RejectedError) and error.status == 403:
         try:
             context.issuer.whoami_management()
-        except Unauthorised as refusal:
-            context.gate.refuse(str(refusal))
+        except UnauthorizedError as refusal:
+            context.rate_limiter.block_writes(str(refusal))
         except ServiceError:
             log.warning("a 403 could not be confirmed by asking about the management key")
-    elif isinstance(error, Unauthorised):
-        context.gate.refuse(str(error))
+    elif isinstance(error, UnauthorizedError):
+        context.rate_limiter.block_writes(str(error))

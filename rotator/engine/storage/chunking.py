@@ -11,21 +11,25 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from rotator.core.ledger.size_limits import ON_CONSUL, in_parts, size_of
+from rotator.core.secret_size import (
+    MAX_SECRET_BYTES_ON_CONSUL,
+    measure_json_bytes,
+    split_into_chunks,
+)
 from rotator.engine.context import Context
 from rotator.engine.storage.documents import write_document
-from rotator.errors import TooLarge, Transient
+from rotator.errors import TooLargeError, TransientError
 from rotator.ports import LedgerRecord, LedgerStore
 
-_BESIDE = 1000
+_PART_INDEX_BYTES = 1000
 """Bytes for the versions of other parts."""
 
-_DIVIDED = ("targets", "allowances", "keys")
+_CHUNKED_FIELDS = ("targets", "allowances", "keys")
 """The fields whose entries are divided among the parts. Release 2 reads only the first part, so it
 has as many of the targets as it can."""
 
 
-def read_whole(ledgers: LedgerStore, name: str) -> LedgerRecord:
+def read_chunked_document(ledgers: LedgerStore, name: str) -> LedgerRecord:
     """Return a document with the entries of all its parts. If one is missing, it has none.
 
     Raises:
@@ -36,15 +40,15 @@ def read_whole(ledgers: LedgerStore, name: str) -> LedgerRecord:
     versions = document.pop("parts", None)
     if not isinstance(versions, list):
         return record
-    fields = {field: document.pop(field) for field in _DIVIDED if field in document}
-    for part in _parts_of(ledgers, name, versions):
+    fields = {field: document.pop(field) for field in _CHUNKED_FIELDS if field in document}
+    for part in _read_parts(ledgers, name, versions):
         if part is None or not all(isinstance(part.get(field), dict) for field in fields):
             return replace(record, document=document)
         fields = {field: {**part[field], **entries} for field, entries in fields.items()}
     return replace(record, document={**document, **fields})
 
 
-def _parts_of(
+def _read_parts(
     ledgers: LedgerStore, name: str, versions: list[int]
 ) -> Iterator[Mapping[str, Any] | None]:
     for number, version in enumerate(versions, 2):
@@ -53,8 +57,8 @@ def _parts_of(
         yield ledgers.read(place, version).document or ledgers.read(place).document
 
 
-def write_whole(
-    context: Context, name: str, document: Mapping[str, Any], version: int, what: str
+def write_chunked_document(
+    context: Context, name: str, document: Mapping[str, Any], version: int, operation: str
 ) -> bool:
     """Write a document in as many parts as it needs, if this version of it is current.
 
@@ -63,28 +67,30 @@ def write_whole(
     Raises:
         ServiceError, AuditUnavailable: it was not written, or nobody knows.
     """
-    rest = {key: each for key, each in document.items() if key not in _DIVIDED}
-    fields = {key: document[key] for key in _DIVIDED if key in document}
+    rest = {key: each for key, each in document.items() if key not in _CHUNKED_FIELDS}
+    fields = {key: document[key] for key in _CHUNKED_FIELDS if key in document}
     largest = context.fleet.document_size.max_bytes
-    first, *others = in_parts(fields, size_of(rest) + _BESIDE, largest)
+    first, *others = split_into_chunks(
+        fields, measure_json_bytes(rest) + _PART_INDEX_BYTES, largest
+    )
     try:
         if others:
             if context.ledgers.read(name).version != version:
                 return False
             rest["parts"] = [
-                _write_part(context, f"{name}.{number}", {**rest, **part}, what)
+                _write_part(context, f"{name}.{number}", {**rest, **part}, operation)
                 for number, part in enumerate(others, 2)
             ]
-        return write_document(context, name, {**rest, **first}, version, what) is not None
-    except TooLarge:
-        if largest == ON_CONSUL:
+        return write_document(context, name, {**rest, **first}, version, operation) is not None
+    except TooLargeError:
+        if largest == MAX_SECRET_BYTES_ON_CONSUL:
             raise
         context.fleet.document_size.lower_to_consul_limit()
-        return write_whole(context, name, document, version, what)
+        return write_chunked_document(context, name, document, version, operation)
 
 
-def _write_part(context: Context, place: str, part: Mapping[str, Any], what: str) -> int:
-    written = write_document(context, place, part, context.ledgers.read(place).version, what)
+def _write_part(context: Context, name: str, part: Mapping[str, Any], operation: str) -> int:
+    written = write_document(context, name, part, context.ledgers.read(name).version, operation)
     if written is None:
-        raise Transient("vault", f"write {place}", "another process is writing it")
+        raise TransientError("vault", f"write {name}", "another process is writing it")
     return written.version

@@ -11,17 +11,17 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 
 from rotator.core.model.snapshot import Snapshot
-from rotator.engine.context import Context, ledger_name
+from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.storage.documents import write_document
-from rotator.engine.storage.usage_reports import document_name
-from rotator.errors import Transient
+from rotator.engine.storage.usage_reports import spend_document_name
+from rotator.errors import TransientError
 from rotator.ports import LedgerRecord
 
-DOCUMENT = document_name("changed")
+CHANGE_INDEX_DOCUMENT = spend_document_name("changed")
 """It is beside the spending reports, because existing Vault policies allow writes there."""
 
 MAX_ENTRIES = 1000
-_ATTEMPTS = 5
+_MAX_WRITE_ATTEMPTS = 5
 
 LedgerChanges = Mapping[str, datetime]
 """By target, when Vault stored the changed ledger."""
@@ -33,18 +33,26 @@ def record_ledger_changes(context: Context, names: Iterable[str]) -> None:
     Raises:
         ServiceError, AuditUnavailable: the index was not written.
     """
-    written = {name: context.ledgers.read(ledger_name(name)).created_time for name in names}
+    written = {
+        name: context.ledgers.read(ledger_document_name(name)).created_time for name in names
+    }
     added = {name: at for name, at in written.items() if at is not None}
     if not added:
         return
-    for _ in range(_ATTEMPTS):
-        record = context.ledgers.read(DOCUMENT)
+    for _ in range(_MAX_WRITE_ATTEMPTS):
+        record = context.ledgers.read(CHANGE_INDEX_DOCUMENT)
         # The latest time wins, because another command may have changed the same ledger after this one.
-        entries = sorted([*_decode(record).items(), *added.items()], key=lambda entry: entry[1])
+        entries = sorted(
+            [*_decode_index(record).items(), *added.items()], key=lambda entry: entry[1]
+        )
         targets = {name: at.isoformat() for name, at in entries[-MAX_ENTRIES:]}
-        if write_document(context, DOCUMENT, {"targets": targets}, record.version, "changed"):
+        if write_document(
+            context, CHANGE_INDEX_DOCUMENT, {"targets": targets}, record.version, "changed"
+        ):
             return
-    raise Transient("vault", f"write {DOCUMENT}", "other commands keep writing it")
+    raise TransientError(
+        "vault", f"write {CHANGE_INDEX_DOCUMENT}", "other commands keep writing it"
+    )
 
 
 def read_ledger_changes(context: Context) -> LedgerChanges:
@@ -53,16 +61,16 @@ def read_ledger_changes(context: Context) -> LedgerChanges:
     Raises:
         ServiceError: Vault did not respond.
     """
-    return _decode(context.ledgers.read(DOCUMENT))
+    return _decode_index(context.ledgers.read(CHANGE_INDEX_DOCUMENT))
 
 
-def is_outdated(snapshot: Snapshot, changes: LedgerChanges) -> bool:
+def is_snapshot_outdated(snapshot: Snapshot, changes: LedgerChanges) -> bool:
     """Return whether a command changed the target's ledger after the snapshot was taken."""
-    changed_at, seen_at = changes.get(snapshot.target.name), snapshot.stored.created_time
+    changed_at, seen_at = changes.get(snapshot.target.name), snapshot.observed_ledger.created_time
     return changed_at is not None and (seen_at is None or seen_at < changed_at)
 
 
-def _decode(record: LedgerRecord) -> LedgerChanges:
+def _decode_index(record: LedgerRecord) -> LedgerChanges:
     """Return the entries. A damaged index counts as empty, so that the next command replaces it."""
     try:
         targets = (record.document or {})["targets"]

@@ -4,42 +4,42 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from rotator.core.keys.model import ASSUMED_PROPAGATION
+from rotator.core.keys.model import ASSUMED_PROPAGATION_SECONDS
 from rotator.engine.context import Context, log
-from rotator.engine.storage.audit import append
-from rotator.errors import AuditUnavailable
+from rotator.engine.storage.audit import append_audit_event
+from rotator.errors import AuditUnavailableError
 from rotator.events import Event, KeyPropagation, Phase, Result
 
 
-def note_propagation(
-    context: Context, change: Event, seconds: float | None, *, was_enabled: bool = True
+def record_propagation(
+    context: Context, intent: Event, seconds: float | None, *, was_enabled: bool = True
 ) -> None:
     """Remember, log and audit the `propagation_seconds` of a disable or delete.
 
     Args:
-        change: the intent of the disable or delete, which has succeeded.
+        intent: the intent of the disable or delete, which has succeeded.
         seconds: the figure in OpenRouter's response, or None if it had none or was lost.
         was_enabled: whether the key was enabled before. If so, a missing figure is replaced by an
             assumed one: OpenRouter omits it when a request is repeated after a lost response.
     """
-    assert change.key_hash is not None
+    assert intent.key_hash is not None
     propagation, now = context.propagation, context.clock.monotonic()
     if seconds is not None:
-        propagation.record(change.key_hash, seconds, now)
-    elif was_enabled and not propagation.knows(change.key_hash):
-        propagation.record(change.key_hash, ASSUMED_PROPAGATION, now)
+        propagation.record(intent.key_hash, seconds, now)
+    elif was_enabled and not propagation.has_deadline(intent.key_hash):
+        propagation.record(intent.key_hash, ASSUMED_PROPAGATION_SECONDS, now)
     if not seconds:
         return
     log.info(
-        "OpenRouter may accept key %s for up to %g more seconds", change.key_hash[:12], seconds
+        "OpenRouter may accept key %s for up to %g more seconds", intent.key_hash[:12], seconds
     )
     event = KeyPropagation(
         phase=Phase.OUTCOME,
-        op=f"{change.op}-propagation",
-        target=change.target,
-        key_hash=change.key_hash,
+        op=f"{intent.op}-propagation",
+        target=intent.target,
+        key_hash=intent.key_hash,
         result=Result.FOUND,
         propagation_seconds=seconds,
     )
-    with suppress(AuditUnavailable):  # that is logged, and the change itself is recorded
-        append(context, event)
+    with suppress(AuditUnavailableError):  # that is logged, and the change itself is recorded
+        append_audit_event(context, event)

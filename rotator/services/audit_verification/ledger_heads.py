@@ -6,14 +6,14 @@ from contextlib import suppress
 from datetime import datetime
 from functools import partial
 
-from rotator.adapters.audit.writer import name_of
+from rotator.adapters.audit.writer import file_trail_name
 from rotator.config import Config
-from rotator.core.ledger.codec import Undecodable, decode_ledger
+from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger
 from rotator.core.ledger.model import AuditHead
-from rotator.engine.context import ledger_versions
-from rotator.services.connection import Caller, in_threads, open_runtime
+from rotator.engine.context import iter_ledger_versions
+from rotator.services.connection import Caller, map_in_threads, open_runtime
 from rotator.services.errors import InvalidRequestError
-from rotator.wiring import Services
+from rotator.wiring import Runtime
 
 
 def read_ledger_heads(config: Config, caller: Caller) -> dict[str, datetime]:
@@ -28,11 +28,13 @@ def read_ledger_heads(config: Config, caller: Caller) -> dict[str, datetime]:
     if config.audit.path is None:
         raise InvalidRequestError("--ledgers needs a file in `audit.path`, not standard output")
     with open_runtime(config, "status", caller) as runtime:
-        _, targets = runtime.with_members(runtime.context())
+        _, targets = runtime.load_targets(runtime.context())
         names = [target.name for target in targets]
-        by_target = in_threads(config.daemon.workers, partial(_read_target_heads, runtime), names)
+        by_target = map_in_threads(
+            config.daemon.workers, partial(_read_target_heads, runtime), names
+        )
     heads = [head for target_heads in by_target for head in target_heads]
-    own_trail = name_of(config.audit.path)
+    own_trail = file_trail_name(config.audit.path)
     trails = {head.trail for head, _ in heads}
     if trails and own_trail not in trails:
         others = ", ".join(sorted(trails))
@@ -40,13 +42,13 @@ def read_ledger_heads(config: Config, caller: Caller) -> dict[str, datetime]:
     return {head.digest: stored_at for head, stored_at in heads if head.trail == own_trail}
 
 
-def _read_target_heads(runtime: Services, target: str) -> list[tuple[AuditHead, datetime]]:
+def _read_target_heads(runtime: Runtime, target: str) -> list[tuple[AuditHead, datetime]]:
     """Return the latest audit head of each version of one ledger, and when it was stored."""
     heads = []
-    for record in ledger_versions(runtime.ledgers, target):
+    for record in iter_ledger_versions(runtime.ledgers, target):
         assert record.document is not None
         assert record.created_time is not None
-        with suppress(Undecodable):
+        with suppress(LedgerDecodeError):
             latest = decode_ledger(record.document).audit_heads[-1:]
             heads += [(head, record.created_time) for head in latest]
     return heads

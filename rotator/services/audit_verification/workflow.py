@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from rotator.adapters.audit.decoding import decoded_lines
-from rotator.adapters.audit.verify import Report, read_lines, verify
+from rotator.adapters.audit.decoding import decode_lines
+from rotator.adapters.audit.verify import VerificationReport, read_lines
+from rotator.adapters.audit.verify import verify_audit_trail as verify
 from rotator.config import Config
-from rotator.services.audit_compat import add_released_verdict
 from rotator.services.audit_verification.ledger_heads import read_ledger_heads
+from rotator.services.audit_verification.legacy_fields import add_legacy_verify_fields
 from rotator.services.connection import Caller
 
 
@@ -41,12 +42,12 @@ class AuditVerificationResult:
     """The findings for the files of one trail."""
 
     files: tuple[str, ...]
-    report: Report
+    report: VerificationReport
 
     def to_json(self) -> dict[str, Any]:
         """Return the report as JSON values, with the fields of all releases."""
         document = self.report.to_json()
-        add_released_verdict(document, self.report, self.files)
+        add_legacy_verify_fields(document, self.report, self.files)
         return document
 
 
@@ -69,7 +70,7 @@ def verify_audit_trail(
 
     def open_lines(name: str) -> Iterable[bytes]:
         if name == "-":
-            return decoded_lines(sys.stdin.buffer)
+            return decode_lines(sys.stdin.buffer)
         return track_progress(name, read_lines(Path(name)))
 
     ledger_heads = read_ledger_heads(config, caller) if config is not None else {}
@@ -77,7 +78,7 @@ def verify_audit_trail(
         report = verify(
             ((name, open_lines(name)) for name in request.files),
             expected_heads=request.expected_heads,
-            remembered=ledger_heads,
+            ledger_heads=ledger_heads,
             recording=request.is_recording,
         )
     except (OSError, EOFError, zlib.error) as error:

@@ -6,22 +6,27 @@ import re
 from collections.abc import Iterable
 from contextlib import suppress
 
-from rotator.core.customers.scheduled_settings import is_dated, steps
-from rotator.core.customers.settings import change_meant, check_id, read_access, read_setting
+from rotator.core.customers.scheduled_settings import is_schedule, parse_schedule
+from rotator.core.customers.settings import (
+    parse_access,
+    parse_relative_limit,
+    parse_setting,
+    validate_customer_id,
+)
 from rotator.core.customers.vocabulary import parse_boolean
-from rotator.core.target import Access
+from rotator.core.target import AccessState
 
 BOOLEAN_COLUMNS = ("active", "suspended")
 """What `--map-column` can call a column of booleans that decides the state."""
 
-_DOLLARS = re.compile(r"^(?:us\$|usd|\$)\s*|\s*(?:us\$|usd|\$)$")
+_DOLLAR_AFFIX = re.compile(r"^(?:us\$|usd|\$)\s*|\s*(?:us\$|usd|\$)$")
 _AMOUNT = re.compile(r"[0-9]+[.,]?[0-9]*|[.,][0-9]+")
-_AMBIGUOUS = re.compile(r"[1-9][0-9]{0,2}[.,][0-9]{3}")
-_IN_THOUSANDS = re.compile(
+_AMBIGUOUS_AMOUNT = re.compile(r"[1-9][0-9]{0,2}[.,][0-9]{3}")
+_GROUPED_AMOUNT = re.compile(
     r"[1-9][0-9]{0,2}(?P<mark>[.,'\u2019 \u00a0\u202f])[0-9]{3}(?:(?P=mark)[0-9]{3})*"
     r"(?:(?!(?P=mark))[.,][0-9]+)?"
 )
-_SHORTENED = re.compile(r"[0-9](?:\.[0-9]+)?E\+[0-9]+")
+_SCIENTIFIC_NOTATION = re.compile(r"[0-9](?:\.[0-9]+)?E\+[0-9]+")
 
 
 def parse_cell(name: str, cell: str) -> str | float:
@@ -33,37 +38,39 @@ def parse_cell(name: str, cell: str) -> str | float:
     if not name:
         raise ValueError("the column has no name")
     if name == "member":
-        if _SHORTENED.fullmatch(cell):
+        if _SCIENTIFIC_NOTATION.fullmatch(cell):
             raise ValueError("the spreadsheet shortened a number: format the column as text")
-        check_id(cell)
+        validate_customer_id(cell)
         return cell
     cell = " ".join(cell.lower().split())
     if name in BOOLEAN_COLUMNS:
         if (is_true := parse_boolean(cell)) is None:
             raise ValueError("must be true or false, yes or no, or 1 or 0")
-        return Access.ACTIVE if is_true == (name == Access.ACTIVE) else Access.SUSPENDED
-    if is_dated(name, cell):
+        return (
+            AccessState.ACTIVE if is_true == (name == AccessState.ACTIVE) else AccessState.SUSPENDED
+        )
+    if is_schedule(name, cell):
         for word in cell.split() if name == "limit" else ():
-            _amount(word)  # it refuses one that can mean two
-        for _, each in steps(name, cell):
-            read_access(each) if name == "state" else read_setting(name, each)
+            _parse_amount(word)  # it refuses one that can mean two
+        for _, each in parse_schedule(name, cell):
+            parse_access(each) if name == "state" else parse_setting(name, each)
         return cell
     if name == "state":
-        return read_access(cell)
-    if name == "limit" and change_meant(cell) is not None:
+        return parse_access(cell)
+    if name == "limit" and parse_relative_limit(cell) is not None:
         return cell  # refused where the present limit is known
-    value = _amount(cell) if name == "limit" else cell
-    read_setting(name, value)
+    value = _parse_amount(cell) if name == "limit" else cell
+    parse_setting(name, value)
     return value
 
 
-def _amount(cell: str) -> str | float:
+def _parse_amount(cell: str) -> str | float:
     """Return an amount of US dollars, or the cell if it has none."""
-    bare = _DOLLARS.sub("", cell)
-    if _AMBIGUOUS.fullmatch(bare):
+    bare = _DOLLAR_AFFIX.sub("", cell)
+    if _AMBIGUOUS_AMOUNT.fullmatch(bare):
         part, whole = float(bare.replace(",", ".")), re.sub("[.,]", "", bare)
         raise ValueError(f"can mean {part:g} or {whole}: write {part:.2f} or {whole}")
-    if found := _IN_THOUSANDS.fullmatch(bare):
+    if found := _GROUPED_AMOUNT.fullmatch(bare):
         bare = bare.replace(found["mark"], "")
     elif not _AMOUNT.fullmatch(bare):
         return cell

@@ -11,79 +11,84 @@ import shlex
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from rotator.core.customers.settings import NAMES, alike
+from rotator.core.customers.settings import SETTING_NAMES, find_similar_settings
 from rotator.core.customers.vocabulary import (
-    ALLOWED,
-    EXPIRY,
-    STOPPED,
+    ALLOWED_PATTERN,
+    EXPIRY_PATTERN,
+    STOPPED_PATTERN,
     is_stopped_status,
-    normalize,
+    normalize_words,
     parse_boolean,
 )
-from rotator.core.formatting import quoted
-from rotator.redaction import printable
+from rotator.core.formatting import quote_untrusted
+from rotator.redaction import escape_control_characters
 from rotator.services.csv_import.cells import BOOLEAN_COLUMNS, has_valid_cell
-from rotator.services.csv_import.records import Mistake, Record, column_name
+from rotator.services.csv_import.records import CsvProblem, CsvRecord, normalize_column_title
 
-COLUMNS = ("member", *NAMES)
-MAPPABLE = (*COLUMNS, *BOOLEAN_COLUMNS)
+COLUMNS = ("member", *SETTING_NAMES)
+MAPPABLE_COLUMNS = (*COLUMNS, *BOOLEAN_COLUMNS)
 
-_LIMIT = (
+_LIMIT_WORDS = (
     r"\w*budget\w*|\w*limit(?:s|e|es)?|caps?|quotas?|allowances?|allocation|ceiling|credits?|prepaid"
     "|funds|top ?up|kontingent|guthaben|obergrenze|presupuesto|cuota|plafond|orcamento"
 )
-_MONEY = "spend|spending|amount|balance|money|usd|dollars?|eur|euros?|[$€£]|betrag"
-_AMOUNT = f"max|maximum|{_MONEY}"
-_REPORTED = "total|spent|used|paid|due|price|fee|revenue|invoiced?|points|score|grade|seats"
-"""Beside a word of `_AMOUNT`, these mean a figure that restricts nothing, as in ``Total Spend``."""
+_MONEY_WORDS = "spend|spending|amount|balance|money|usd|dollars?|eur|euros?|[$€£]|betrag"
+_AMOUNT_WORDS = f"max|maximum|{_MONEY_WORDS}"
+_STATISTIC_WORDS = "total|spent|used|paid|due|price|fee|revenue|invoiced?|points|score|grade|seats"
+"""Beside a word of `_AMOUNT_WORDS`, these mean a figure that restricts nothing, as in ``Total Spend``."""
 
-_DESCRIPTIVE = (
+_DESCRIPTIVE_TITLE = (
     r"^(?:old|previous|former|last)\b|\b(?:newsletter|marketing|mfa|2 fa|sso|card|directory)\b"
     r"|\b(?:owner|manager|contact|name|email|id|code|url|notes?|comments?|reason|by|hours)$"
     r"|^(?:active|activated|enabled) (?:since|at|on)$"
 )
 """Titles about something else, such as ``budget owner``, ``credit card`` or ``last active``."""
 
-_PERIOD = "period|interval|frequency|cycle|duration|renewal|renews|per|resets?"
+_PERIOD_WORDS = "period|interval|frequency|cycle|duration|renewal|renews|per|resets?"
 
 
 @dataclass(frozen=True, slots=True)
-class Header:
+class CsvHeader:
     """The columns of a list.
 
     Attributes:
-        names: for each column, one of `MAPPABLE`, "" if it has no title, or None if it is not read.
-        ignored: titles of the non-empty columns that are skipped.
+        names: for each column, one of `MAPPABLE_COLUMNS`, "" if it has no title, or None if it is not read.
+        ignored_columns: titles of the non-empty columns that are skipped.
     """
 
     names: tuple[str | None, ...]
-    ignored: tuple[str, ...]
-    mistakes: tuple[Mistake, ...]
+    ignored_columns: tuple[str, ...]
+    problems: tuple[CsvProblem, ...]
 
 
-def setting_of(name: str) -> str:
-    """Return the setting that a column with one of the `MAPPABLE` names decides."""
+def setting_for_column(name: str) -> str:
+    """Return the setting that a column with one of the `MAPPABLE_COLUMNS` names decides."""
     return "state" if name in BOOLEAN_COLUMNS else name
 
 
 def read_header(
-    header: Record, records: Sequence[Record], mapped: Mapping[str, str], ignored: Collection[str]
-) -> Header:
+    header: CsvRecord,
+    records: Sequence[CsvRecord],
+    mapped: Mapping[str, str],
+    ignored: Collection[str],
+) -> CsvHeader:
     """Decide what each column is.
 
     Args:
-        mapped: from `--map-column`, by `column_name`.
-        ignored: from `--ignore-column`, as `column_name` spells them.
+        mapped: from `--map-column`, by `normalize_column_title`.
+        ignored: from `--ignore-column`, as `normalize_column_title` spells them.
     """
-    given = [column_name(title) for title in header.cells]
+    given = [normalize_column_title(title) for title in header.cells]
     names = [
         None if name in ignored else mapped.get(name, name if name in ("", *COLUMNS) else None)
         for name in given
     ]
-    present = [setting_of(name) for name in names if name]
+    present = [setting_for_column(name) for name in names if name]
     errors = [f"two columns are called {name}" for name in COLUMNS if present.count(name) > 1]
     errors += [
-        f"--map-column: no column is called {quoted(name)}" for name in mapped if name not in given
+        f"--map-column: no column is called {quote_untrusted(name)}"
+        for name in mapped
+        if name not in given
     ]
     values = _distinct_values(records)
     skipped = []
@@ -93,21 +98,21 @@ def read_header(
             continue
         if given[index] in ignored:
             skipped.append(title)
-        elif _is_other_unit(normalize(title)):
+        elif _is_other_unit(normalize_words(title)):
             advice = "Convert it to US dollars in a column called limit"
             errors.append(
-                _not_understood(title, _Concern("a limit in another unit", None, advice), present)
+                _describe_concern(title, _Concern("a limit in another unit", None, advice), present)
             )
-        elif meant := _misspelled_setting(title, cells, present):
+        elif meant := _find_misspelled_setting(title, cells, present):
             lost = "are all active" if meant == "state" else f"get the default {meant}"
             errors.append(
-                f"column {quoted(title)}: did you mean {meant}? Without it, new customers {lost}. "
-                f"Add {_map_flag(title, meant)} to read the column, or {_ignore_flag(title)}"
+                f"column {quote_untrusted(title)}: did you mean {meant}? Without it, new customers {lost}. "
+                f"Add {_format_map_option(title, meant)} to read the column, or {_format_ignore_option(title)}"
             )
             names[index] = meant  # its cells may have mistakes, too
             present.append(meant)
-        elif concern := _concern(normalize(title), cells, present):
-            errors.append(_not_understood(title, concern, present))
+        elif concern := _find_concern(normalize_words(title), cells, present):
+            errors.append(_describe_concern(title, concern, present))
         else:
             skipped.append(title)
     if "member" not in names:
@@ -116,11 +121,11 @@ def read_header(
             f"any of {', '.join(COLUMNS[1:])}. `--map-column TITLE=member` reads the ids from "
             "another column"
         )
-    mistakes = tuple(Mistake(header.line, error) for error in errors)
-    return Header(tuple(names), tuple(skipped), mistakes)
+    mistakes = tuple(CsvProblem(header.line, error) for error in errors)
+    return CsvHeader(tuple(names), tuple(skipped), mistakes)
 
 
-def _distinct_values(records: Sequence[Record]) -> dict[int, set[str]]:
+def _distinct_values(records: Sequence[CsvRecord]) -> dict[int, set[str]]:
     values: dict[int, set[str]] = {}
     for record in records:
         for index, cell in enumerate(record.cells):
@@ -132,14 +137,16 @@ def _distinct_values(records: Sequence[Record]) -> dict[int, set[str]]:
 def _is_other_unit(words: str) -> bool:
     """Return whether a title names a limit that would be wrong if it were read as US dollars."""
     return (
-        _has(words, _LIMIT)
-        and _has(words, "cents?|eur|euros?|gbp|[€£]|tokens?")
-        and not re.search(_DESCRIPTIVE, words)
+        _contains_word(words, _LIMIT_WORDS)
+        and _contains_word(words, "cents?|eur|euros?|gbp|[€£]|tokens?")
+        and not re.search(_DESCRIPTIVE_TITLE, words)
     )
 
 
-def _misspelled_setting(title: str, cells: Collection[str], present: Collection[str]) -> str | None:
-    missing = (name for name in alike(title) if name not in present)
+def _find_misspelled_setting(
+    title: str, cells: Collection[str], present: Collection[str]
+) -> str | None:
+    missing = (name for name in find_similar_settings(title) if name not in present)
     return next((name for name in missing if has_valid_cell(name, cells)), None)
 
 
@@ -149,7 +156,7 @@ class _Concern:
 
     Attributes:
         subject: what the column seems to set.
-        name: one of `MAPPABLE` that could read the column, or None.
+        name: one of `MAPPABLE_COLUMNS` that could read the column, or None.
         advice: with a `name`, the condition under which mapping is right; otherwise what to do instead.
     """
 
@@ -158,34 +165,37 @@ class _Concern:
     advice: str
 
 
-def _concern(words: str, cells: Collection[str], present: Collection[str]) -> _Concern | None:
+def _find_concern(words: str, cells: Collection[str], present: Collection[str]) -> _Concern | None:
     """Return what an unknown column seems to restrict, or None for a harmless column."""
-    if re.search(_DESCRIPTIVE, words) and not _is_setting_anyway(words, cells):
+    if re.search(_DESCRIPTIVE_TITLE, words) and not _is_setting_anyway(words, cells):
         return None
-    return _access_concern(words, cells, present) or _money_concern(words, cells, present)
+    return _find_access_concern(words, cells, present) or _find_money_concern(words, cells, present)
 
 
 def _is_setting_anyway(words: str, cells: Collection[str]) -> bool:
     """Return whether a descriptive title is outweighed, as in ``marketing budget`` with only numbers."""
-    if _has(words, "old|previous|former|last|id|code|mfa|2 fa|sso|newsletter"):
+    if _contains_word(words, "old|previous|former|last|id|code|mfa|2 fa|sso|newsletter"):
         return False
     are_numbers = all(re.fullmatch(r"[\d.,$ ]+", cell) for cell in cells)
-    return are_numbers and _has(words, r"\w*budget|limit|quota|ttl|expires?")
+    return are_numbers and _contains_word(words, r"\w*budget|limit|quota|ttl|expires?")
 
 
-def _access_concern(
+def _find_access_concern(
     words: str, cells: Collection[str], present: Collection[str]
 ) -> _Concern | None:
-    stops, allows = _has(words, f"(?:is)?(?:{STOPPED})"), _has(words, f"(?:is)?(?:{ALLOWED})")
+    stops, allows = (
+        _contains_word(words, f"(?:is)?(?:{STOPPED_PATTERN})"),
+        _contains_word(words, f"(?:is)?(?:{ALLOWED_PATTERN})"),
+    )
     are_booleans = all(parse_boolean(cell) is not None for cell in cells)
     if are_booleans and (stops or allows):
-        if stops != _has(words, "not?"):
+        if stops != _contains_word(words, "not?"):
             return _Concern("access", "suspended", "true means that the customer is suspended")
         return _Concern("access", "active", "false means that the customer is suspended")
-    if _has(words, EXPIRY) or words == "end":
+    if _contains_word(words, EXPIRY_PATTERN) or words == "end":
         advice = 'Write the date in the column state, as in "active until 2027-02-01 then ended"'
         return _Concern("an expiry date", None, advice)
-    is_status = _has(words, "status|state|subscription|action") and any(
+    is_status = _contains_word(words, "status|state|subscription|action") and any(
         is_stopped_status(cell) for cell in cells
     )
     if stops or allows or is_status or (words == "status" and "state" not in present):
@@ -193,58 +203,66 @@ def _access_concern(
     return None
 
 
-def _money_concern(words: str, cells: Collection[str], present: Collection[str]) -> _Concern | None:
-    if _has(words, _PERIOD) and any(
+def _find_money_concern(
+    words: str, cells: Collection[str], present: Collection[str]
+) -> _Concern | None:
+    if _contains_word(words, _PERIOD_WORDS) and any(
         re.fullmatch(r"daily|(?:day|week|month|year)(?:ly)?", cell.lower()) for cell in cells
     ):
         if "limit_reset" in present or "plan" in present:
             return None  # probably the billing period
         return _Concern("the period of a limit", "limit_reset", "it says when the limit resets")
-    if _has(words, "currency") and "limit" in present:
+    if _contains_word(words, "currency") and "limit" in present:
         is_dollars = all(cell.lower() in ("usd", "$", "us$") for cell in cells)
         return None if is_dollars else _Concern("a currency", None, "Convert limits to US dollars")
-    if _has(words, "tier") and "plan" not in present:
+    if _contains_word(words, "tier") and "plan" not in present:
         return _Concern("a plan", "plan", "it holds the names of the group's plans")
-    is_maximum = _has(words, "max|maximum") and _has(words, _MONEY)
+    is_maximum = _contains_word(words, "max|maximum") and _contains_word(words, _MONEY_WORDS)
     has_numbers = any(re.search(r"\d", cell) for cell in cells)
-    if (_has(words, _LIMIT) and (has_numbers or "limit" not in present)) or (
-        _has(words, _AMOUNT) and has_numbers and (is_maximum or not _has(words, _REPORTED))
+    if (_contains_word(words, _LIMIT_WORDS) and (has_numbers or "limit" not in present)) or (
+        _contains_word(words, _AMOUNT_WORDS)
+        and has_numbers
+        and (is_maximum or not _contains_word(words, _STATISTIC_WORDS))
     ):
         condition = "it holds US dollars for the period of limit_reset or of the group"
         return _Concern("a spending limit", "limit", condition)
     are_dollars = all(re.fullmatch(r"\$ ?[\d.,]+", cell) for cell in cells)
-    if are_dollars and not {"limit", "plan"} & {*present} and not _has(words, _REPORTED):
+    if (
+        are_dollars
+        and not {"limit", "plan"} & {*present}
+        and not _contains_word(words, _STATISTIC_WORDS)
+    ):
         return _Concern(
             "a spending limit", "limit", "it is what the customer may spend in each period"
         )
     return None
 
 
-def _has(words: str, pattern: str) -> bool:
+def _contains_word(words: str, pattern: str) -> bool:
     return re.search(f"(?:^| )(?:{pattern})(?: |$)", words) is not None
 
 
-def _not_understood(title: str, concern: _Concern, present: Collection[str]) -> str:
+def _describe_concern(title: str, concern: _Concern, present: Collection[str]) -> str:
     if concern.name is None:
         advice = concern.advice
-    elif setting_of(concern.name) in present:
-        advice = f"Move its values into the column {setting_of(concern.name)} if they should apply"
+    elif setting_for_column(concern.name) in present:
+        advice = f"Move its values into the column {setting_for_column(concern.name)} if they should apply"
     else:
-        advice = f"If {concern.advice}, add {_map_flag(title, concern.name)}"
+        advice = f"If {concern.advice}, add {_format_map_option(title, concern.name)}"
     return (
-        f"column {quoted(title)} seems to set {concern.subject}, but rotator does not read it. "
-        f"{advice}. To import without the column, add {_ignore_flag(title)}"
+        f"column {quote_untrusted(title)} seems to set {concern.subject}, but rotator does not read it. "
+        f"{advice}. To import without the column, add {_format_ignore_option(title)}"
     )
 
 
-def flag(option: str, value: str) -> str:
+def format_option(option: str, value: str) -> str:
     """Return an option with a value from the file, quoted for the shell."""
-    return f"`{option} {shlex.quote(printable(value))}`"
+    return f"`{option} {shlex.quote(escape_control_characters(value))}`"
 
 
-def _map_flag(title: str, name: str) -> str:
-    return flag("--map-column", f"{' '.join(title.split())}={name}")
+def _format_map_option(title: str, name: str) -> str:
+    return format_option("--map-column", f"{' '.join(title.split())}={name}")
 
 
-def _ignore_flag(title: str) -> str:
-    return flag("--ignore-column", " ".join(title.split()))
+def _format_ignore_option(title: str) -> str:
+    return format_option("--ignore-column", " ".join(title.split()))

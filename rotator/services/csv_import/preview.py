@@ -9,20 +9,20 @@ from itertools import islice
 from math import inf
 
 from rotator.core.customers.group import Group
-from rotator.core.customers.roster import Followed, Roster
-from rotator.core.customers.scheduled_settings import what_comes
-from rotator.core.customers.settings import SETTINGS, Member
-from rotator.core.formatting import limit_of, similar
-from rotator.core.spending.thresholds import refusal
-from rotator.core.target import Access, Target
+from rotator.core.customers.roster import Roster, SyncResult
+from rotator.core.customers.scheduled_settings import format_upcoming_changes
+from rotator.core.customers.settings import SETTING_PARSERS, Customer
+from rotator.core.formatting import find_closest_match, format_configured_limit
+from rotator.core.spending.thresholds import describe_exhausted_limit
+from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
-from rotator.engine.customers.store import who_waits
-from rotator.engine.observation.key_watch import look_at
+from rotator.engine.customers.store import deferred_stops_warning
+from rotator.engine.observation.key_watch import observe_targets_with_listing
 from rotator.errors import ServiceError
 from rotator.services.connection import Caller
-from rotator.services.csv_import.reader import CustomerList
+from rotator.services.csv_import.reader import CustomerFile
 from rotator.services.customer_changes import require_customer_ref
-from rotator.services.group_summary import FEW_CUSTOMERS
+from rotator.services.group_summary import MAX_CUSTOMER_LOOKUPS
 
 _MAX_TYPO_CHECKS = 20
 """New ids that are compared with the existing ids. Each comparison scans the whole roster."""
@@ -77,20 +77,20 @@ class ImportPreview:
 class _CustomerState:
     """A customer's settings and the resulting target, either before or after the import."""
 
-    settings: Member
+    settings: Customer
     target: Target
 
     @property
     def is_active(self) -> bool:
-        return self.settings.access is Access.ACTIVE
+        return self.settings.access is AccessState.ACTIVE
 
     def format_settings(self, now: datetime) -> dict[str, str]:
-        others = (name for name in SETTINGS if name not in ("limit", "limit_reset"))
+        others = (name for name in SETTING_PARSERS if name not in ("limit", "limit_reset"))
         return {
             "state": str(self.settings.access),
-            "limit": limit_of(self.target.key),
+            "limit": format_configured_limit(self.target.key),
             **{name: str(getattr(self.settings, name) or "default") for name in others},
-            "later": what_comes(self.settings.dated, now) or "nothing",
+            "later": format_upcoming_changes(self.settings.schedules, now) or "nothing",
         }
 
     def may_have_lower_limit(self, before: _CustomerState) -> bool:
@@ -103,9 +103,9 @@ class _CustomerState:
 def preview_import(
     context: Context,
     group: Group,
-    customer_file: CustomerList,
+    customer_file: CustomerFile,
     roster: Roster,
-    predicted: Followed,
+    predicted: SyncResult,
     confirmed_new_ids: Collection[str],
     caller: Caller,
 ) -> ImportPreview:
@@ -118,7 +118,7 @@ def preview_import(
         for customer in active
         if new[customer].is_active and new[customer].may_have_lower_limit(old[customer])
     ]
-    are_too_many = len(lowered) > FEW_CUSTOMERS
+    are_too_many = len(lowered) > MAX_CUSTOMER_LOOKUPS
     reached = {} if are_too_many else _find_reached_limits(context, lowered, caller)
     changes = []
     for customer in rows:
@@ -126,7 +126,7 @@ def preview_import(
         after = new[customer].format_settings(now)
         if before != after:
             changes.append(RowChange(customer, before, after, reached.get(customer)))
-    deferred = predicted.waiting
+    deferred = predicted.deferred_stops
     return ImportPreview(
         changes=tuple(changes),
         unchanged_count=len(rows) - len(changes),
@@ -136,22 +136,22 @@ def preview_import(
             for customer in active
             if (customer in reached or not new[customer].is_active) and customer not in deferred
         ),
-        deferred_stops_warning=str(who_waits(group, deferred)) if deferred else None,
+        deferred_stops_warning=str(deferred_stops_warning(group, deferred)) if deferred else None,
         unchecked_limit_count=len(lowered) if are_too_many else 0,
         absent=tuple(
             customer
-            for customer, settings in roster.members.items()
-            if customer not in rows and settings.access is not Access.ENDED
+            for customer, settings in roster.customers.items()
+            if customer not in rows and settings.access is not AccessState.ENDED
         ),
-        ignored_columns=customer_file.ignored,
+        ignored_columns=customer_file.ignored_columns,
         ignored_lines=customer_file.ignored_lines,
     )
 
 
 def _customer_states(group: Group, roster: Roster) -> dict[str, _CustomerState]:
     return {
-        customer: _CustomerState(settings, group.target_of(customer, settings))
-        for customer, settings in roster.members.items()
+        customer: _CustomerState(settings, group.build_target(customer, settings))
+        for customer, settings in roster.customers.items()
     }
 
 
@@ -162,18 +162,18 @@ def _find_possible_typos(
 
     If such an id is a typo, the customer who was meant keeps a working key.
     """
-    absent = before.members.keys() - ids
+    absent = before.customers.keys() - ids
     added_as_stopped = (
         customer
         for customer in ids
-        if customer not in before.members
+        if customer not in before.customers
         and customer not in confirmed_new_ids
-        and after.members[customer].access is not Access.ACTIVE
+        and after.customers[customer].access is not AccessState.ACTIVE
     )
     return {
         customer: existing
         for customer in islice(added_as_stopped, _MAX_TYPO_CHECKS)
-        if (existing := similar(customer, absent, 0.8))
+        if (existing := find_closest_match(customer, absent, 0.8))
     }
 
 
@@ -182,12 +182,12 @@ def _find_reached_limits(
 ) -> dict[str, str]:
     """Return, by customer, a message that says until when the new limit rejects requests."""
     try:
-        snapshots = look_at(context, targets) if targets else []
+        snapshots = observe_targets_with_listing(context, targets) if targets else []
     except ServiceError as error:
         caller.warn(f"cannot tell who has spent a lower limit already: {error}")
         return {}
     return {
         require_customer_ref(snapshot.target.name).customer_id: message
         for snapshot in snapshots
-        if (message := refusal(snapshot))
+        if (message := describe_exhausted_limit(snapshot))
     }

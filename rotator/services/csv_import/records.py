@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import IO, NamedTuple
 
-from rotator.core.encodings import decode_text, wide_encoding
+from rotator.core.encodings import decode_text, detect_wide_encoding
 
 MAX_BYTES = 64 * 1024 * 1024
 MAX_LINES = 100_000
@@ -21,36 +21,36 @@ _CHUNK_BYTES = 64 * 1024
 """Less than `MAX_LINE_LENGTH`, so that a line that is too long always spans several chunks."""
 
 _SEPARATORS = (",", ";", "\t")
-_FOR_EXCEL = "sep="
+_EXCEL_SEPARATOR_HINT = "sep="
 """Begins a row above the table that tells Excel the separator."""
 
-_SIGNATURE = 8
+_SIGNATURE_LENGTH = 8
 """Characters among which each workbook has a zero, and no CSV file."""
 
 _LINE = re.compile(r"[^\r\n]*(?:\r\n?|\n)|[^\r\n]+")
 _LINE_END = re.compile(r"[\r\n]")
-_CONTENT = re.compile(r'[^\s,;"][^\r\n]*')
+_NON_EMPTY_ROW = re.compile(r'[^\s,;"][^\r\n]*')
 """Matches once in each line that is not an empty row."""
 
-_SPLIT = "Split the list into several files, or check that this is the right file"
+_SPLIT_FILE_HINT = "Split the list into several files, or check that this is the right file"
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Mistake:
+class CsvProblem:
     line: int
     """Counted from 1; 0 for the whole file."""
-    told: str
+    message: str
 
 
-class WrongList(ValueError):
+class InvalidCsvError(ValueError):
     """This is no list of customers."""
 
-    def __init__(self, mistakes: Sequence[Mistake]) -> None:
-        super().__init__("; ".join(f"{each.line}: {each.told}" for each in mistakes))
-        self.mistakes = tuple(mistakes)
+    def __init__(self, mistakes: Sequence[CsvProblem]) -> None:
+        super().__init__("; ".join(f"{each.line}: {each.message}" for each in mistakes))
+        self.problems = tuple(mistakes)
 
 
-class Record(NamedTuple):
+class CsvRecord(NamedTuple):
     """A non-empty row of a CSV file, and the line on which it begins."""
 
     line: int
@@ -68,9 +68,9 @@ def read_limited(stream: IO[bytes], size: int = 0) -> bytes:
     """
     _check_size(size)
     chunk = stream.read(_CHUNK_BYTES)
-    if "\0" in decode_text(chunk)[:_SIGNATURE]:
-        raise _not_csv()
-    decoder = codecs.getincrementaldecoder(wide_encoding(chunk) or "utf-8")("replace")
+    if "\0" in decode_text(chunk)[:_SIGNATURE_LENGTH]:
+        raise _not_csv_error()
+    decoder = codecs.getincrementaldecoder(detect_wide_encoding(chunk) or "utf-8")("replace")
     data, lines, unfinished = bytearray(), 0, ""
     while chunk:
         data += chunk
@@ -81,35 +81,35 @@ def read_limited(stream: IO[bytes], size: int = 0) -> bytes:
                 f"a line is longer than {MAX_LINE_LENGTH:,} characters. Check that this is a CSV file"
             )
         end = max(text.rfind("\n"), text.rfind("\r")) + 1
-        lines += len(_CONTENT.findall(text, 0, end))
+        lines += len(_NON_EMPTY_ROW.findall(text, 0, end))
         unfinished = text[end:]
-        if lines + bool(_CONTENT.search(unfinished)) > MAX_LINES:
-            raise _file_error(f"the file has more than {MAX_LINES:,} lines. {_SPLIT}")
+        if lines + bool(_NON_EMPTY_ROW.search(unfinished)) > MAX_LINES:
+            raise _file_error(f"the file has more than {MAX_LINES:,} lines. {_SPLIT_FILE_HINT}")
         chunk = stream.read(_CHUNK_BYTES)
     return bytes(data)
 
 
 def _check_size(size: int) -> None:
     if size > MAX_BYTES:
-        raise _file_error(f"the file is larger than {MAX_BYTES // 2**20} MiB. {_SPLIT}")
+        raise _file_error(f"the file is larger than {MAX_BYTES // 2**20} MiB. {_SPLIT_FILE_HINT}")
 
 
-def _file_error(message: str) -> WrongList:
-    return WrongList([Mistake(0, message)])
+def _file_error(message: str) -> InvalidCsvError:
+    return InvalidCsvError([CsvProblem(0, message)])
 
 
-def _not_csv() -> WrongList:
+def _not_csv_error() -> InvalidCsvError:
     return _file_error(
         "this is not a CSV file: open it in a spreadsheet program, and save it as CSV"
     )
 
 
-def column_name(title: str) -> str:
+def normalize_column_title(title: str) -> str:
     """Return a column's title in the spelling of a setting: ``Limit Reset`` is ``limit_reset``."""
     return re.sub(r"[\s_-]+", "_", title.strip().lower())
 
 
-def read_records(data: bytes, expected: Collection[str]) -> Iterator[Record]:
+def read_records(data: bytes, expected: Collection[str]) -> Iterator[CsvRecord]:
     """Yield the non-empty rows of a CSV file, beginning with the header.
 
     Args:
@@ -119,10 +119,10 @@ def read_records(data: bytes, expected: Collection[str]) -> Iterator[Record]:
         WrongList: the file is not valid CSV, or has too many cells.
     """
     text = decode_text(data)
-    if "\0" in text[:_SIGNATURE]:
-        raise _not_csv()
+    if "\0" in text[:_SIGNATURE_LENGTH]:
+        raise _not_csv_error()
     separator, cell_count = _detect_separator(text, expected), 0
-    rows = csv.reader(_lines(text), delimiter=separator, skipinitialspace=True, strict=True)
+    rows = csv.reader(_iter_lines(text), delimiter=separator, skipinitialspace=True, strict=True)
     while True:
         line = rows.line_num + 1
         try:
@@ -131,28 +131,29 @@ def read_records(data: bytes, expected: Collection[str]) -> Iterator[Record]:
             return
         except csv.Error as error:
             told = f"cannot be read: is there a quotation mark too few or too many? ({error})"
-            raise WrongList([Mistake(line, told)]) from None
-        if any(cells) and not cells[0].startswith(_FOR_EXCEL):
+            raise InvalidCsvError([CsvProblem(line, told)]) from None
+        if any(cells) and not cells[0].startswith(_EXCEL_SEPARATOR_HINT):
             cell_count += len(cells)
             if cell_count > MAX_CELLS:
                 raise _file_error(
                     f"the file has more than {MAX_CELLS:,} cells. Delete the columns that rotator "
                     "does not need, or split the list into several files"
                 )
-            yield Record(line, cells)
+            yield CsvRecord(line, cells)
 
 
-def _lines(text: str) -> Iterator[str]:
+def _iter_lines(text: str) -> Iterator[str]:
     # `StringIO` would copy the text at four bytes per character.
     return (line[0] for line in _LINE.finditer(text))
 
 
 def _detect_separator(text: str, expected: Collection[str]) -> str:
-    for line in _lines(text):
-        if re.search(r"\w", line) and not line.startswith(_FOR_EXCEL):
+    for line in _iter_lines(text):
+        if re.search(r"\w", line) and not line.startswith(_EXCEL_SEPARATOR_HINT):
             known = {
                 mark: sum(
-                    column_name(title.strip('" \r\n')) in expected for title in line.split(mark)
+                    normalize_column_title(title.strip('" \r\n')) in expected
+                    for title in line.split(mark)
                 )
                 for mark in _SEPARATORS
             }

@@ -11,19 +11,19 @@ from datetime import datetime
 
 from rotator.config import Config
 from rotator.core.customers.group import Group
-from rotator.core.customers.roster import Followed, Roster
-from rotator.core.customers.scheduled_settings import is_dated, steps
+from rotator.core.customers.roster import Roster, SyncResult
+from rotator.core.customers.scheduled_settings import is_schedule, parse_schedule
 from rotator.engine.context import Context
-from rotator.engine.customers.registry import WrongSettings
-from rotator.engine.customers.store import who_waits
+from rotator.engine.customers.registry import CustomerValidationError
+from rotator.engine.customers.store import deferred_stops_warning
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.csv_import.ids import resolve_ids
 from rotator.services.csv_import.preview import ImportPreview, preview_import
-from rotator.services.csv_import.reader import CustomerList
-from rotator.services.csv_import.records import Mistake, WrongList
+from rotator.services.csv_import.reader import CustomerFile
+from rotator.services.csv_import.records import CsvProblem, InvalidCsvError
 from rotator.services.customer_changes import SettingsByCustomer, save_settings
 from rotator.services.errors import CancelledError
-from rotator.wiring import Services
+from rotator.wiring import Runtime
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class ImportRequest:
     """
 
     groups: tuple[Group, ...]
-    customer_file: CustomerList
+    customer_file: CustomerFile
     dry_run: bool = False
     match_ids: bool = False
     confirmed_new_ids: Collection[str] = ()
@@ -83,11 +83,14 @@ def import_customers(
     group = request.groups[0]
     with open_runtime(config, "status" if request.dry_run else "member", caller) as runtime:
         context = runtime.context()
-        runtime.groups.follow(context)
-        roster = runtime.groups.roster(group)
+        runtime.customers.sync(context)
+        roster = runtime.customers.roster(group)
         new_ids = request.confirmed_new_ids
         customer_file = resolve_ids(
-            request.customer_file, roster.members, match_ids=request.match_ids, new=new_ids
+            request.customer_file,
+            roster.customers,
+            match_ids=request.match_ids,
+            confirmed_new_ids=new_ids,
         )
         predicted = _validate_rows(runtime, context, group, roster, customer_file)
         preview = preview_import(context, group, customer_file, roster, predicted, new_ids, caller)
@@ -98,71 +101,75 @@ def import_customers(
             raise CancelledError
 
         runtime.audit_start(context)
-        changed = runtime.groups.news(context, group, _settings_by_customer(customer_file))
+        changed = runtime.customers.filter_changed_settings(
+            context, group, _settings_by_customer(customer_file)
+        )
         if changed and (errors := save_settings(runtime, context, request.groups, changed, caller)):
             raise next(iter(errors.values()))
         # Sync again, to update the roster and to learn which stops `max_ended` has deferred.
-        runtime.groups.follow(context)
+        runtime.customers.sync(context)
         deferred = tuple(
             customer
-            for source in runtime.groups.members()
+            for source in runtime.customers.customer_lists()
             if source.group == group
-            for customer in source.followed.waiting
+            for customer in source.sync_result.deferred_stops
         )
     return ImportResult(
-        added_count=len(customer_file.rows.keys() - roster.members.keys()),
+        added_count=len(customer_file.rows.keys() - roster.customers.keys()),
         written_count=len(changed),
-        deferred_stops_warning=str(who_waits(group, deferred)) if deferred else None,
+        deferred_stops_warning=str(deferred_stops_warning(group, deferred)) if deferred else None,
     )
 
 
-def _settings_by_customer(customer_file: CustomerList) -> SettingsByCustomer:
+def _settings_by_customer(customer_file: CustomerFile) -> SettingsByCustomer:
     return {customer: row.settings for customer, row in customer_file.rows.items()}
 
 
 def _validate_rows(
-    runtime: Services, context: Context, group: Group, roster: Roster, customer_file: CustomerList
-) -> Followed:
+    runtime: Runtime, context: Context, group: Group, roster: Roster, customer_file: CustomerFile
+) -> SyncResult:
     """Check the rows against the group's rules, and return the roster that they would produce.
 
     Raises:
         WrongList: with the parser's errors too, so that the operator can fix all errors in one pass.
     """
     errors = [
-        *customer_file.mistakes,
+        *customer_file.problems,
         *_find_past_dates(customer_file, roster, context.clock.now()),
     ]
     try:
-        predicted = runtime.groups.foresee(context, group, _settings_by_customer(customer_file))
-    except WrongSettings as error:
-        raise WrongList([*errors, *_locate_errors(customer_file, error.mistakes)]) from None
+        predicted = runtime.customers.preview_changes(
+            context, group, _settings_by_customer(customer_file)
+        )
+    except CustomerValidationError as error:
+        raise InvalidCsvError([*errors, *_locate_errors(customer_file, error.errors)]) from None
     if errors:
-        raise WrongList(errors)
+        raise InvalidCsvError(errors)
     return predicted
 
 
 def _find_past_dates(
-    customer_file: CustomerList, roster: Roster, now: datetime
-) -> Iterator[Mistake]:
+    customer_file: CustomerFile, roster: Roster, now: datetime
+) -> Iterator[CsvProblem]:
     """Yield an error for each new schedule whose first date has passed.
 
     For example, a trial whose end date has last year's number would end immediately.
     """
     for customer, row in customer_file.rows.items():
-        schedules = roster.members[customer].dated if customer in roster.members else {}
+        schedules = roster.customers[customer].schedules if customer in roster.customers else {}
         for name, value in row.settings.items():
-            if is_dated(name, value) and value != schedules.get(name):
-                _, (first_date, _), *_ = steps(name, str(value))
+            if is_schedule(name, value) and value != schedules.get(name):
+                _, (first_date, _), *_ = parse_schedule(name, str(value))
                 if first_date <= now:
                     message = f"{first_date:%Y-%m-%d} has passed: write what counts now"
-                    yield Mistake(row.line, message)
+                    yield CsvProblem(row.line, message)
 
 
-def _locate_errors(customer_file: CustomerList, errors: Mapping[str, str]) -> Iterator[Mistake]:
+def _locate_errors(customer_file: CustomerFile, errors: Mapping[str, str]) -> Iterator[CsvProblem]:
     """Yield each customer's validation error with its line number and the cells that it concerns."""
     for customer, message in errors.items():
         row = customer_file.rows.get(customer)
         line, settings = (row.line, row.settings) if row is not None else (0, {})
         concerned = {name: value for name, value in settings.items() if name in message} or settings
         cells = ", ".join(f"{name} {value}" for name, value in concerned.items())
-        yield Mistake(line, f"{cells or customer}: {message}")
+        yield CsvProblem(line, f"{cells or customer}: {message}")

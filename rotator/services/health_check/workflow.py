@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from rotator.config import Config
 from rotator.core.formatting import pluralize
 from rotator.services.connection import Caller, open_runtime
-from rotator.services.health_check.connectivity import service_checks
-from rotator.services.health_check.result import Result
-from rotator.services.selection import refuse_unknown
+from rotator.services.health_check.connectivity import run_online_checks
+from rotator.services.health_check.result import CheckResult
+from rotator.services.selection import validate_target_names
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,7 @@ class HealthCheckRequest:
     offline: bool = False
 
 
-def check_health(config: Config, request: HealthCheckRequest, caller: Caller) -> list[Result]:
+def check_health(config: Config, request: HealthCheckRequest, caller: Caller) -> list[CheckResult]:
     """Return the result of each check, in the order in which they ran.
 
     A check is left out if one that it depends on has failed.
@@ -34,18 +34,18 @@ def check_health(config: Config, request: HealthCheckRequest, caller: Caller) ->
     Raises:
         InvalidRequestError: a name is not that of a target or a customer.
     """
-    refuse_unknown(config, request.names)
+    validate_target_names(config, request.names)
     results = _check_configuration(config)
     if not request.offline:
         with open_runtime(config, "check", caller) as runtime:
-            results += service_checks(runtime, request.names, caller.warn)
+            results += run_online_checks(runtime, request.names, caller.warn)
     return results
 
 
-def _check_configuration(config: Config) -> list[Result]:
+def _check_configuration(config: Config) -> list[CheckResult]:
     """Return a summary of the configuration, followed by its warnings."""
     summary = f"{config.source}: {pluralize(len(config.targets), 'target')}"
     if config.groups:
         summary += f" and {pluralize(len(config.groups), 'group')}"
-    warnings = (Result("configuration", True, text, warning=True) for text in config.warnings)
-    return [Result("configuration", True, summary), *warnings]
+    warnings = (CheckResult("configuration", True, text, warning=True) for text in config.warnings)
+    return [CheckResult("configuration", True, summary), *warnings]

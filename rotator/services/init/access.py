@@ -9,16 +9,20 @@ from rotator.adapters.clock import SystemClock
 from rotator.adapters.vault import VaultClient, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
 from rotator.config import SecretSource
-from rotator.config.parsers import without_quotes
+from rotator.config.parsers import strip_quotes
 from rotator.core.keys.model import IssuedKey
 from rotator.errors import ConfigurationError
 from rotator.secret import Secret
 from rotator.services.account_keys import list_account_keys
 from rotator.services.errors import InvalidRequestError
 from rotator.services.init.callbacks import InitPrompts
-from rotator.services.init.vault_environment import Variable, VaultEnvironment, usable_address
+from rotator.services.init.vault_environment import (
+    EnvironmentVariable,
+    VaultEnvironment,
+    validate_vault_address,
+)
 from rotator.services.standalone import StandaloneAccess
-from rotator.wiring.credentials import token_advice
+from rotator.wiring.credentials import rejected_token_advice
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,12 +64,12 @@ def resolve_access(
     Raises:
         InvalidRequestError: a value is invalid, or is missing and the operator cannot be asked.
     """
-    variables = {name: without_quotes(value.strip()) for name, value in environ.items()}
+    variables = {name: strip_quotes(value.strip()) for name, value in environ.items()}
     environment = VaultEnvironment(variables)
-    for warning in environment.warnings():
+    for warning in environment.list_warnings():
         warn(warning)
-    address = environment.address() or Variable("VAULT_ADDR", "")
-    token_source, token = environment.token()
+    address = environment.find_address() or EnvironmentVariable("VAULT_ADDR", "")
+    token_source, token = environment.find_token()
     key, token_variable = variables.get(key_variable, ""), f"{environment.prefix}_TOKEN"
     required = {address.name: address.value, token_variable: token, key_variable: key}
     missing = [name for name, value in required.items() if not value]
@@ -74,28 +78,28 @@ def resolve_access(
         hint = "" if token else f"; {token_hint}"
         raise InvalidRequestError(f"set {', '.join(missing)}{hint}")
     if prompts is not None and not address.value:
-        address = Variable(address.name, prompts.ask_vault_address().strip())
-    url = usable_address(address)  # before the operator enters secrets in vain
+        address = EnvironmentVariable(address.name, prompts.ask_vault_address().strip())
+    url = validate_vault_address(address)  # before the operator enters secrets in vain
     if prompts is not None:
         token = token or prompts.ask_vault_token(token_hint)
         key = key or prompts.ask_management_key()
     return InitAccess(
-        vault=environment.settings(url),
-        vault_proxy=environment.proxy(url),
+        vault=environment.build_settings(url),
+        vault_proxy=environment.build_proxy_setting(url),
         openrouter=StandaloneAccess(
-            base_url, Secret(key.strip()).key(), SecretSource(env=key_variable)
+            base_url, Secret(key.strip()).extract_key(), SecretSource(env=key_variable)
         ),
         token=Secret(token.strip()),
         token_source=token_source,
         key_was_prompted=key_variable in missing,
         token_was_prompted=token_variable in missing,
-        reword_error=environment.reword,
+        reword_error=environment.reword_error,
     )
 
 
 def open_vault(access: InitAccess) -> VaultClient:
     """Return a Vault client with the operator's token. Nothing is sent yet."""
-    login = TokenLogin(lambda: access.token, advice=token_advice(access.token_source))
+    login = TokenLogin(lambda: access.token, advice=rejected_token_advice(access.token_source))
     try:
         return VaultClient(access.vault, login, SystemClock())
     except ConfigurationError as error:

@@ -10,7 +10,7 @@ from rotator.config import parse
 from rotator.config.schema import AuditConfig
 from rotator.secret import Secret
 from rotator.services.errors import InvalidRequestError
-from rotator.services.init.vault_environment import text_in
+from rotator.services.init.vault_environment import read_text_or_empty
 
 
 class ConfigWriteError(Exception):
@@ -49,7 +49,7 @@ def save_management_key(key: Secret) -> Path:
         try:
             descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         except FileExistsError:
-            if Secret(text_in(file).strip()).sha256() == key.sha256():
+            if Secret(read_text_or_empty(file).strip()).sha256() == key.sha256():
                 return file
             continue
         with open(descriptor, "w", encoding="utf-8") as stream:  # noqa: PTH123 - a descriptor has no path

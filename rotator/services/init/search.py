@@ -6,14 +6,14 @@ import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from rotator.adapters.vault import PER_SECOND, VaultSearch, kv1_advice
-from rotator.adapters.vault.search import Listing
-from rotator.core.formatting import few, pluralize, span
-from rotator.core.keys.discovery import Place
-from rotator.core.keys.installation import DOCUMENT
+from rotator.adapters.vault import MAX_REQUESTS_PER_SECOND, VaultSearch, kv1_advice
+from rotator.adapters.vault.search import SecretListing
+from rotator.core.formatting import format_age, format_names, pluralize
+from rotator.core.keys.discovery import KeyLocation
+from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.keys.model import IssuedKey
-from rotator.engine.observation.discovery import places_in
-from rotator.errors import Refused, ServiceError
+from rotator.engine.observation.discovery import find_keys_in_secret
+from rotator.errors import RejectedError, ServiceError
 from rotator.ports import SecretVersion
 from rotator.services.errors import InvalidRequestError
 from rotator.services.init.callbacks import InitConsole
@@ -37,7 +37,7 @@ class VaultSearchResult:
     """
 
     folders: list[str]
-    key_locations: list[Place] = field(default_factory=list)
+    key_locations: list[KeyLocation] = field(default_factory=list)
     state_prefixes: list[str] = field(default_factory=list)
     unreadable: list[str] = field(default_factory=list)
     remaining: tuple[str, ...] = ()
@@ -120,37 +120,39 @@ def search_vault(
             path for path in listing.secrets if resume_from is None or path >= resume_from
         )
         if paths:
-            duration = span(max(1.0, len(paths) / PER_SECOND))
+            duration = format_age(max(1.0, len(paths) / MAX_REQUESTS_PER_SECOND))
             count = "1 secret" if len(paths) == 1 else f"{len(paths):,} secrets"
-            console.report(f"Reading {count}, at most {PER_SECOND} a second: at least {duration}.")
+            console.report(
+                f"Reading {count}, at most {MAX_REQUESTS_PER_SECOND} a second: at least {duration}."
+            )
         finished = 0
         try:
             reads = console.track_reads(search.read(paths, stopping), len(paths))
             for position, (path, secret) in enumerate(reads, 1):
                 if isinstance(secret, SecretVersion):
-                    result.key_locations += places_in(path, secret, keys)
-                    if path.endswith(f"/{DOCUMENT}"):
-                        result.state_prefixes.append(path.removesuffix(f"/{DOCUMENT}"))
+                    result.key_locations += find_keys_in_secret(path, secret, keys)
+                    if path.endswith(f"/{INSTALLATION_DOCUMENT}"):
+                        result.state_prefixes.append(path.removesuffix(f"/{INSTALLATION_DOCUMENT}"))
                 else:
                     result.unreadable.append(path)
                 # A temporary failure may be the start of an outage, so a resumed search repeats it.
-                if isinstance(secret, SecretVersion | Refused) or position == len(paths):
+                if isinstance(secret, SecretVersion | RejectedError) or position == len(paths):
                     finished = position
         except ServiceError as error:
             result.error = str(error)
         result.remaining = paths[finished:]
     if result.unreadable and not result.remaining:
         count = pluralize(len(result.unreadable), "secret")
-        console.report(f"{count} could not be read: {few(result.unreadable)}.")
+        console.report(f"{count} could not be read: {format_names(result.unreadable)}.")
     return result
 
 
-def _report_denied_paths(listing: Listing, console: InitConsole) -> None:
+def _report_denied_paths(listing: SecretListing, console: InitConsole) -> None:
     """Report the folders that the token may not list, and the secrets that it may not read."""
     if folders := [folder for folder in listing.closed if folder[:-1] not in listing.secrets]:
         example = shlex.quote(f"{folders[0]}NAME")
         hint = f"if you know a secret in there, type `rotator init {example}`"
-        console.report(f"Your token may not list {few(folders)}: {hint}.")
+        console.report(f"Your token may not list {format_names(folders)}: {hint}.")
     if listing.refused:
         count = pluralize(len(listing.refused), "secret")
         console.report(f"{count} may not be read with this token, such as {listing.refused[0]}.")
@@ -161,4 +163,4 @@ def _explain_kv1(mount: str) -> str:
 
 
 def _format_folders(paths: list[str]) -> str:
-    return few([f"{path}/" for path in paths])
+    return format_names([f"{path}/" for path in paths])

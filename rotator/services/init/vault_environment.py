@@ -12,7 +12,7 @@ from rotator.adapters.vault import VaultSettings
 from rotator.config import SecretSource, parsers, read_secret
 from rotator.services.errors import InvalidRequestError
 
-_UNSUPPORTED = {
+_UNSUPPORTED_VARIABLES = {
     "VAULT_CACERT_BYTES": "save the certificate in a file, and set {prefix}_CACERT to its path",
     "VAULT_HEADERS": "rotator sends no custom headers",
     "VAULT_MFA": "log in with `{command} login` first, so that the token needs no further MFA",
@@ -24,7 +24,7 @@ _UNSUPPORTED = {
 }
 """Variables that rotator ignores, and what to do instead."""
 
-_VARIABLE_FOR = {
+_VARIABLE_BY_SETTING = {
     "`vault.address` in the configuration, and restart rotator": "VAULT_ADDR",
     'vault.proxy = { file = "/PATH" }': 'VAULT_PROXY_ADDR="$(cat /PATH)"',
     "vault.address": "VAULT_ADDR",
@@ -34,16 +34,16 @@ _VARIABLE_FOR = {
     "vault.tls_server_name": "VAULT_TLS_SERVER_NAME",
 }
 
-_FALSE = {"0", "f", "false"}
-_TOKEN_HELPER = re.compile(r'^\s*"?token_helper"?\s*[=:]\s*"[^"]', re.MULTILINE)
+_FALSE_VALUES = {"0", "f", "false"}
+_TOKEN_HELPER_PATTERN = re.compile(r'^\s*"?token_helper"?\s*[=:]\s*"[^"]', re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
-class Variable:
+class EnvironmentVariable:
     name: str
     value: str
 
-    def path(self) -> Path:
+    def to_path(self) -> Path:
         return Path(self.value).absolute()
 
 
@@ -56,57 +56,59 @@ class VaultEnvironment:
 
     def __init__(self, variables: Mapping[str, str]) -> None:
         self._variables = variables
-        vault, bao = (self._address_of(command) for command in ("vault", "bao"))
-        self._two_servers = bool(vault and bao and vault != bao)
+        vault, bao = (self._get_address(command) for command in ("vault", "bao"))
+        self._has_conflicting_addresses = bool(vault and bao and vault != bao)
         self._commands: tuple[str, ...] = (
             ("bao", "vault") if bao and not vault else ("vault", "bao")
         )
-        if self._two_servers:
+        if self._has_conflicting_addresses:
             self._commands = ("vault",)
         self.command = self._commands[0]
         self.prefix = self.command.upper()
         self.home = Path(variables.get("HOME") or "/").absolute()
 
-    def _address_of(self, command: str) -> str:
-        agent, server = (self._value(name, command) for name in ("VAULT_AGENT_ADDR", "VAULT_ADDR"))
+    def _get_address(self, command: str) -> str:
+        agent, server = (
+            self._get_value(name, command) for name in ("VAULT_AGENT_ADDR", "VAULT_ADDR")
+        )
         return (agent or server).rstrip("/")
 
-    def _value(self, name: str, command: str) -> str:
-        return self._variables.get(_spelled(name, command), "")
+    def _get_value(self, name: str, command: str) -> str:
+        return self._variables.get(_prefix_variable_name(name, command), "")
 
-    def get(self, *names: str) -> Variable | None:
+    def get(self, *names: str) -> EnvironmentVariable | None:
         """Return the first of some ``VAULT_`` variables that is set, under either prefix."""
         for command in self._commands:
             for name in names:
-                if value := self._value(name, command):
-                    return Variable(_spelled(name, command), value)
+                if value := self._get_value(name, command):
+                    return EnvironmentVariable(_prefix_variable_name(name, command), value)
         return None
 
-    def address(self) -> Variable | None:
+    def find_address(self) -> EnvironmentVariable | None:
         """As for the commands, the address of an agent takes precedence."""
         return self.get("VAULT_AGENT_ADDR", "VAULT_ADDR")
 
-    def token(self) -> tuple[SecretSource, str]:
+    def find_token(self) -> tuple[SecretSource, str]:
         """Return where the token is and its value, which is empty if there is none."""
         if variable := self.get("VAULT_TOKEN"):
             return SecretSource(env=variable.name), variable.value
         file = self.home / ".vault-token"  # written by `vault login` and `bao login`
         if "bao" in self._commands and (path := self._variables.get("BAO_TOKEN_PATH")):
             file = Path(path).absolute()
-        if token := text_in(file).strip():
+        if token := read_text_or_empty(file).strip():
             return SecretSource(file=file), token
         return SecretSource(env=f"{self.prefix}_TOKEN"), ""
 
-    def proxy(self, address: str) -> str | SecretSource | None:
+    def build_proxy_setting(self, address: str) -> str | SecretSource | None:
         """Return the value for `vault.proxy`. A URL with a password stays in its variable."""
-        variable = self._proxy(address)
+        variable = self._find_proxy(address)
         if variable is None:
             return None
         try:
             return (
                 SecretSource(env=variable.name)
                 if "@" in variable.value
-                else parsers.url(variable.value)
+                else parsers.parse_url(variable.value)
             )
         except ValueError:
             problem = (
@@ -114,17 +116,17 @@ class VaultEnvironment:
             )
             raise InvalidRequestError(f"{variable.name} {problem}") from None
 
-    def _proxy(self, address: str) -> Variable | None:
+    def _find_proxy(self, address: str) -> EnvironmentVariable | None:
         return (
             self.get("VAULT_PROXY_ADDR", "VAULT_HTTP_PROXY")
             if urlsplit(address).scheme == "https"
             else None
         )
 
-    def settings(self, address: str) -> VaultSettings:
+    def build_settings(self, address: str) -> VaultSettings:
         """Return how to reach the server, or raise `InvalidRequestError`."""
         namespace, server_name = self.get("VAULT_NAMESPACE"), self.get("VAULT_TLS_SERVER_NAME")
-        authorities, proxy = self.get("VAULT_CACERT", "VAULT_CAPATH"), self._proxy(address)
+        authorities, proxy = self.get("VAULT_CACERT", "VAULT_CAPATH"), self._find_proxy(address)
         certificate, key = self.get("VAULT_CLIENT_CERT"), self.get("VAULT_CLIENT_KEY")
         if key and not certificate:
             raise InvalidRequestError(
@@ -132,45 +134,45 @@ class VaultEnvironment:
             )
         for variable in filter(None, (namespace, server_name, authorities, certificate, key)):
             try:
-                parsers.plain(variable.value)
+                parsers.parse_single_line(variable.value)
             except ValueError as error:
                 raise InvalidRequestError(f"{variable.name} {error}") from None
         return VaultSettings(
             address=address,
             namespace=namespace.value if namespace else None,
-            ca_cert=authorities.path() if authorities else None,
-            client_cert=certificate.path() if certificate else None,
-            client_key=key.path() if key else None,
+            ca_cert=authorities.to_path() if authorities else None,
+            client_cert=certificate.to_path() if certificate else None,
+            client_key=key.to_path() if key else None,
             tls_server_name=server_name.value if server_name else None,
             proxy=lambda: proxy.value if proxy else None,
         )
 
-    def reword(self, message: str) -> str:
+    def reword_error(self, message: str) -> str:
         """Name variables instead of settings in an error, because there is no configuration yet."""
-        for setting, name in _VARIABLE_FOR.items():
+        for setting, name in _VARIABLE_BY_SETTING.items():
             variable = self.get(name)
             message = message.replace(
-                setting, variable.name if variable else _spelled(name, self.command)
+                setting, variable.name if variable else _prefix_variable_name(name, self.command)
             )
         return message
 
-    def warnings(self) -> Iterator[str]:
+    def list_warnings(self) -> Iterator[str]:
         """Name each setting that the commands would use and rotator does not."""
-        if self._two_servers:
+        if self._has_conflicting_addresses:
             yield (
                 "the VAULT_ and BAO_ variables name different servers, so only the VAULT_ variables are used; "
                 "to use the other server, unset them"
             )
-        for name, template in _UNSUPPORTED.items():
-            if (variable := self.get(name)) and variable.value.lower() not in _FALSE:
+        for name, template in _UNSUPPORTED_VARIABLES.items():
+            if (variable := self.get(name)) and variable.value.lower() not in _FALSE_VALUES:
                 advice = template.format(prefix=self.prefix, command=self.command)
                 yield f"{variable.name} is not supported: {advice}"
-        if address := self.address():
-            yield from self._proxy_warnings(address.value)
+        if address := self.find_address():
+            yield from self._list_proxy_warnings(address.value)
         if not self.get("VAULT_TOKEN"):
-            yield from self._token_warnings()
+            yield from self._list_token_warnings()
 
-    def _proxy_warnings(self, address: str) -> Iterator[str]:
+    def _list_proxy_warnings(self, address: str) -> Iterator[str]:
         if variable := self.get("VAULT_PROXY_ADDR", "VAULT_HTTP_PROXY"):
             if address.startswith("http://"):
                 yield f"{variable.name} is not supported with an http:// address: rotator connects directly"
@@ -182,33 +184,33 @@ class VaultEnvironment:
                 f"set {self.prefix}_PROXY_ADDR"
             )
 
-    def _token_warnings(self) -> Iterator[str]:
+    def _list_token_warnings(self) -> Iterator[str]:
         for command in self._commands:
-            file = Path(self._value("VAULT_CONFIG_PATH", command) or self.home / f".{command}")
-            if _TOKEN_HELPER.search(text_in(file)):
+            file = Path(self._get_value("VAULT_CONFIG_PATH", command) or self.home / f".{command}")
+            if _TOKEN_HELPER_PATTERN.search(read_text_or_empty(file)):
                 yield (
                     f"the token helper in {file} is not supported: to use its token, run "
                     f'`export {self.prefix}_TOKEN="$({command} print token)"`'
                 )
-        if (agent := self.get("VAULT_AGENT_ADDR")) and not self.token()[1]:
+        if (agent := self.get("VAULT_AGENT_ADDR")) and not self.find_token()[1]:
             yield (
                 f"{agent.name} without a token is not supported: set {self.prefix}_TOKEN to the token in the "
                 "agent's sink file"
             )
 
 
-def _spelled(name: str, command: str) -> str:
+def _prefix_variable_name(name: str, command: str) -> str:
     """Return the name that a ``VAULT_`` variable has for a command."""
     return command.upper() + name[name.index("_") :]
 
 
-def usable_address(variable: Variable) -> str:
+def validate_vault_address(variable: EnvironmentVariable) -> str:
     """Return an address that a token may be sent to, or raise `InvalidRequestError`."""
     if variable.value.startswith("unix:"):
         problem = "is a Unix socket, which is not supported: use the address of a TCP listener"
         raise InvalidRequestError(f"{variable.name} {problem}")
     try:
-        address = parsers.url(variable.value)
+        address = parsers.parse_url(variable.value)
     except ValueError as error:
         raise InvalidRequestError(f"{variable.name} {error}") from None
     if parsers.is_unencrypted(address):
@@ -220,7 +222,7 @@ def usable_address(variable: Variable) -> str:
     return address
 
 
-def text_in(file: Path) -> str:
+def read_text_or_empty(file: Path) -> str:
     try:
         return read_secret(file).decode()
     except (OSError, UnicodeDecodeError):

@@ -10,14 +10,25 @@ from pathlib import Path
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter import OpenRouterSettings
-from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSearch, as_meant
+from rotator.adapters.vault import (
+    VaultClient,
+    VaultLedgerStore,
+    VaultSearch,
+    strip_api_data_segment,
+)
 from rotator.config import SecretSource
-from rotator.config.generator import USUAL_FIELD, First, fits, written
-from rotator.core.formatting import few
-from rotator.core.keys.discovery import Discovery, FirstTarget, Place, discover, to_be_made
+from rotator.config.generator import DEFAULT_FIELD, InitialConfig, is_configurable, render_config
+from rotator.core.formatting import format_names
+from rotator.core.keys.discovery import (
+    DiscoveryResult,
+    KeyLocation,
+    ProposedTarget,
+    propose_empty_target,
+    propose_targets,
+)
 from rotator.core.keys.model import IssuedKey
-from rotator.engine.observation.discovery import groups_in
-from rotator.errors import Refused
+from rotator.engine.observation.discovery import recover_groups
+from rotator.errors import RejectedError
 from rotator.services.errors import InvalidRequestError
 from rotator.services.init.access import InitAccess, open_vault
 from rotator.services.init.callbacks import InitConsole, InitPrompts
@@ -29,11 +40,11 @@ from rotator.services.init.search import (
     search_vault,
 )
 from rotator.wiring.state_path import (
-    USUAL_MOUNT,
-    State,
-    existing_state,
-    new_state,
-    writable_mounts,
+    DEFAULT_MOUNT,
+    StateLocation,
+    choose_new_state,
+    find_existing_state,
+    find_writable_mounts,
 )
 
 
@@ -67,12 +78,12 @@ class InitResult:
         dedicated_mount: where an engine only for rotator's state is expected.
     """
 
-    targets: tuple[FirstTarget, ...]
+    targets: tuple[ProposedTarget, ...]
     notes: tuple[str, ...]
-    state: State
+    state: StateLocation
     has_dedicated_mount: bool
     resume_hint: str | None
-    dedicated_mount: str = USUAL_MOUNT
+    dedicated_mount: str = DEFAULT_MOUNT
 
 
 def create_configuration(
@@ -114,15 +125,15 @@ def _inspect_vault(
     """Search Vault, and choose the targets and the state path."""
     search = VaultSearch(vault, SystemClock())
     engines = search.engines()
-    paths = tuple(as_meant(vault, path.strip("/")) for path in request.paths)
+    paths = tuple(strip_api_data_segment(vault, path.strip("/")) for path in request.paths)
     roots = resolve_search_roots(paths, engines, console)
     mounts = [mount for mount, kind in engines.items() if kind == "kv-v2"]
     # Ask before the search, so that its results can be written even if Vault fails during it.
-    state = existing_state(vault, mounts, (), keys.values())
-    writable = writable_mounts(vault, mounts)
+    state = find_existing_state(vault, mounts, (), keys.values())
+    writable = find_writable_mounts(vault, mounts)
     found = search_vault(search, roots, request.resume_from, keys, console)
     if found.state_prefixes and not found.error:
-        state = existing_state(vault, mounts, found.state_prefixes, keys.values())
+        state = find_existing_state(vault, mounts, found.state_prefixes, keys.values())
     discovery = _discover_targets(vault, found, keys, state, console)
     targets, notes, resume_hint = discovery.targets, discovery.notes, None
     if found.remaining:
@@ -133,35 +144,39 @@ def _inspect_vault(
     if not targets:
         default = _suggest_first_secret(paths, mounts, found.folders)
         target = _choose_first_target(default, request, console, prompts)
-        target = replace(target, secret=as_meant(vault, target.secret))
+        target = replace(target, secret=strip_api_data_segment(vault, target.secret))
         console.report(f"rotator will make a first key in {target.secret}.")
         targets = (target,)
     secrets = [target.secret for target in targets]
-    state = state or new_state(writable, secrets, keys.values(), SystemClock().now())
+    state = state or choose_new_state(writable, secrets, keys.values(), SystemClock().now())
     if not found.error:
         _report_unwritable_secrets(vault, secrets, console)
-    return InitResult(targets, notes, state, USUAL_MOUNT in mounts, resume_hint)
+    return InitResult(targets, notes, state, DEFAULT_MOUNT in mounts, resume_hint)
 
 
 def _discover_targets(
     vault: VaultClient,
     found: VaultSearchResult,
     keys: Mapping[str, IssuedKey],
-    state: State | None,
+    state: StateLocation | None,
     console: InitConsole,
-) -> Discovery:
+) -> DiscoveryResult:
     """Return targets for the keys that were found, and the groups of an existing installation."""
-    locations = [location for location in found.key_locations if fits(location)]
+    locations = [location for location in found.key_locations if is_configurable(location)]
     installation = state.installation if state is not None else None
-    discovery = discover(locations, keys, installation, SystemClock().now())
+    discovery = propose_targets(locations, keys, installation, SystemClock().now())
     for note in discovery.notes:
         console.report(note)
-    if invalid := [str(location) for location in found.key_locations if not fits(location)]:
-        console.report(f"No target for {few(invalid)}: a configuration cannot have such a name.")
+    if invalid := [
+        str(location) for location in found.key_locations if not is_configurable(location)
+    ]:
+        console.report(
+            f"No target for {format_names(invalid)}: a configuration cannot have such a name."
+        )
     if state is not None:
         # If the groups cannot be read, `status` later reports the customers that have no group.
-        with suppress(Refused, ValueError):
-            groups = groups_in(VaultLedgerStore(vault, state.prefix), keys)
+        with suppress(RejectedError, ValueError):
+            groups = recover_groups(VaultLedgerStore(vault, state.prefix), keys)
             return replace(discovery, targets=(*discovery.targets, *groups))
     return discovery
 
@@ -171,14 +186,14 @@ def _suggest_first_secret(
 ) -> str:
     """Return the default path for a first key: the first path below a mount, or a new one."""
     below_mounts = [path.strip("/") for path in paths if path.strip("/") not in mounts]
-    mount = next((mount for mount in mounts if mount != USUAL_MOUNT), "secret")
+    mount = next((mount for mount in mounts if mount != DEFAULT_MOUNT), "secret")
     secret = below_mounts[0] if below_mounts else f"{mount}/apps/openrouter"
     return f"{secret}/openrouter" if secret in folders else secret
 
 
 def _choose_first_target(
     secret: str, request: InitRequest, console: InitConsole, prompts: InitPrompts | None
-) -> FirstTarget:
+) -> ProposedTarget:
     """Return a target for the first key, at the suggested path or at one that the operator enters."""
     if prompts is None and not request.accept_defaults:
         example = f"`rotator init --yes {shlex.quote(secret)}`"
@@ -188,8 +203,8 @@ def _choose_first_target(
     while True:
         if prompts is not None:
             secret = prompts.ask_first_secret(secret).strip().strip("/")
-        if fits(Place(secret, USUAL_FIELD, "")):
-            return to_be_made(secret, USUAL_FIELD)
+        if is_configurable(KeyLocation(secret, DEFAULT_FIELD, "")):
+            return propose_empty_target(secret, DEFAULT_FIELD)
         problem = (
             f"{secret} cannot be used: name a KV engine and a path, such as secret/apps/billing"
         )
@@ -213,7 +228,7 @@ def _report_unwritable_secrets(
     ]
     if unwritable:
         console.report(
-            f"Your token may not write {few(unwritable)}: before `rotator run`, give it the rights "
+            f"Your token may not write {format_names(unwritable)}: before `rotator run`, give it the rights "
             "that `rotator vault-policy` prints."
         )
 
@@ -222,8 +237,8 @@ def _render_config(
     file: Path, access: InitAccess, key_source: SecretSource, result: InitResult
 ) -> str:
     base_url = access.openrouter.base_url
-    return written(
-        First(
+    return render_config(
+        InitialConfig(
             instance=result.state.instance,
             management_key=key_source,
             address=access.vault.address,

@@ -17,7 +17,7 @@ from rotator.core.encodings import decode_text
 MAX_LAYERS = 3
 """How many layers of base64, and of escape sequences, are decoded."""
 
-_COMPRESSED = {
+_COMPRESSION_SIGNATURES = {
     b"\x1f\x8b": "gzip",
     b"PK\x03\x04": "zip (also .xlsx and .docx)",
     b"BZh9": "bzip2",
@@ -27,15 +27,15 @@ _COMPRESSED = {
     b"%PDF-": "PDF",
 }
 
-_ESCAPE = re.compile(
+_ESCAPE_PATTERN = re.compile(
     r"%([0-9A-Fa-f]{2})"  # URL
     r"|\\{1,8}(?:u([0-9A-Fa-f]{4})|x([0-9A-Fa-f]{2})|([nrt])|(?=[-*./]))"  # JSON, C, Markdown
     r"|&#(?:[xX]([0-9A-Fa-f]{1,4})|([0-9]{1,5}));"  # HTML, XML
 )
-_COLOUR = re.compile(r"\x1b\[[0-9;]*[mK]")
+_ANSI_COLOR_PATTERN = re.compile(r"\x1b\[[0-9;]*[mK]")
 
 # What word processors and web pages make of a key. "â€¦" and "â€¢" are UTF-8 read as Windows-1252.
-_TYPOGRAPHY = (
+_TYPOGRAPHY_REPLACEMENTS = (
     (re.compile("…|â€¦"), "..."),
     (re.compile("[•●]|â€¢"), "*"),
     (re.compile("[\u2010-\u2015\u2212]"), "-"),
@@ -44,34 +44,36 @@ _TYPOGRAPHY = (
 )
 
 # The ellipsis and the bullet of a masked key are the only characters of interest beyond ASCII.
-_WIDE_MASK = re.compile(rb'(?<=\0)(?:[&"] )+|(?: [&"]){1,80}(?=\0)')
+_UTF16_MASK_PATTERN = re.compile(rb'(?<=\0)(?:[&"] )+|(?: [&"]){1,80}(?=\0)')
 
 _NOT_BASE64 = bytes(set(range(256)) - set(f"{string.ascii_letters}{string.digits}=".encode()))
 _PADDING_AS_ZERO = bytes.maketrans(b"=", b"A")
-_IS_TEXT = bytes(byte in b"\0\t\n\r" or 0x20 <= byte < 0x7F for byte in range(256))
-_SHORTEST_TEXT = b"\1" * 18
+_TEXT_BYTE_TABLE = bytes(byte in b"\0\t\n\r" or 0x20 <= byte < 0x7F for byte in range(256))
+_MIN_TEXT_RUN = b"\1" * 18
 
 
-def compression_of(data: bytes) -> str | None:
+def detect_compression(data: bytes) -> str | None:
     """Return the name of the compressed format of a file, or None for other files."""
-    return next((name for magic, name in _COMPRESSED.items() if data.startswith(magic)), None)
+    return next(
+        (name for magic, name in _COMPRESSION_SIGNATURES.items() if data.startswith(magic)), None
+    )
 
 
-def plain_text(data: bytes) -> bytes:
+def normalize_text(data: bytes) -> bytes:
     """Return the input as ASCII, with escape sequences resolved."""
     text = decode_text(data)
     if b"\0" in data:
         # PowerShell's `>>` appends UTF-16 to a UTF-8 file, so no single codec reads all of it.
-        narrow = _WIDE_MASK.sub(b"...", data).replace(b"\0", b"")
+        narrow = _UTF16_MASK_PATTERN.sub(b"...", data).replace(b"\0", b"")
         for mark in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
             narrow = narrow.replace(mark, b"\n")
         text = f"{text}\0{decode_text(narrow)}"
     for _ in range(MAX_LAYERS):
-        text, count = _ESCAPE.subn(_unescape, text)
+        text, count = _ESCAPE_PATTERN.subn(_unescape, text)
         if not count:
             break
-    text = _COLOUR.sub("", text)
-    for pattern, replacement in () if text.isascii() else _TYPOGRAPHY:
+    text = _ANSI_COLOR_PATTERN.sub("", text)
+    for pattern, replacement in () if text.isascii() else _TYPOGRAPHY_REPLACEMENTS:
         text = pattern.sub(replacement, text)
     return text.encode("ascii", "replace")
 
@@ -85,10 +87,10 @@ def _unescape(match: re.Match[str]) -> str:
     return "\n" if control else ""
 
 
-def base64_layers(text: bytes) -> Iterator[bytes]:
+def decode_base64_layers(text: bytes) -> Iterator[bytes]:
     """Yield the text that base64 in `text` hides, then the text that base64 in that hides, and so on."""
     for _ in range(MAX_LAYERS):
-        text = plain_text(b"\n".join(_decode_base64(text)))
+        text = normalize_text(b"\n".join(_decode_base64(text)))
         if not text:
             return
         yield text
@@ -104,7 +106,7 @@ def _decode_base64(text: bytes) -> Iterator[bytes]:
     for offset in range(4):
         aligned = digits[offset:]
         decoded = binascii.a2b_base64(aligned + b"A" * (-len(aligned) % 4))
-        is_text, end = decoded.translate(_IS_TEXT) + b"\0", 0
-        while (start := is_text.find(_SHORTEST_TEXT, end)) >= 0:
+        is_text, end = decoded.translate(_TEXT_BYTE_TABLE) + b"\0", 0
+        while (start := is_text.find(_MIN_TEXT_RUN, end)) >= 0:
             end = is_text.index(0, start)
             yield decoded[start:end]

@@ -8,27 +8,32 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
-from rotator.core.keys.leak_response import Leak
-from rotator.core.keys.model import ASSUMED_PROPAGATION, CallerKey, IssuedKey, cause_of_death
-from rotator.core.keys.owner import NOBODY, Owner, Role, owners_by_name
-from rotator.core.ledger.history import What
+from rotator.core.keys.leak_response import LeakAssessment
+from rotator.core.keys.model import (
+    ASSUMED_PROPAGATION_SECONDS,
+    IssuedKey,
+    KeySelfInfo,
+    find_invalid_reason,
+)
+from rotator.core.keys.owner import UNKNOWN_OWNER, KeyOwner, KeyRole, infer_owners_from_marker
+from rotator.core.ledger.history import HistoryEntryKind
 from rotator.engine.context import Context
-from rotator.engine.observation.key_owners import find_owner
-from rotator.engine.observation.peer_ledgers import hear_other_ledgers
-from rotator.engine.operations.emergency import hurried
-from rotator.errors import Refused
+from rotator.engine.observation.key_owners import find_owners_for_key
+from rotator.engine.observation.peer_ledgers import scan_peer_ledgers
+from rotator.engine.operations.emergency import with_wait_budget
+from rotator.errors import RejectedError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
 from rotator.services.account_keys import list_account_keys
 from rotator.services.leak_response.candidates import (
-    Candidate,
-    Candidates,
-    FoundKey,
     HexDigits,
+    KeyCandidate,
+    LeakCandidate,
+    LeakCandidates,
     MaskedKey,
 )
 from rotator.services.leak_response.scope import LeakScope
-from rotator.wait_budget import EMERGENCY
+from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
 
 class UnidentifiedKeyError(Exception):
@@ -44,19 +49,19 @@ class IdentifiedKey:
         issued: OpenRouter's record of the key, or a disabled placeholder if there is none.
     """
 
-    found: FoundKey
+    found: KeyCandidate
     issued: IssuedKey
-    leak: Leak
+    leak: LeakAssessment
 
 
 class KeyIdentifier:
     """Resolves the candidates of one input, with one key listing and one pass over the audit trail."""
 
-    def __init__(self, scope: LeakScope, candidates: Candidates) -> None:
+    def __init__(self, scope: LeakScope, candidates: LeakCandidates) -> None:
         self._scope = scope
         self._candidates = candidates
 
-    def identify(self, candidate: Candidate) -> IdentifiedKey:
+    def identify(self, candidate: LeakCandidate) -> IdentifiedKey:
         """Return the key that a candidate names.
 
         Raises:
@@ -74,7 +79,7 @@ class KeyIdentifier:
             return self._inspect(self._unmask(candidate))
         return self._inspect(candidate)
 
-    def match_digits(self, digits: HexDigits) -> FoundKey | None:
+    def match_digits(self, digits: HexDigits) -> KeyCandidate | None:
         """Return the key of the account that has these digits as its hash or value, or None.
 
         A report may have thousands of checksums and other secrets, so they are compared with the
@@ -88,10 +93,10 @@ class KeyIdentifier:
                 return key
         return None
 
-    def _unmask(self, masked: MaskedKey) -> FoundKey:
+    def _unmask(self, masked: MaskedKey) -> KeyCandidate:
         keys = [key for key in self._listing.values() if masked.matches(key.label)]
         if len(keys) == 1:
-            return FoundKey(keys[0].hash)
+            return KeyCandidate(keys[0].hash)
         if not keys:
             raise UnidentifiedKeyError(
                 "no key that your management key sees begins and ends so: it was deleted, or belongs to another workspace or account"
@@ -101,7 +106,7 @@ class KeyIdentifier:
             f"{len(keys)} keys begin and end so. Run `rotator leaked` again, and give it {choices}"
         )
 
-    def _inspect(self, found: FoundKey) -> IdentifiedKey:
+    def _inspect(self, found: KeyCandidate) -> IdentifiedKey:
         """Test the key, look it up at OpenRouter, and find its owner."""
         scope, context = self._scope, self._scope.context
         placeholder = IssuedKey(found.hash, "", disabled=True)
@@ -111,34 +116,38 @@ class KeyIdentifier:
             source = str(scope.management_key_source) if is_ours else None
             # A hash cannot be tested, so it is no evidence that the key is rejected.
             works = accepted is not None or found.secret is None
-            leak = Leak(works, False, NOBODY, manages=True, setting=source)
+            leak = LeakAssessment(
+                works, False, UNKNOWN_OWNER, is_management_key=True, management_key_source=source
+            )
             return IdentifiedKey(found, placeholder, leak)
 
         listed = _get_visible_key(context.issuer, found.hash)
         issued = listed or placeholder
         if scope.targets:
-            owners = find_owner(hurried(context), scope.targets, issued)
+            owners = find_owners_for_key(with_wait_budget(context), scope.targets, issued)
         else:
-            owners = owners_by_name(issued, scope.instance, scope.unreadable_targets)
-        owner = owners.of(issued)
-        if accepted is None and listed is None and owner == NOBODY:
-            owner = owners.deleted.get(found.hash) or self._former_owners.get(found.hash, NOBODY)
-            if owner == NOBODY and found.if_unknown:
-                raise UnidentifiedKeyError(found.if_unknown)
+            owners = infer_owners_from_marker(issued, scope.instance, scope.unreadable_targets)
+        owner = owners.find_owner(issued)
+        if accepted is None and listed is None and owner == UNKNOWN_OWNER:
+            owner = owners.deleted.get(found.hash) or self._former_owners.get(
+                found.hash, UNKNOWN_OWNER
+            )
+            if owner == UNKNOWN_OWNER and found.error_if_unknown:
+                raise UnidentifiedKeyError(found.error_if_unknown)
 
         # Either sign that the key works is enough, because a 401 can also be an outage.
-        works = accepted is not None or cause_of_death(listed, context.clock.now()) is None
+        works = accepted is not None or find_invalid_reason(listed, context.clock.now()) is None
         if found.secret is None and listed is not None:
             works |= _record_recent_disable(context, listed)
-        leak = Leak(
+        leak = LeakAssessment(
             works,
             listed is not None,
             owner,
             issued.name,
-            unread=owners.unread,
-            configured=scope.instance is not None,
+            unreadable_targets=owners.unreadable_targets,
+            has_configuration=scope.instance is not None,
         )
-        if scope.targets and leak.listed and found.hash not in owners.known:
+        if scope.targets and leak.is_listed and found.hash not in owners.known:
             leak = _with_unconfigured_target(context, leak, found.hash)
         return IdentifiedKey(found, issued, leak)
 
@@ -148,12 +157,12 @@ class KeyIdentifier:
         return {key.hash: key for key, _ in keys}
 
     @cached_property
-    def _former_owners(self) -> Mapping[str, Owner]:
+    def _former_owners(self) -> Mapping[str, KeyOwner]:
         reported = (
             candidate.as_hash() if isinstance(candidate, HexDigits) else candidate
             for candidate in self._candidates.reported
         )
-        hashes = [key.hash for key in reported if isinstance(key, FoundKey)]
+        hashes = [key.hash for key in reported if isinstance(key, KeyCandidate)]
         return _read_former_owners(self._scope.audit_path, hashes)
 
 
@@ -165,57 +174,65 @@ def _record_recent_disable(context: Context, key: IssuedKey) -> bool:
     if not key.disabled or key.updated_at is None:
         return False
     age = (context.clock.now() - key.updated_at).total_seconds()
-    if abs(age) >= ASSUMED_PROPAGATION:
+    if abs(age) >= ASSUMED_PROPAGATION_SECONDS:
         return False
-    remaining = ASSUMED_PROPAGATION - max(age, 0.0)
+    remaining = ASSUMED_PROPAGATION_SECONDS - max(age, 0.0)
     context.propagation.record(key.hash, remaining, context.clock.monotonic())
     return True
 
 
-def _with_unconfigured_target(context: Context, leak: Leak, key_hash: str) -> Leak:
+def _with_unconfigured_target(
+    context: Context, leak: LeakAssessment, key_hash: str
+) -> LeakAssessment:
     """Search the ledgers of other configurations for a target that may serve the key."""
-    incomplete = hear_other_ledgers(context, EMERGENCY) is not None
+    incomplete = scan_peer_ledgers(context, EMERGENCY_WAIT_SECONDS) is not None
     targets = [*context.fleet.index.unmanaged_references(key_hash).values()]
-    if incomplete and leak.owner.role is Role.LEFT_BEHIND:  # the key's name contains its target
+    if incomplete and leak.owner.role is KeyRole.LEFT_BEHIND:  # the key's name contains its target
         targets += context.fleet.index.unconfigured_names([leak.owner.target or ""])
-    return replace(leak, outside=next(iter(targets), None), unheard=incomplete)
+    return replace(
+        leak, unconfigured_target=next(iter(targets), None), peer_scan_incomplete=incomplete
+    )
 
 
-def _read_former_owners(audit_path: Path | None, hashes: Collection[str]) -> dict[str, Owner]:
+def _read_former_owners(audit_path: Path | None, hashes: Collection[str]) -> dict[str, KeyOwner]:
     """Search the whole audit trail for the targets that owned some deleted keys."""
-    from rotator.adapters.audit.history import tell
-    from rotator.adapters.audit.reader import past
+    from rotator.adapters.audit.history import build_history_entries
+    from rotator.adapters.audit.reader import open_audit_history
 
     if audit_path is None:
         return {}
-    records = past(audit_path, datetime.min.replace(tzinfo=UTC)).outcomes(keys=hashes)
+    records = open_audit_history(audit_path, datetime.min.replace(tzinfo=UTC)).read_outcomes(
+        keys=hashes
+    )
     return {
-        entry.key: Owner(
-            Role.LEFT_BEHIND, entry.target, entry.at if entry.what is What.DELETED else None
+        entry.key: KeyOwner(
+            KeyRole.LEFT_BEHIND,
+            entry.target,
+            entry.at if entry.what is HistoryEntryKind.DELETED else None,
         )
-        for entry in tell(records)
+        for entry in build_history_entries(records)
         if entry.key and entry.target
     }
 
 
-def authenticate(issuer: KeyIssuer, secret: Secret) -> CallerKey | None:
+def authenticate(issuer: KeyIssuer, secret: Secret) -> KeySelfInfo | None:
     """Call OpenRouter with the key itself, and return None if OpenRouter rejects the key.
 
     A 403 counts as accepted: a key that may not be used from this machine still works elsewhere.
     """
     try:
         return issuer.whoami(secret)
-    except Refused as error:
+    except RejectedError as error:
         if error.status != 403:
             raise
-        return CallerKey(is_management_key=False)
+        return KeySelfInfo(is_management_key=False)
 
 
 def _get_visible_key(issuer: KeyIssuer, key_hash: str) -> IssuedKey | None:
     """Look up a key. A management key that is limited to one workspace gets a 403 for other keys."""
     try:
         return issuer.get(key_hash)
-    except Refused as error:
+    except RejectedError as error:
         if error.status != 403:
             raise
         return None

@@ -7,7 +7,12 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
 from rotator.config import Config
-from rotator.core.keys.leak_response import Disable, Leak, Replace, Retire
+from rotator.core.keys.leak_response import (
+    DisableStrategy,
+    LeakAssessment,
+    ReplaceStrategy,
+    RetireStrategy,
+)
 from rotator.services.leak_response.results import CandidateResult
 
 
@@ -15,7 +20,7 @@ from rotator.services.leak_response.results import CandidateResult
 class ConfirmStop:
     """Stop the key in this way?"""
 
-    strategy: Replace | Retire | Disable
+    strategy: ReplaceStrategy | RetireStrategy | DisableStrategy
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +66,6 @@ class LeakCallbacks:
     """
 
     on_connected: Callable[[Config], None] = lambda _: None
-    on_identified: Callable[[str, str, Leak], None] = lambda *_: None
+    on_identified: Callable[[str, str, LeakAssessment], None] = lambda *_: None
     on_result: Callable[[CandidateResult], None] = lambda _: None
     defer_interrupts: Callable[[], AbstractContextManager[object]] = nullcontext

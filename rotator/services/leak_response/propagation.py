@@ -6,11 +6,11 @@ import math
 from collections.abc import Sequence
 from dataclasses import replace
 
-from rotator.core.keys.leak_response import BY_HAND
-from rotator.core.keys.model import ASSUMED_PROPAGATION, cause_of_death
+from rotator.core.keys.leak_response import MANUAL_DELETE_ADVICE
+from rotator.core.keys.model import ASSUMED_PROPAGATION_SECONDS, find_invalid_reason
 from rotator.engine.context import Context
 from rotator.errors import ServiceError
-from rotator.services.leak_response.candidates import FoundKey
+from rotator.services.leak_response.candidates import KeyCandidate
 from rotator.services.leak_response.identify import authenticate
 from rotator.services.leak_response.interaction import LeakCallbacks
 from rotator.services.leak_response.results import CandidateResult, KeyResult, LeakReport
@@ -25,26 +25,28 @@ _CHECK_DELAYS_SECONDS = (0.0, 0.5, 1.0, 2.0)
 """The delay before each check of whether OpenRouter rejects a key."""
 
 
-def remaining_propagation(context: Context, key: FoundKey) -> float:
+def remaining_propagation(context: Context, key: KeyCandidate) -> float:
     """Return for how many seconds OpenRouter may still accept a key that this process has stopped."""
-    return context.propagation.remaining(context.clock.monotonic(), [key.hash])
+    return context.propagation.remaining_seconds(context.clock.monotonic(), [key.hash])
 
 
-def is_stopped(context: Context, key: FoundKey, *, retry: bool = True) -> bool:
+def is_stopped(context: Context, key: KeyCandidate, *, retry: bool = True) -> bool:
     """Return whether the key is rejected, or will be once the disable has propagated.
 
     The wait for the propagation comes after all keys are stopped, so that it delays none of them.
     """
-    if not context.propagation.knows(key.hash):
+    if not context.propagation.has_deadline(key.hash):
         if key.secret is not None and _is_rejected(context, key, retry=False):
             return True
         # A daemon may have disabled the key first.
-        if cause_of_death(context.issuer.get(key.hash), context.clock.now()) is not None:
-            context.propagation.record(key.hash, ASSUMED_PROPAGATION, context.clock.monotonic())
+        if find_invalid_reason(context.issuer.get(key.hash), context.clock.now()) is not None:
+            context.propagation.record(
+                key.hash, ASSUMED_PROPAGATION_SECONDS, context.clock.monotonic()
+            )
     return remaining_propagation(context, key) > 0 or _is_rejected(context, key, retry=retry)
 
 
-def _is_rejected(context: Context, key: FoundKey, *, retry: bool = True) -> bool:
+def _is_rejected(context: Context, key: KeyCandidate, *, retry: bool = True) -> bool:
     """Test the key, or look up its state if only its hash is known.
 
     Args:
@@ -55,7 +57,7 @@ def _is_rejected(context: Context, key: FoundKey, *, retry: bool = True) -> bool
         if key.secret is not None:
             works = authenticate(context.issuer, key.secret) is not None
         else:
-            works = cause_of_death(context.issuer.get(key.hash), context.clock.now()) is None
+            works = find_invalid_reason(context.issuer.get(key.hash), context.clock.now()) is None
         if not works:
             return True
     return False
@@ -77,7 +79,7 @@ def await_propagation(
         scope.caller.warn(f"waiting {math.ceil(wait)} s until OpenRouter has propagated the change")
     deadline = clock.monotonic() + wait
     with callbacks.defer_interrupts():
-        while (remaining := deadline - clock.monotonic()) > 0 and not scope.caller.stopping():
+        while (remaining := deadline - clock.monotonic()) > 0 and not scope.caller.should_stop():
             clock.sleep(min(remaining, _INTERRUPT_POLL_SECONDS))
     rechecked = {index: _recheck(context, result) for index, result in pending.items()}
     return LeakReport(
@@ -96,5 +98,5 @@ def _recheck(context: Context, result: KeyResult) -> KeyResult:
         problem = f"The key was stopped, but that could not be verified: {error}"
     stop = replace(result.stop, stopped=not problem, propagation_seconds=0.0)
     if problem:
-        stop = replace(stop, detail=f"{problem}. {BY_HAND}")
+        stop = replace(stop, detail=f"{problem}. {MANUAL_DELETE_ADVICE}")
     return replace(result, stop=stop)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from rotator.core.keys.leak_response import Leak
+from rotator.core.keys.leak_response import LeakAssessment
 from rotator.core.model.outcome import Outcome
-from rotator.services.leak_response.candidates import FoundKey
+from rotator.services.leak_response.candidates import KeyCandidate
 
 
 class KeyVerdict(StrEnum):
@@ -57,8 +57,8 @@ class KeyResult:
     """
 
     label: str
-    key: FoundKey
-    leak: Leak
+    key: KeyCandidate
+    leak: LeakAssessment
     stop: StopResult
     incidental: bool = False
 

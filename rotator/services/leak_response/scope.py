@@ -11,10 +11,10 @@ from rotator.config import Config, SecretSource
 from rotator.core.target import Target
 from rotator.engine.context import Context
 from rotator.errors import ConfigurationError, ServiceError
-from rotator.services.connection import Caller, context_in_emergency, open_runtime
+from rotator.services.connection import Caller, open_emergency_context, open_runtime
 from rotator.services.standalone import StandaloneAccess
-from rotator.wiring import Services
-from rotator.wiring.standalone import bare_context
+from rotator.wiring import Runtime
+from rotator.wiring.standalone import create_standalone_context
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,10 +45,10 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
     """Connect in emergency mode, and continue without Vault if it does not respond quickly."""
     with open_runtime(config, "leaked", caller, emergency=True) as runtime:
         management_key_hash = _hash_management_key(runtime)
-        context, has_vault = context_in_emergency(runtime, caller)
+        context, has_vault = open_emergency_context(runtime, caller)
         runtime.audit_start(context)
         context, targets = (
-            runtime.with_members(context, caller.warn) if has_vault else (context, ())
+            runtime.load_targets(context, caller.warn) if has_vault else (context, ())
         )
         yield LeakScope(
             context,
@@ -66,12 +66,14 @@ def open_configured_scope(config: Config, caller: Caller) -> Iterator[LeakScope]
 def open_standalone_scope(access: StandaloneAccess, caller: Caller) -> Iterator[LeakScope]:
     """Connect to OpenRouter only. Audit events go to standard output."""
     with access.open_issuer() as issuer:
-        yield LeakScope(bare_context(issuer), caller, access.management_key.sha256(), access.source)
+        yield LeakScope(
+            create_standalone_context(issuer), caller, access.management_key.sha256(), access.source
+        )
 
 
-def _hash_management_key(runtime: Services) -> str:
+def _hash_management_key(runtime: Runtime) -> str:
     source = runtime.config.openrouter.management_key
     try:
-        return runtime.references.read(source, "the management key").sha256()
+        return runtime.secret_resolver.read(source, "the management key").sha256()
     except (ConfigurationError, ServiceError):
         return ""

@@ -5,27 +5,27 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from rotator.core.formatting import money
+from rotator.core.formatting import format_money
 from rotator.core.keys.leak_response import (
-    BY_HAND,
-    ByHand,
-    Disable,
-    Nothing,
-    OfAnother,
-    Replace,
-    Retire,
-    way_to_stop,
+    MANUAL_DELETE_ADVICE,
+    DisableStrategy,
+    ManualStrategy,
+    NoActionStrategy,
+    OtherInstallationStrategy,
+    ReplaceStrategy,
+    RetireStrategy,
+    choose_stop_strategy,
 )
-from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
-from rotator.engine.actions.attempt import ChangeFailed
+from rotator.engine.actions.attempt import ActionFailedError
 from rotator.engine.actions.direct import force_delete_key, set_key_disabled
-from rotator.engine.observation.peer_ledgers import look_at_others
+from rotator.engine.observation.peer_ledgers import observe_stale_peers
 from rotator.engine.operations.emergency import stop_leak
 from rotator.engine.operations.operation import Operation
-from rotator.engine.storage.audit import note
+from rotator.engine.storage.audit import audit_command
 from rotator.errors import ServiceError
-from rotator.services.connection import operator
+from rotator.services.connection import current_operator
 from rotator.services.leak_response.identify import IdentifiedKey
 from rotator.services.leak_response.interaction import (
     ConfirmForcedStop,
@@ -64,34 +64,39 @@ class KeyStopper:
     def stop(self) -> StopResult:
         """Choose a strategy, ask for confirmation, and carry the strategy out."""
         leak = self._key.leak
-        strategy = way_to_stop(leak)
+        strategy = choose_stop_strategy(leak)
         match strategy:
-            case Nothing():
+            case NoActionStrategy():
                 return StopResult(stopped=True)
-            case ByHand():
-                return StopResult(not leak.works, strategy.sentence, needs_attention=True)
-            case OfAnother():
+            case ManualStrategy():
+                return StopResult(not leak.works, strategy.description, needs_attention=True)
+            case OtherInstallationStrategy():
                 confirmed = self._confirm(ConfirmOtherInstallation(strategy.target))
-                if_declined = f"Nothing was changed. {strategy.sentence}"
-            case Replace() | Retire() | Disable():
-                harmless = isinstance(strategy, Retire) and not leak.works
+                if_declined = f"Nothing was changed. {strategy.description}"
+            case ReplaceStrategy() | RetireStrategy() | DisableStrategy():
+                harmless = isinstance(strategy, RetireStrategy) and not leak.works
                 confirmed = harmless or self._confirm(ConfirmStop(strategy))
-                if_declined = f"Nothing was changed. With --yes: {strategy.sentence}"
+                if_declined = f"Nothing was changed. With --yes: {strategy.description}"
         if not confirmed:
             return StopResult(not leak.works, if_declined, needs_attention=True)
         with self._callbacks.defer_interrupts():
             try:
                 return self._execute(strategy)
             except ServiceError as error:
-                return StopResult(stopped=False, detail=f"It may still work: {error}. {BY_HAND}")
+                return StopResult(
+                    stopped=False, detail=f"It may still work: {error}. {MANUAL_DELETE_ADVICE}"
+                )
 
-    def _execute(self, strategy: Replace | Retire | Disable | OfAnother) -> StopResult:
+    def _execute(
+        self,
+        strategy: ReplaceStrategy | RetireStrategy | DisableStrategy | OtherInstallationStrategy,
+    ) -> StopResult:
         leak = self._key.leak
-        if isinstance(strategy, Replace | Retire):
+        if isinstance(strategy, ReplaceStrategy | RetireStrategy):
             result = self._stop_through_target(strategy)
         else:
             result = self._stop_directly(strategy)
-        if result.stopped and (result.targets_without_key or not leak.configured):
+        if result.stopped and (result.targets_without_key or not leak.has_configuration):
             # A target may still serve the key. rotator replaces a deleted key automatically, but
             # takes a disabled key for an operator's decision, and would leave it in place.
             self._delete()
@@ -100,10 +105,16 @@ class KeyStopper:
             return replace(result, propagation_seconds=seconds)
         return result
 
-    def _stop_directly(self, strategy: Disable | OfAnother) -> StopResult:
+    def _stop_directly(self, strategy: DisableStrategy | OtherInstallationStrategy) -> StopResult:
         """Disable a key that no readable target knows, then replace it if a target does serve it."""
-        result = self._disable(StopResult(stopped=False, targets_without_key=strategy.may_serve))
-        may_be_served = isinstance(strategy, Disable) and strategy.may_serve and self._scope.targets
+        result = self._disable(
+            StopResult(stopped=False, targets_without_key=strategy.targets_at_risk)
+        )
+        may_be_served = (
+            isinstance(strategy, DisableStrategy)
+            and strategy.targets_at_risk
+            and self._scope.targets
+        )
         if not (result.stopped and may_be_served):
             return result
         configured = {target.name for target in self._scope.targets}
@@ -111,7 +122,7 @@ class KeyStopper:
         return self._replace_where_served(replace(result, targets_without_key=unconfigured))
 
     def _stop_through_target(
-        self, strategy: Replace | Retire, *, confirmed: bool = False
+        self, strategy: ReplaceStrategy | RetireStrategy, *, confirmed: bool = False
     ) -> StopResult:
         """Stop the key through a target's ledger. If that fails, disable the key directly.
 
@@ -124,7 +135,7 @@ class KeyStopper:
         if is_stopped(self._context, self._key.found, retry=succeeded):
             return result
         confirmation = ConfirmForcedStop(outcome.detail, deletes=bool(result.targets_without_key))
-        if self._scope.caller.stopping() or not (confirmed or self._confirm(confirmation)):
+        if self._scope.caller.should_stop() or not (confirmed or self._confirm(confirmation)):
             detail = f"The key was not disabled: {outcome.detail}"
             return StopResult(stopped=False, detail=detail, replaced=result.replaced)
         result = self._disable(result)
@@ -137,14 +148,14 @@ class KeyStopper:
         operation = Operation.start(
             self._context,
             target,
-            operator=operator(),
+            operator=current_operator(),
             timeout=_REPLACEMENT_TIMEOUT_SECONDS,
             on_progress=self._scope.caller.warn,
         )
         try:
             return stop_leak(operation, self._key.issued.hash)
-        except (ServiceError, ChangeFailed) as error:
-            return Outcome(name, Verdict.FAILED, detail=str(error))
+        except (ServiceError, ActionFailedError) as error:
+            return Outcome(name, ResultCode.FAILED, detail=str(error))
 
     def _replace_where_served(self, result: StopResult, *, failed_target: str = "") -> StopResult:
         """Give a new key to the targets that still serve the disabled key.
@@ -153,13 +164,15 @@ class KeyStopper:
             result: the result so far.
             failed_target: a target to skip, because its rotation has just failed.
         """
-        unreadable = look_at_others(self._context, failed_target)
+        unreadable = observe_stale_peers(self._context, failed_target)
         serving = self._context.fleet.index.other_targets_serving(
             self._key.issued.hash, failed_target
         )
         replaced = result.replaced
         if serving:  # the rotation of one target also replaces the key in the others
-            replaced += self._stop_through_target(Replace(min(serving)), confirmed=True).replaced
+            replaced += self._stop_through_target(
+                ReplaceStrategy(min(serving)), confirmed=True
+            ).replaced
         affected = {*result.targets_without_key, *unreadable, *serving}
         without_key = affected - {outcome.name for outcome in replaced}
         return replace(result, replaced=replaced, targets_without_key=tuple(sorted(without_key)))
@@ -167,26 +180,28 @@ class KeyStopper:
     def _disable(self, result: StopResult) -> StopResult:
         """Disable the key at OpenRouter, even if a target serves it, and verify the effect."""
         set_key_disabled(
-            self._context, self._key.issued, disabled=True, by=operator(), command="leaked"
+            self._context, self._key.issued, disabled=True, by=current_operator(), command="leaked"
         )
         stopped = is_stopped(self._context, self._key.found)
-        return replace(result, stopped=stopped, detail=result.detail if stopped else BY_HAND)
+        return replace(
+            result, stopped=stopped, detail=result.detail if stopped else MANUAL_DELETE_ADVICE
+        )
 
     def _delete(self) -> None:
         """Delete the key. Its spending is audited first, because OpenRouter forgets it."""
         key, target = self._key.issued, self._key.leak.owner.target
-        monthly = f"{money(key.credits.monthly)} of it this month"
-        spending = f"deletes it; it had spent {money(key.credits.total)}, {monthly}"
-        note(self._context, "leaked", target, operator(), spending, key.hash)
+        monthly = f"{format_money(key.credits.monthly)} of it this month"
+        spending = f"deletes it; it had spent {format_money(key.credits.total)}, {monthly}"
+        audit_command(self._context, "leaked", target, current_operator(), spending, key.hash)
         force_delete_key(self._context, key, target)
 
 
 def _summarize_rotation(
-    strategy: Replace | Retire, outcome: Outcome, *, succeeded: bool
+    strategy: ReplaceStrategy | RetireStrategy, outcome: Outcome, *, succeeded: bool
 ) -> StopResult:
     """Return the result of an emergency rotation, assuming that the key has been stopped."""
-    # With `Retire`, the key is an old key of the target, which needs no replacement.
-    serving = (*((outcome,) if isinstance(strategy, Replace) else ()), *outcome.elsewhere)
+    # With `RetireStrategy`, the key is an old key of the target, which needs no replacement.
+    serving = (*((outcome,) if isinstance(strategy, ReplaceStrategy) else ()), *outcome.elsewhere)
     failed = [
         target for target in serving if target.version is None and target.reason not in _DEACTIVATED
     ]

@@ -8,11 +8,11 @@ from dataclasses import replace
 from itertools import compress
 
 from rotator.config import Config
-from rotator.core.keys.leak_response import BY_HAND, CONSOLE
-from rotator.errors import ServiceError, Unauthorised
+from rotator.core.keys.leak_response import CONSOLE_KEYS_URL, MANUAL_DELETE_ADVICE
+from rotator.errors import ServiceError, UnauthorizedError
 from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError
-from rotator.services.leak_response.candidates import Candidate, Candidates, HexDigits
+from rotator.services.leak_response.candidates import HexDigits, LeakCandidate, LeakCandidates
 from rotator.services.leak_response.identify import KeyIdentifier, UnidentifiedKeyError
 from rotator.services.leak_response.interaction import (
     ConfirmHashLeaked,
@@ -39,9 +39,9 @@ from rotator.services.standalone import StandaloneAccess
 _MAX_CONSECUTIVE_FAILURES = 3
 """After this many failed lookups, the other candidates do not each wait for a timeout."""
 
-_NO_MATCH = "64 hex digits that match no key that your management key sees"
+_NO_MATCH_DETAIL = "64 hex digits that match no key that your management key sees"
 
-_HASH_ONLY = (
+_HASH_ONLY_DETAIL = (
     "Nothing was changed, because the input has only this key's hash, as logs do for healthy keys. "
     "If the key has leaked too, run the command again with --include-hashes."
 )
@@ -49,7 +49,7 @@ _HASH_ONLY = (
 
 def respond_to_leak(
     access: Config | StandaloneAccess,
-    candidates: Candidates,
+    candidates: LeakCandidates,
     caller: Caller,
     confirm: Callable[[LeakConfirmation], bool],
     callbacks: LeakCallbacks | None = None,
@@ -86,7 +86,7 @@ class _LeakWorkflow:
     def __init__(
         self,
         scope: LeakScope,
-        candidates: Candidates,
+        candidates: LeakCandidates,
         confirm: Callable[[LeakConfirmation], bool],
         callbacks: LeakCallbacks,
     ) -> None:
@@ -107,7 +107,7 @@ class _LeakWorkflow:
                 if (result := self._try_handle(candidate, incidental=incidental)) is not None:
                     yield result
 
-    def _promote_prefixless_keys(self) -> Candidates:
+    def _promote_prefixless_keys(self) -> LeakCandidates:
         """If an input of only hex strings has a key without its prefix, make the others incidental."""
         reported = self._candidates.reported
         digits = [candidate for candidate in reported if isinstance(candidate, HexDigits)]
@@ -119,13 +119,13 @@ class _LeakWorkflow:
         if not any(is_key):
             return self._candidates
         others = (text for text, key in zip(digits, is_key, strict=True) if not key)
-        return Candidates(tuple(compress(digits, is_key)), tuple(others))
+        return LeakCandidates(tuple(compress(digits, is_key)), tuple(others))
 
-    def _try_handle(self, candidate: Candidate, *, incidental: bool) -> CandidateResult | None:
+    def _try_handle(self, candidate: LeakCandidate, *, incidental: bool) -> CandidateResult | None:
         """Call `_handle`, and turn its errors into results."""
         label = candidate.label
         interrupted = UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, "interrupted")
-        if self._abort_cause is not None or self._scope.caller.stopping():
+        if self._abort_cause is not None or self._scope.caller.should_stop():
             return replace(self._abort_cause or interrupted, label=label)
         try:
             result = self._handle(candidate, incidental=incidental)
@@ -143,13 +143,13 @@ class _LeakWorkflow:
         self._consecutive_failures = 0
         return result
 
-    def _handle(self, candidate: Candidate, *, incidental: bool) -> CandidateResult | None:
+    def _handle(self, candidate: LeakCandidate, *, incidental: bool) -> CandidateResult | None:
         """Identify and stop one candidate. Return None if an earlier candidate named the same key."""
         label = candidate.label
         if incidental and isinstance(candidate, HexDigits):
             match = self._identifier.match_digits(candidate)
             if match is None:
-                return UnresolvedCandidate(label, KeyVerdict.NO_MATCH, _NO_MATCH)
+                return UnresolvedCandidate(label, KeyVerdict.NO_MATCH, _NO_MATCH_DETAIL)
             if match.hash in self._handled_hashes:
                 return None  # no lookup, because the key may have been deleted by now
             # Digits that are a key without its prefix have leaked like any whole key.
@@ -163,19 +163,19 @@ class _LeakWorkflow:
         if incidental and not key.leak.works:
             stop = StopResult(stopped=True)
         elif incidental and not self._confirm(ConfirmHashLeaked()):
-            stop = StopResult(stopped=False, detail=_HASH_ONLY, needs_attention=True)
+            stop = StopResult(stopped=False, detail=_HASH_ONLY_DETAIL, needs_attention=True)
         else:
             stop = KeyStopper(self._scope, key, self._confirm, self._callbacks).stop()
         self._handled_hashes.add(key.found.hash)
         if stop.replaced:  # Vault responds, so it is worth waiting for again
-            self._scope.context.patience.refill()
+            self._scope.context.wait_budget.refill()
         return KeyResult(label, key.found, key.leak, stop, incidental)
 
 
 def _describe_failed_lookup(label: str, error: ServiceError) -> UnresolvedCandidate:
-    if isinstance(error, Unauthorised):
-        next_step = f"Give it a management key that works (`--key-file FILE`), or delete the key at {CONSOLE}."
-        detail = f"{error.what}. {next_step}"
+    if isinstance(error, UnauthorizedError):
+        next_step = f"Give it a management key that works (`--key-file FILE`), or delete the key at {CONSOLE_KEYS_URL}."
+        detail = f"{error.summary}. {next_step}"
         return UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, detail, unauthorized=True)
-    detail = f"{str(error).rstrip('.')}. {BY_HAND}"
+    detail = f"{str(error).rstrip('.')}. {MANUAL_DELETE_ADVICE}"
     return UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, detail)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from rotator.core.ledger.model import Ledger, Removal, RetiringKey
+from rotator.core.ledger.model import Ledger, RemovalMode, RetiringKey
 from rotator.core.target import SecretRef
 from rotator.errors import ServiceError
 from rotator.ports import KeyIssuer
@@ -32,7 +32,7 @@ class OldKeyEntry:
     @property
     def possibly_served_in(self) -> tuple[SecretRef, ...]:
         """The secrets outside the configuration that may still contain the key."""
-        former_secret = (self.key.secret,) if self.key.removal is Removal.NEVER else ()
+        former_secret = (self.key.secret,) if self.key.removal is RemovalMode.NEVER else ()
         return (*former_secret, *self.key.elsewhere)
 
 

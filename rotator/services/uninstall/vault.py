@@ -7,9 +7,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from rotator.adapters.vault import VaultLedgerStore
-from rotator.errors import Refused, Undecided
-from rotator.wiring import Services
-from rotator.wiring.state_path import USUAL_MOUNT
+from rotator.errors import OperatorActionRequiredError, RejectedError
+from rotator.wiring import Runtime
+from rotator.wiring.state_path import DEFAULT_MOUNT
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,14 +27,14 @@ class VaultLeftovers:
     policies: tuple[str, ...]
 
 
-def find_vault_leftovers(runtime: Services) -> VaultLeftovers:
+def find_vault_leftovers(runtime: Runtime) -> VaultLeftovers:
     """Return only what this installation uses: another installation may use the same names."""
     config, token = runtime.config, runtime.vault.token()
     empty_mount = role_path = None
-    if config.vault.state.startswith(f"{USUAL_MOUNT}/"):
-        with suppress(Refused):
-            if not VaultLedgerStore(runtime.vault, USUAL_MOUNT).names(""):
-                empty_mount = USUAL_MOUNT
+    if config.vault.state.startswith(f"{DEFAULT_MOUNT}/"):
+        with suppress(RejectedError):
+            if not VaultLedgerStore(runtime.vault, DEFAULT_MOUNT).names(""):
+                empty_mount = DEFAULT_MOUNT
     if config.vault.auth.method == "approle" and token.role is not None:
         role_path = f"auth/{config.vault.auth.mount}/role/{token.role}"
     policies: tuple[str, ...] = ()
@@ -48,10 +48,10 @@ def explain_missing_capability() -> Iterator[None]:
     """Turn a 403 into instructions. Only an uninstall needs to list and delete all documents."""
     try:
         yield
-    except Refused as error:
+    except RejectedError as error:
         if error.status != 403:
             raise
         command = "`rotator vault-policy --uninstall | vault policy write rotator -`"
-        raise Undecided(
+        raise OperatorActionRequiredError(
             f"{error}. As an administrator of Vault, type {command}, and then this command again"
         ) from None

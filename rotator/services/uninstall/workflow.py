@@ -7,26 +7,25 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from rotator.config import Config
-from rotator.core.formatting import few
-from rotator.core.keys.installation import DOCUMENT as INSTALLATION_DOCUMENT
+from rotator.core.formatting import format_names
+from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.ledger.model import Ledger
 from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import Reason
-from rotator.core.rules.drain import stage_of
+from rotator.core.rules.drain import compute_stage
 from rotator.core.target import parse_customer_ref
-from rotator.engine.context import Context, documents_in, ledger_name
-from rotator.engine.observation.observe import ledger_seen
-from rotator.engine.operations.outcome import why_of
+from rotator.engine.context import Context, ledger_document_name, walk_documents
+from rotator.engine.observation.observe import parse_ledger_record
+from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.resync import resync
-from rotator.engine.storage.audit import audited, note
-from rotator.engine.storage.liveness import DOCUMENT as LIVENESS_DOCUMENT
-from rotator.engine.storage.liveness import last_run
-from rotator.engine.storage.quota import DOCUMENT as QUOTA_DOCUMENT
-from rotator.engine.storage.quota import share_writes
-from rotator.errors import RotatorError, Undecided
+from rotator.engine.storage.audit import audit_command, run_audited
+from rotator.engine.storage.liveness import LIVENESS_DOCUMENT, read_last_run
+from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT as QUOTA_DOCUMENT
+from rotator.engine.storage.write_quota import sync_write_count
+from rotator.errors import OperatorActionRequiredError, RotatorError
 from rotator.events import LedgerChange, Phase
 from rotator.ports import LedgerStore
-from rotator.services.connection import Caller, in_threads, open_runtime, operator
+from rotator.services.connection import Caller, current_operator, map_in_threads, open_runtime
 from rotator.services.errors import CancelledError
 from rotator.services.uninstall.old_keys import OldKeyEntry, list_old_keys
 from rotator.services.uninstall.vault import (
@@ -34,9 +33,9 @@ from rotator.services.uninstall.vault import (
     explain_missing_capability,
     find_vault_leftovers,
 )
-from rotator.wiring import Services
+from rotator.wiring import Runtime
 
-_OWN_PATHS = ("spend/", ledger_name(""), "groups/", QUOTA_DOCUMENT, INSTALLATION_DOCUMENT)
+_OWN_PATHS = ("spend/", ledger_document_name(""), "groups/", QUOTA_DOCUMENT, INSTALLATION_DOCUMENT)
 """This installation's paths below `vault.state`. Other paths may belong to another installation."""
 
 _WAIT_REASONS = (Reason.CLAIMED, Reason.BACKING_OFF)
@@ -123,24 +122,28 @@ def remove_installation(
         return find_vault_leftovers(runtime)
 
 
-def _make_plan(runtime: Services, caller: Caller, *, allow_daemon: bool) -> UninstallPlan | None:
+def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> UninstallPlan | None:
     config = runtime.config
-    liveness, description = last_run(runtime.ledgers, config.rules) or (None, "")
-    if liveness is not None and liveness.runs(runtime.clock.now()) and not allow_daemon:
-        raise Undecided(
+    liveness, description = read_last_run(runtime.ledgers, config.rules) or (None, "")
+    if (
+        liveness is not None
+        and liveness.is_daemon_running(runtime.clock.now())
+        and not allow_daemon
+    ):
+        raise OperatorActionRequiredError(
             f"{description}: stop it first. If it was killed, type this again in ten minutes"
         )
     if not (documents := _list_documents(runtime.ledgers)):
         return None
     context = runtime.context()
-    if context.question is not None:
-        raise Undecided(context.question)
+    if context.operator_question is not None:
+        raise OperatorActionRequiredError(context.operator_question)
     ledgers = _read_ledgers(context.ledgers, documents, config.daemon.workers)
     now = runtime.clock.now()
     due, kept = list[OldKeyEntry](), list[OldKeyEntry]()
     for entry in list_old_keys(ledgers, runtime.issuer, caller):
         policy = ledgers[entry.target].policy
-        is_due = liveness is not None and stage_of(entry.key, policy, now).is_due(now)
+        is_due = liveness is not None and compute_stage(entry.key, policy, now).is_due(now)
         (due if is_due else kept).append(entry)
     served = {name: ledger.served for name, ledger in ledgers.items() if ledger.served is not None}
     configured = {target.name for target in config.targets}
@@ -171,7 +174,7 @@ def _list_documents(store: LedgerStore) -> tuple[str, ...]:
     ledgers are missing. The installation document is last, because it identifies the rest.
     """
     with explain_missing_capability():
-        names = documents_in(store, (path for path in store.names("") if path in _OWN_PATHS))
+        names = walk_documents(store, (path for path in store.names("") if path in _OWN_PATHS))
         return tuple(
             sorted(
                 names, key=lambda name: (name != LIVENESS_DOCUMENT, name == INSTALLATION_DOCUMENT)
@@ -181,10 +184,12 @@ def _list_documents(store: LedgerStore) -> tuple[str, ...]:
 
 def _read_ledgers(store: LedgerStore, documents: Iterable[str], workers: int) -> dict[str, Ledger]:
     """Return the readable ledgers among some documents, by target."""
-    folder = ledger_name("")
+    folder = ledger_document_name("")
     targets = [name.removeprefix(folder) for name in documents if name.startswith(folder)]
-    records = in_threads(
-        workers, lambda target: ledger_seen(store.read(ledger_name(target))), targets
+    records = map_in_threads(
+        workers,
+        lambda target: parse_ledger_record(store.read(ledger_document_name(target))),
+        targets,
     )
     return {
         target: record.ledger
@@ -194,11 +199,11 @@ def _read_ledgers(store: LedgerStore, documents: Iterable[str], workers: int) ->
 
 
 def _execute_plan(
-    runtime: Services, plan: UninstallPlan, caller: Caller, callbacks: UninstallCallbacks
+    runtime: Runtime, plan: UninstallPlan, caller: Caller, callbacks: UninstallCallbacks
 ) -> None:
     context, workers = runtime.context(), runtime.config.daemon.workers
     runtime.audit_start(context)
-    note(context, "uninstall", None, operator())
+    audit_command(context, "uninstall", None, current_operator())
     if plan.has_liveness_record:
         _remove_old_keys(context, workers, caller, callbacks)
     documents = _list_documents(runtime.ledgers)
@@ -210,13 +215,13 @@ def _execute_plan(
     def remove_documents() -> None:
         # Only the first and the last document have to keep their order: see `_list_documents`.
         runtime.ledgers.remove(documents[0])
-        in_threads(workers, runtime.ledgers.remove, documents[1:-1])
+        map_in_threads(workers, runtime.ledgers.remove, documents[1:-1])
         runtime.ledgers.remove(documents[-1])
 
-    op = f"{context.draw()}/uninstall"
+    op = f"{context.new_id()}/uninstall"
     intent = LedgerChange(phase=Phase.INTENT, op=op, change="uninstall", base_version=0)
     with explain_missing_capability():
-        audited(context, intent, remove_documents)
+        run_audited(context, intent, remove_documents)
     callbacks.on_documents_removed(len(documents))
 
 
@@ -225,18 +230,20 @@ def _remove_old_keys(
 ) -> None:
     """Disable and delete due old keys, by treating every target as removed from the configuration."""
     context.fleet.configure(())
-    result = resync(context, (), for_each=lambda work, items: in_threads(workers, work, items))
-    problems = [] if result.failed is None else [result.failed]
+    result = resync(
+        context, (), map_targets=lambda work, items: map_in_threads(workers, work, items)
+    )
+    problems = [] if result.listing_error is None else [result.listing_error]
     for report in result.reports:
-        if actions := summarize_actions(report.changed):
+        if actions := summarize_actions(report.executed_actions):
             callbacks.on_old_keys_changed(report.target.name, actions)
         if report.failure or (report.plan and report.plan.reason in _WAIT_REASONS):
-            problems.append(f"{report.target.name}: {why_of(report)}")
+            problems.append(f"{report.target.name}: {describe_blocker(report)}")
     # With a rejected management key, a later attempt could not remove the old keys either.
-    if problems and context.gate.refused() is None:
+    if problems and context.rate_limiter.blocked_reason() is None:
         message = "rotator's data stays until old keys are removed: type this again later"
-        raise RotatorError(f"{message}: {few(problems)}")
+        raise RotatorError(f"{message}: {format_names(problems)}")
     if problems:
-        caller.warn(f"old keys stay as they are: {few(problems)}")
+        caller.warn(f"old keys stay as they are: {format_names(problems)}")
     # Save the write quota now. Otherwise closing the runtime would recreate its document.
-    share_writes(context)
+    sync_write_count(context)

@@ -9,7 +9,7 @@ from typing import Any
 import hvac
 import pytest
 
-from rotator.core.formatting import targets
+from rotator.core.formatting import format_target_count
 from sandbox.server import Sandbox
 from tests.deployment.guides import blocks, first_hour
 from tests.deployment.systemd.machine import SOURCE, Machine, unpacked
@@ -127,7 +127,9 @@ class Home:
         for name in names:
             self.is_served(name)
         eventually(
-            lambda: self.status_line() == targets(len(names)), "the first resync is over", 60
+            lambda: self.status_line() == format_target_count(len(names)),
+            "the first resync is over",
+            60,
         )
 
     def is_served(self, name: str, other_than: str | None = None) -> str:

@@ -17,9 +17,9 @@ from typing import Any, Literal
 import pytest
 from playwright.sync_api import Browser
 
-from rotator.daemon.controller.state import State
-from rotator.web.app import App
-from rotator.web.server import listening, running
+from rotator.daemon.controller.state import DaemonState
+from rotator.web.app import WebApp
+from rotator.web.server import open_listener, run_server_thread
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY, NOW
 from tests.unit.web.samples import Sample, fleet, heard
@@ -82,12 +82,12 @@ class Visit:
 
 
 @contextmanager
-def serving(sample: Sample, state: State | None = None, **more: Any) -> Iterator[str]:
+def serving(sample: Sample, state: DaemonState | None = None, **more: Any) -> Iterator[str]:
     """Serve a fleet; gives the address."""
     clock = FakeClock(NOW)
     state = state or sample.state(clock, **more)
-    app = App(state, heard(clock), host="127.0.0.1", page=True)
-    with listening("127.0.0.1", 0) as listener, running(app, listener):
+    app = WebApp(state, heard(clock), host="127.0.0.1", page=True)
+    with open_listener("127.0.0.1", 0) as listener, run_server_thread(app, listener):
         host, port = listener.getsockname()
         yield f"http://{host}:{port}/"
 
@@ -206,17 +206,17 @@ def test_it_asks_for_itself_again(browser: Browser) -> None:
     with serving(sample, state) as address:
         from rotator.web import page as module
 
-        before, module.REFRESH = module.REFRESH, 1
+        before, module.REFRESH_SECONDS = module.REFRESH_SECONDS, 1
         try:
             with visiting(browser, address) as visit:
                 assert visit.page.locator("h1").inner_text() == "All 2 targets are fine"
                 first = next(iter(sample.made.values()))
                 sample.unreachable(first, "vault: no route to host")
-                state.table.note(first, sample.told[first.name], DAY)
+                state.registry.record_report(first, sample.told[first.name], DAY)
                 clock.advance(timedelta(seconds=1))
                 visit.page.get_by_text("1 of 2 targets needs attention").wait_for()
         finally:
-            module.REFRESH = before
+            module.REFRESH_SECONDS = before
 
 
 def test_it_can_be_read_aloud(browser: Browser) -> None:

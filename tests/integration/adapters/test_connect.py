@@ -17,9 +17,9 @@ from rotator.adapters.notify import Notifier
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.target import HookEvent
-from rotator.errors import Transient
+from rotator.errors import TransientError
 from rotator.network.connector import connect
 from rotator.secret import Secret, SecretFields
 
@@ -34,7 +34,7 @@ def call_hook(url: str) -> None:
 def create_key(url: str, proxy: str | None = None) -> None:
     settings = OpenRouterSettings(url, timeout=TIMEOUT, proxy=lambda: proxy)
     with closing(OpenRouterIssuer(settings, lambda: Secret("key"), CLOCK)) as issuer:
-        issuer.create(NewKey(name="a"))
+        issuer.create(NewKeySpec(name="a"))
 
 
 def write_secret(url: str, proxy: str | None = None) -> None:
@@ -63,14 +63,14 @@ def hanging_resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 @pytest.mark.usefixtures("hanging_resolver")
 @pytest.mark.parametrize("call", CLIENTS)
 def test_a_hanging_resolver_times_out_and_the_request_counts_as_not_sent(call: Callable) -> None:
-    with pytest.raises(Transient, match=r"DNS lookup timed out after 0\.2 s"):
+    with pytest.raises(TransientError, match=r"DNS lookup timed out after 0\.2 s"):
         call("http://service.test")
 
 
 @pytest.mark.usefixtures("hanging_resolver")
 @pytest.mark.parametrize("call", [create_key, write_secret])
 def test_the_lookup_of_a_proxy_times_out_too(call: Callable) -> None:
-    with pytest.raises(Transient, match=r"proxy\.test: DNS lookup timed out after 0\.2 s"):
+    with pytest.raises(TransientError, match=r"proxy\.test: DNS lookup timed out after 0\.2 s"):
         call("https://service.test", "http://proxy.test")
 
 
@@ -78,10 +78,12 @@ def test_the_lookup_of_a_proxy_times_out_too(call: Callable) -> None:
 def test_the_lookup_of_a_mail_server_times_out_too() -> None:
     url = Secret("mailto://mail.test?from=a@mail.test&to=b@mail.test&cto=0.2")
     notifier = Notifier(lambda: [url])
-    assert list(notifier.unreachable()) == []  # loads apprise's plugins, and connects nowhere
+    assert (
+        list(notifier.probe_destinations()) == []
+    )  # loads apprise's plugins, and connects nowhere
     began = time.monotonic()
-    with pytest.raises(Transient, match="did not take the message"):
-        notifier.send("title", "text", last=False)
+    with pytest.raises(TransientError, match="did not take the message"):
+        notifier.send("title", "text", is_last_attempt=False)
     assert time.monotonic() - began < 3
 
 
@@ -99,7 +101,7 @@ def test_an_ipv6_address_is_not_split_into_host_and_port(
         raise socket.gaierror(socket.EAI_NONAME, "this test connects nowhere")
 
     monkeypatch.setattr(socket, "getaddrinfo", record)
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         call(url)
     assert looked_up == {("::1", port)}
 

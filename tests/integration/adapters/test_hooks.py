@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from rotator.adapters.hooks import SIGNATURE, ConfiguredHooks, Hook
+from rotator.adapters.hooks import SIGNATURE_HEADER, ConfiguredHooks, Hook
 from rotator.core.target import HookEvent
-from rotator.errors import ConfigurationError, Transient
+from rotator.errors import ConfigurationError, TransientError
 from rotator.secret import Secret
 from tests.support.loopback import Loopback, head, read_message
 
@@ -60,7 +60,7 @@ def test_a_command_gets_the_facts_and_none_of_our_variables(
     ],
 )
 def test_a_command_that_fails_says_why(command: tuple[str, ...], timeout: float, told: str) -> None:
-    with pytest.raises(Transient, match="hook") as caught:
+    with pytest.raises(TransientError, match="hook") as caught:
         hook(*command, timeout=timeout).run(FACTS)
     assert told in str(caught.value)
     assert "sk-or-v1-a" not in str(caught.value)
@@ -73,7 +73,7 @@ def test_a_request_is_signed_and_its_answer_counts(monkeypatch: pytest.MonkeyPat
     class Receiver(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             body = self.rfile.read(int(self.headers["Content-Length"]))
-            seen.append((self.headers[SIGNATURE], body))
+            seen.append((self.headers[SIGNATURE_HEADER], body))
             self.send_response(500 if len(seen) > 1 else 204)
             self.end_headers()
 
@@ -86,7 +86,7 @@ def test_a_request_is_signed_and_its_answer_counts(monkeypatch: pytest.MonkeyPat
         key = Secret("shared")
         signed = Hook(HookEvent.PUBLISHED, ("*",), 5, url, lambda: key, clock=CLOCK)
         signed.run(FACTS)
-        with pytest.raises(Transient, match="HTTP 500"):
+        with pytest.raises(TransientError, match="HTTP 500"):
             signed.run(FACTS)
         server.shutdown()
     signature, body = seen[0]
@@ -116,7 +116,7 @@ def test_an_odd_answer_is_a_failure_and_its_address_stays_secret(answer: bytes, 
     with HTTPServer(("127.0.0.1", 0), Odd) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}/services/T0/password?token=password"
-        with pytest.raises(Transient, match=told) as caught:
+        with pytest.raises(TransientError, match=told) as caught:
             Hook(HookEvent.PUBLISHED, ("*",), 5, url, clock=CLOCK).run(FACTS)
         server.shutdown()
     assert "password" not in str(caught.value)
@@ -161,7 +161,7 @@ def test_an_answer_that_comes_byte_by_byte_has_one_deadline() -> None:
     with HTTPServer(("127.0.0.1", 0), Slow) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}/"
-        with pytest.raises(Transient, match="did not answer within"):
+        with pytest.raises(TransientError, match="did not answer within"):
             Hook(HookEvent.PUBLISHED, ("*",), 0.5, url, clock=CLOCK).run(FACTS)
         ended.set()
         server.shutdown()
@@ -171,13 +171,13 @@ def test_a_signature_without_its_key_is_a_failure() -> None:
     def lost() -> Secret:
         raise ConfigurationError(("hook.secret: the file is gone",))
 
-    with pytest.raises(Transient, match="the file is gone"):
+    with pytest.raises(TransientError, match="the file is gone"):
         Hook(HookEvent.PUBLISHED, ("*",), 5, "http://127.0.0.1:9/", lost, clock=CLOCK).run(FACTS)
 
 
 def test_of_what_a_command_prints_only_the_end_is_kept() -> None:
     tracemalloc.start()
-    with pytest.raises(Transient, match="exit code 1: no such unit"):
+    with pytest.raises(TransientError, match="exit code 1: no such unit"):
         hook(
             "sh", "-c", "head -c 50000000 /dev/zero >&2; echo >&2; echo no such unit >&2; exit 1"
         ).run({})
@@ -187,13 +187,13 @@ def test_of_what_a_command_prints_only_the_end_is_kept() -> None:
 
 
 def test_a_command_that_never_stops_printing_is_ended() -> None:
-    with pytest.raises(Transient, match="not done after"):
+    with pytest.raises(TransientError, match="not done after"):
         hook("sh", "-c", "while :; do echo more >&2; done", timeout=0.5).run({})
 
 
 def test_a_service_that_a_command_starts_holds_up_nothing() -> None:
     """To wait for the time-out, or for the service, takes longer than any test may."""
-    with pytest.raises(Transient, match=r"exit code 3: \d+") as caught:
+    with pytest.raises(TransientError, match=r"exit code 3: \d+") as caught:
         hook("sh", "-c", "sleep 3600 & echo $! >&2; exit 3", timeout=3600).run(FACTS)
     os.kill(int(str(caught.value).split()[-1]), signal.SIGKILL)
 

@@ -18,7 +18,7 @@ import requests.sessions
 import urllib3.util.connection
 
 from rotator.adapters.notify import Notifier
-from rotator.errors import Transient
+from rotator.errors import TransientError
 from rotator.secret import Secret
 from tests.support.loopback import Loopback, head, read_message
 
@@ -48,7 +48,7 @@ class Destination(Loopback):
 def sending(destination: Destination) -> Iterator:
     """Start a delivery in a thread, and yield its future once the destination has the request."""
     with destination, ThreadPoolExecutor(1) as pool:
-        future = pool.submit(destination.notifier().send, "title", "text", last=False)
+        future = pool.submit(destination.notifier().send, "title", "text", is_last_attempt=False)
         try:
             assert destination.reached.wait(30)
             yield future
@@ -73,7 +73,7 @@ def test_a_delivery_does_not_report_what_apprise_logs_for_another() -> None:
     with sending(destination) as delivery:
         logging.getLogger("apprise").warning("rejected the password of another destination")
         destination.released.set()
-        with pytest.raises(Transient, match="answers 401") as caught:
+        with pytest.raises(TransientError, match="answers 401") as caught:
             delivery.result(30)
     assert "another destination" not in str(caught.value)
 
@@ -82,10 +82,10 @@ def test_a_probe_sends_no_message_during_or_after_another_delivery() -> None:
     other = Destination()
     with Destination() as probed, sending(other) as delivery:
         probed.released.set()
-        assert list(probed.notifier().unreachable()) == []
+        assert list(probed.notifier().probe_destinations()) == []
         other.released.set()
         assert delivery.result(30) == ""
-        assert list(probed.notifier().unreachable()) == []
+        assert list(probed.notifier().probe_destinations()) == []
     assert probed.requests == [("HEAD", "/", b"")] * 2
 
 

@@ -20,9 +20,9 @@ from rotator.adapters.notify import Notifier
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.target import HookEvent
-from rotator.errors import ConfigurationError, OutcomeUnknown, Transient
+from rotator.errors import ConfigurationError, OutcomeUnknownError, TransientError
 from rotator.network.connector import connect
 from rotator.secret import Secret, SecretFields
 from tests.support.loopback import CERTIFICATE, Loopback, drip, head, read_message
@@ -54,7 +54,7 @@ def test_where_nothing_listens_on_this_machine_it_may_be_the_container(host: str
         port = listener.getsockname()[1]
     settings = VaultSettings(f"http://{host}:{port}", timeout=timedelta(seconds=9))
     client = VaultClient(settings, TokenLogin(lambda: Secret("hvs.token")), CLOCK)
-    with pytest.raises(Transient, match="in a container, it is the container itself"):
+    with pytest.raises(TransientError, match="in a container, it is the container itself"):
         client.check()
 
 
@@ -150,7 +150,7 @@ def create(url: str, proxy: str | None) -> None:
     settings = OpenRouterSettings(url, timeout=timedelta(seconds=0.5), proxy=lambda: proxy)
     issuer = OpenRouterIssuer(settings, lambda: Secret("key"), CLOCK)
     try:
-        issuer.create(NewKey(name="a"))
+        issuer.create(NewKeySpec(name="a"))
     finally:
         issuer.close()
 
@@ -175,7 +175,7 @@ def test_a_change_was_not_sent_if_no_connection_was_made(
         proxy = f"http://{mute}" if by_proxy else None
         url = "https://nowhere.test" if by_proxy else f"https://{mute}"
         told = f"{url}{f' through {proxy}' if proxy else ''} did not answer within 0.5 s"
-        with pytest.raises(Transient, match=told):
+        with pytest.raises(TransientError, match=told):
             change(url, proxy)
 
 
@@ -250,7 +250,7 @@ def test_a_new_password_of_a_proxy_is_used_at_once(safe: HTTPServer, service: st
         settings = VaultSettings(url, proxy=look_up, ca_cert=CERTIFICATE)
         client = VaultClient(settings, TokenLogin(lambda: Secret("token")), CLOCK)
         ask = issuer.list_workspaces if service == "openrouter" else client.check
-        with pytest.raises(Transient, match="407"):
+        with pytest.raises(TransientError, match="407"):
             ask()
         login[0] = "me:p%40ss"
         ask()
@@ -279,7 +279,7 @@ def test_through_a_proxy_a_dripping_response_times_out_and_the_outcome_is_unknow
         host, _, port = server.host_and_port.partition(":")
         with (
             Proxy((host, int(port))) as proxy,
-            pytest.raises(OutcomeUnknown, match="did not answer within"),
+            pytest.raises(OutcomeUnknownError, match="did not answer within"),
         ):
             change(f"https://{server.host_and_port}", f"http://me:p%40ss@{proxy.host_and_port}")
 
@@ -313,7 +313,9 @@ def test_a_proxy_gets_its_password_and_a_missing_one_is_named(
     url = f"https://{AWAKE}:{safe.server_port}"
     with Proxy((AWAKE, safe.server_port)) as proxy:
         ask(url, f"http://me:p%40ss@{proxy.host_and_port}")
-        with pytest.raises(Transient, match="the proxy answers 407, so it wants a user") as caught:
+        with pytest.raises(
+            TransientError, match="the proxy answers 407, so it wants a user"
+        ) as caught:
             ask(url, f"http://me:wrong@{proxy.host_and_port}")
     assert "wrong" not in str(caught.value)
 
@@ -324,10 +326,10 @@ def test_hooks_and_messages_trust_whom_the_other_services_trust(
 ) -> None:
     url = f"https://{AWAKE}:{safe.server_port}/"
     hook = Hook(HookEvent.PUBLISHED, ("*",), 9, url, clock=CLOCK)
-    with pytest.raises(Transient, match="certificate is not accepted"):
+    with pytest.raises(TransientError, match="certificate is not accepted"):
         hook.run({})
     notifier = Notifier(lambda: [Secret(f"jsons://{AWAKE}:{safe.server_port}/word")])
-    with pytest.raises(Transient, match="certificate is not accepted") as caught:
+    with pytest.raises(TransientError, match="certificate is not accepted") as caught:
         notifier.send("title", "text")
     assert "word" not in str(caught.value)
     monkeypatch.setenv("SSL_CERT_FILE", str(CERTIFICATE))

@@ -14,22 +14,22 @@ from tests.support.stand import FIELD, Stand
 FULL = """\
 import resource, sys
 sys.dont_write_bytecode = True  # Python would leave a cut file
-from rotator.cli.app import start
+from rotator.cli.app import run_cli
 resource.setrlimit(resource.RLIMIT_FSIZE, ({size}, resource.RLIM_INFINITY))
-start()
+run_cli()
 """
 
 
 OF_ROOT = """\
 import os
-from rotator.cli.app import start
+from rotator.cli.app import run_cli
 real = os.open
 def refused(path, *rest, **more):
     if str(path).endswith("audit.jsonl"):
         raise PermissionError(13, "Permission denied")
     return real(path, *rest, **more)
 os.open = refused
-start()
+run_cli()
 """
 """What the service's account meets once `sudo` has made the file. Root itself would meet no refusal."""
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.core.keys.model import SETTLING
+from rotator.core.keys.model import RESET_LAG
 from tests.integration.daemon.test_members import GROUP, key_of, patch
 
 
 @pytest.fixture(autouse=True)
 def reliable_figures(monkeypatch):
     """rotator ignores spending figures in the first minutes of a period, in which a test may run."""
-    monkeypatch.setattr("rotator.core.spending.limits.SETTLING", 0 * SETTLING)
+    monkeypatch.setattr("rotator.core.spending.limits.RESET_LAG", 0 * RESET_LAG)
 
 
 def set_limit(stand, key, **limit):
@@ -94,7 +94,7 @@ def test_customers_at_their_limit_are_named_when_there_are_too_many_for_rows(sta
     patch(stand, acme={}, other={})
     stand.call("run", "--once")
     stand.sandbox.account.spend(key_of(stand, "acme")["hash"], 20)
-    monkeypatch.setattr("rotator.services.status_query.FEW_CUSTOMERS", 1)
+    monkeypatch.setattr("rotator.services.status_query.MAX_CUSTOMER_LOOKUPS", 1)
     assert "customers/acme: The target has spent its limit" in stand.call("status").stdout
     assert "one target with a working key; 1 at their" in stand.call("check").stdout
 

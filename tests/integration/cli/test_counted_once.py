@@ -21,7 +21,7 @@ SHARED = ("billing-api", "payroll", "search")
 def at_any_hour(monkeypatch: pytest.MonkeyPatch) -> None:
     """Around midnight figures are unsure, and not kept: these tests must not depend on that."""
     for module in (model, limits, usage, engine_usage):
-        monkeypatch.setattr(module, "SETTLING", timedelta())
+        monkeypatch.setattr(module, "RESET_LAG", timedelta())
 
 
 def acme_spends(stand: Stand, limit: str, spent: float) -> None:
@@ -72,7 +72,7 @@ def test_what_only_the_daemon_had_seen_stays_in_the_report_if_somebody_deletes_t
 
         def seen() -> bool:
             books = daemon.state.context and daemon.state.context.fleet.usage.latest
-            return bool(books and books.of("billing-api").credits.total == 7.0)
+            return bool(books and books.get_target_spending("billing-api").credits.total == 7.0)
 
         eventually(seen, "the daemon has seen what was spent")
         if deleted == "while the daemon runs":
@@ -85,7 +85,7 @@ def test_what_only_the_daemon_had_seen_stays_in_the_report_if_somebody_deletes_t
 def test_the_report_says_at_least_if_a_key_was_deleted_before_anybody_saw_what_it_spent(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage, "_CLOCKS", timedelta())
+    monkeypatch.setattr(usage, "_CLOCK_TOLERANCE", timedelta())
     stand.call("run", "--once")
     key = stand.served()
     stand.sandbox.account.spend(key, 7.0)

@@ -8,8 +8,8 @@ from itertools import product
 
 import pytest
 
-from rotator.services.csv_import.reader import CustomerList, read_customers
-from rotator.services.csv_import.records import WrongList
+from rotator.services.csv_import.reader import CustomerFile, parse_customer_file
+from rotator.services.csv_import.records import InvalidCsvError
 
 ROWS = (
     ("member", "state", "Company", "limit", "limit_reset"),
@@ -25,17 +25,17 @@ SETTINGS = {
 
 
 def settings(text: str | bytes) -> dict[str, dict[str, str | float]]:
-    listed = read_customers(text.encode() if isinstance(text, str) else text)
-    assert not listed.mistakes
+    listed = parse_customer_file(text.encode() if isinstance(text, str) else text)
+    assert not listed.problems
     return {name: dict(row.settings) for name, row in listed.rows.items()}
 
 
 def mistakes(text: str | bytes) -> list[str]:
     try:
-        found = read_customers(text.encode() if isinstance(text, str) else text).mistakes
-    except WrongList as wrong:
-        found = wrong.mistakes
-    return [f"{each.line}: {each.told}" for each in found]
+        found = parse_customer_file(text.encode() if isinstance(text, str) else text).problems
+    except InvalidCsvError as wrong:
+        found = wrong.problems
+    return [f"{each.line}: {each.message}" for each in found]
 
 
 @pytest.mark.parametrize("separator", [",", ";", "\t"])
@@ -44,9 +44,9 @@ def test_every_way_to_save_a_table_gives_the_same_customers(separator: str, enco
     for end, dialect in product(("\n", "\r\n", "\r"), ("excel", "unix")):  # that quotes all cells
         text = StringIO(newline="")
         csv.writer(text, dialect, delimiter=separator, lineterminator=end).writerows(ROWS)
-        listed = read_customers(text.getvalue().encode(encoding))
+        listed = parse_customer_file(text.getvalue().encode(encoding))
         assert {name: dict(row.settings) for name, row in listed.rows.items()} == SETTINGS
-        assert listed.ignored == ("Company",)
+        assert listed.ignored_columns == ("Company",)
         assert [row.line for row in listed.rows.values()] == [2, 3, 5]
 
 
@@ -154,14 +154,14 @@ def test_a_column_with_a_misspelt_name_is_not_ignored(
         (told,) = mistakes(text)
         assert told.startswith(f'1: column "{title}": did you mean {meant}?')
     else:
-        assert read_customers(text.encode()) == CustomerList(
-            read_customers(b"member\nacme").rows, (title,) if cell else ()
+        assert parse_customer_file(text.encode()) == CustomerFile(
+            parse_customer_file(b"member\nacme").rows, (title,) if cell else ()
         )
 
 
 def test_what_is_in_the_list_makes_a_similar_name_an_ordinary_one() -> None:
     text = b"member,limit,old limit,limits\nacme,20,10,x\n"
-    assert read_customers(text).ignored == ("old limit", "limits")
+    assert parse_customer_file(text).ignored_columns == ("old limit", "limits")
 
 
 def test_a_workbook_is_no_list() -> None:

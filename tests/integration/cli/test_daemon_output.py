@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from rotator.cli.app import DEFAULT_CONFIG
-from rotator.cli.common.daemon_stdout import config_of_daemon, daemon_output
+from rotator.cli.app import DEFAULT_CONFIG_PATH
+from rotator.cli.common.daemon_stdout import open_daemon_stdout, parse_daemon_config_path
 from sandbox.vault import VaultError
 from tests.integration.adapters.audit.samples import judge
 from tests.support.paths import EXECUTABLE
@@ -76,7 +76,7 @@ def test_a_commands_events_are_in_the_log_of_its_daemon(stand: Stand) -> None:
 @pytest.mark.parametrize(
     ("command", "path"),
     [
-        ("python rotator run", DEFAULT_CONFIG),
+        ("python rotator run", DEFAULT_CONFIG_PATH),
         ("python /venv/bin/rotator --config a.toml --log-level debug run", "a.toml"),
         ("python -m rotator --log-level=debug --config=a.toml run", "a.toml"),
         ("python rotator run --config a.toml", "a.toml"),
@@ -90,10 +90,10 @@ def test_a_commands_events_are_in_the_log_of_its_daemon(stand: Stand) -> None:
     ],
 )
 def test_only_the_command_line_of_a_daemon_is_taken_for_one(command: str, path: str | None) -> None:
-    assert config_of_daemon(command.split(), {}) == path
+    assert parse_daemon_config_path(command.split(), {}) == path
     variable = {"ROTATOR_CONFIG": "b.toml"}
-    expected = "b.toml" if path == DEFAULT_CONFIG else path
-    assert config_of_daemon(command.split(), variable) == expected
+    expected = "b.toml" if path == DEFAULT_CONFIG_PATH else path
+    assert parse_daemon_config_path(command.split(), variable) == expected
 
 
 def test_a_daemon_on_a_terminal_is_found_and_one_with_a_file_is_not(stand: Stand) -> None:
@@ -115,10 +115,10 @@ def test_a_daemon_on_a_terminal_is_found_and_one_with_a_file_is_not(stand: Stand
 
     with (stand.folder / "log").open("wb") as file, daemon(file.fileno()):
         eventually(lambda: serves(stand), "the first key")
-        assert daemon_output(stand.path) is None
+        assert open_daemon_stdout(stand.path) is None
     terminal, end = pty.openpty()
     # A process has no command line yet at the very moment of its start.
-    found = partial(daemon_output, stand.path)
+    found = partial(open_daemon_stdout, stand.path)
     with daemon(end), eventually(found, "a daemon on a terminal") as stream:
         assert os.path.sameopenfile(stream.fileno(), end)
     os.close(terminal)

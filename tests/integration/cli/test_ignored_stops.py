@@ -34,7 +34,7 @@ def test_the_daemon_logs_each_customer_once_and_raises_no_alert(stand, caplog):
         resynced(daemon)
         patch(stand, beta={"blocked": True})
         eventually(lambda: key_of(stand, "beta"), "the second version of the list is read")
-        assert not daemon.state.notes
+        assert not daemon.state.roster_warnings
     first, second = (message for message in caplog.messages if "seems to stop access" in message)
     assert "for acme, but" in first
     assert "for beta, but" in second

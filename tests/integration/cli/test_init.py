@@ -25,9 +25,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from rotator.cli.app import cli
-from rotator.cli.common.standalone import VARIABLE
+from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.config import load
-from rotator.core.keys.marker import Marker
+from rotator.core.keys.marker import KeyMarker
 from sandbox.server import Sandbox
 from tests.support.paths import EXECUTABLE
 from tests.support.servers.vault_server import VaultServer
@@ -45,7 +45,7 @@ class Newcomer:
             "HOME": str(folder),
             "VAULT_ADDR": vault or sandbox.vault_url,
             "VAULT_TOKEN": sandbox.vault_token,
-            VARIABLE: sandbox.management_key,
+            MANAGEMENT_KEY_ENV_VAR: sandbox.management_key,
             "ROTATOR_CONFIG": None,
             "VAULT_NAMESPACE": None,
             "VAULT_CACERT": None,
@@ -132,7 +132,7 @@ def test_each_key_in_vault_becomes_a_target_and_nothing_is_changed(newcomer: New
     assert "1 working key is in no current version" in told
     assert "secret/apps/both, field CONFIG has several keys: no target." in told
     assert "sk-or-" not in result.output + newcomer.file.read_text()
-    assert f'management_key = {{ env = "{VARIABLE}" }}' in newcomer.file.read_text()
+    assert f'management_key = {{ env = "{MANAGEMENT_KEY_ENV_VAR}" }}' in newcomer.file.read_text()
     assert [each.name for each in newcomer.folder.iterdir()] == ["config.toml"]
 
 
@@ -222,7 +222,7 @@ def test_the_token_of_vault_login_will_do(newcomer: Newcomer) -> None:
 def test_quotes_around_variables_are_no_part_of_them(newcomer: Newcomer) -> None:
     """`docker run --env-file` keeps them."""
     newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
-    names = ("VAULT_ADDR", "VAULT_TOKEN", VARIABLE)
+    names = ("VAULT_ADDR", "VAULT_TOKEN", MANAGEMENT_KEY_ENV_VAR)
     in_quotes: dict[str, str | None] = {name: f'"{newcomer.environment[name]}"' for name in names}
     result = newcomer.call(**in_quotes, VAULT_NAMESPACE='""')
     assert result.exit_code == 0, result.output
@@ -231,7 +231,7 @@ def test_quotes_around_variables_are_no_part_of_them(newcomer: Newcomer) -> None
 
 
 def test_keys_of_another_rotator_get_no_target(newcomer: Newcomer) -> None:
-    other = newcomer.make_key(str(Marker("staging", "f" * 16, "search", "1" * 16)))
+    other = newcomer.make_key(str(KeyMarker("staging", "f" * 16, "search", "1" * 16)))
     newcomer.sandbox.vault.write("apps/search", {"KEY": other})
     newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
     result = newcomer.call()

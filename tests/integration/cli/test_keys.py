@@ -14,8 +14,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from rotator.cli.app import cli
-from rotator.cli.common.standalone import VARIABLE
-from rotator.core.keys.marker import Marker
+from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
+from rotator.core.keys.marker import KeyMarker
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 from tests.support.stand import Stand, Times, untouched_logs
@@ -27,7 +27,7 @@ def call(sandbox: Sandbox, *words: str) -> Result:
         return CliRunner().invoke(
             cli,
             ["keys", "--base-url", sandbox.openrouter_url, *words],
-            env={VARIABLE: sandbox.management_key, "ROTATOR_CONFIG": None},
+            env={MANAGEMENT_KEY_ENV_VAR: sandbox.management_key, "ROTATOR_CONFIG": None},
             prog_name="rotator",
         )
 
@@ -129,7 +129,7 @@ def test_the_management_key_may_be_in_a_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        ((), f"set {VARIABLE}, or name a file with --key-file"),
+        ((), f"set {MANAGEMENT_KEY_ENV_VAR}, or name a file with --key-file"),
         (("--base-url", "http://example.com"), "must begin with https://"),
         (("--idle", "90"), "a duration is"),
     ],
@@ -179,7 +179,7 @@ def test_a_key_that_nobody_needs_is_switched_off_and_on_again(stand: Stand) -> N
 
 def test_a_key_of_another_installation_is_left_as_it_is(stand: Stand) -> None:
     stand.call("run", "--once")
-    other = make(stand.sandbox, str(Marker("prod", "f" * 16, "billing-api", "1" * 16)))
+    other = make(stand.sandbox, str(KeyMarker("prod", "f" * 16, "billing-api", "1" * 16)))
     refused = stand.call("keys", "disable", other[:12])
     assert refused.exit_code == 1
     assert "another installation of rotator made it, for billing-api" in refused.stderr

@@ -11,16 +11,16 @@ import pytest
 
 from rotator.adapters.audit import writer
 from rotator.adapters.clock import SystemClock
-from rotator.core.model.liveness import EVERY, LastRun
-from rotator.engine.storage.liveness import DOCUMENT, give_sign
-from rotator.errors import AuditUnavailable
+from rotator.core.model.liveness import LIVENESS_INTERVAL, LastRun
+from rotator.engine.storage.liveness import LIVENESS_DOCUMENT, write_liveness
+from rotator.errors import AuditUnavailableError
 from tests.integration.daemon.harness import running
 from tests.support.fakes.faults import Kind
 from tests.support.stand import Stand, eventually
 from tests.unit.core.builders import NOW
 from tests.unit.engine.harness import Lab
 
-SIGN = f"rotator/{DOCUMENT}"
+SIGN = f"rotator/{LIVENESS_DOCUMENT}"
 
 
 def lab_without_intents() -> Lab:
@@ -45,13 +45,17 @@ def test_status_and_check_say_that_nobody_has_run_since(stand: Stand) -> None:
     told = stand.call("status").stdout.splitlines()[-1]
     assert re.fullmatch(r"test at http://[\w.:]+: rotator last ran \d+s ago on [\w.-]+", told)
     now = stand.sandbox.vault.now()
-    dead = LastRun(now - timedelta(days=3), "web-1", next_at=now - timedelta(days=3) + EVERY)
+    dead = LastRun(
+        now - timedelta(days=3), "web-1", next_at=now - timedelta(days=3) + LIVENESS_INTERVAL
+    )
     told, checked = line(stand, dead)
     assert told.startswith("rotator last ran 3d ago on web-1, and not since: start the service")
     assert checked["warning"]
     assert "start the service" in checked["hint"]
     assert not line(stand, LastRun(now - timedelta(hours=26), "web-1"))[1]["warning"]  # each night
-    told, checked = line(stand, LastRun(now, "web-1", records=False, next_at=now + EVERY))
+    told, checked = line(
+        stand, LastRun(now, "web-1", can_write_audit=False, next_at=now + LIVENESS_INTERVAL)
+    )
     assert "cannot write its audit trail" in told
     assert checked["warning"]
 
@@ -99,28 +103,29 @@ def test_several_processes_write_no_more_often_than_one() -> None:
     lab = lab_without_intents()
 
     def written() -> int:
-        return lab.context.ledgers.read(DOCUMENT).version
+        return lab.context.ledgers.read(LIVENESS_DOCUMENT).version
 
-    give_sign(lab.context, rules="", comes_again=False)
+    write_liveness(lab.context, rules_digest="", is_daemon=False)
     assert (
-        give_sign(lab.context, rules="", comes_again=True) == EVERY.total_seconds()
+        write_liveness(lab.context, rules_digest="", is_daemon=True)
+        == LIVENESS_INTERVAL.total_seconds()
     )  # now one comes again
     assert written() == 2
     lab.clock.advance(timedelta(minutes=2))
-    assert 0 < give_sign(lab.context, rules="", comes_again=True) <= 180
-    give_sign(lab.context, rules="", comes_again=False)
+    assert 0 < write_liveness(lab.context, rules_digest="", is_daemon=True) <= 180
+    write_liveness(lab.context, rules_digest="", is_daemon=False)
     assert written() == 2
     lab.clock.advance(timedelta(minutes=3))
-    give_sign(lab.context, rules="", comes_again=True)
+    write_liveness(lab.context, rules_digest="", is_daemon=True)
     assert written() == 3
 
 
 def test_a_trail_that_cannot_be_written_is_said_at_once() -> None:
     lab = lab_without_intents()
-    give_sign(lab.context, rules="", comes_again=True)
+    write_liveness(lab.context, rules_digest="", is_daemon=True)
     lab.faults.choose = lambda service, _name, _acts: Kind.ERROR if service == "audit" else None
-    give_sign(lab.context, rules="", comes_again=True)
-    document = lab.context.ledgers.read(DOCUMENT).document
+    write_liveness(lab.context, rules_digest="", is_daemon=True)
+    document = lab.context.ledgers.read(LIVENESS_DOCUMENT).document
     assert document is not None
     assert document["records"] is False
 
@@ -130,15 +135,15 @@ def test_a_full_disk_and_a_lock_are_found_without_writing(
 ) -> None:
     stand.call("run", "--once")
     before = stand.audit.read_bytes()
-    monkeypatch.setattr(writer, "PATIENCE", 0.05)
+    monkeypatch.setattr(writer, "WRITE_TIMEOUT_SECONDS", 0.05)
     sink = writer.FileAuditTrail(stand.audit, instance="test", clock=SystemClock())
     sink.check()
     with stand.audit.open("rb") as other:
         fcntl.flock(other, fcntl.LOCK_EX)
-        with pytest.raises(AuditUnavailable, match="lock"):
+        with pytest.raises(AuditUnavailableError, match="lock"):
             sink.check()
-    monkeypatch.setattr(writer, "is_full", lambda _: True)
-    with pytest.raises(AuditUnavailable, match="No space left"):
+    monkeypatch.setattr(writer, "is_disk_full", lambda _: True)
+    with pytest.raises(AuditUnavailableError, match="No space left"):
         sink.check()
     sink.close()
     assert stand.audit.read_bytes() == before

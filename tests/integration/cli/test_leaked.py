@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from rotator.cli.common.standalone import VARIABLE
-from rotator.core.keys.marker import Marker
+from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
+from rotator.core.keys.marker import KeyMarker
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 from tests.integration.cli.test_outages import closed_port
@@ -220,7 +220,7 @@ def test_on_a_terminal_it_asks_before_a_whole_text_is_replaced(stand: Stand) -> 
 
 def test_who_types_the_targets_name_disables_another_installations_key(stand: Stand) -> None:
     stand.call("run", "--once")
-    found = stand.make_key(str(Marker("prod", "f" * 16, "search", "1" * 16)))
+    found = stand.make_key(str(KeyMarker("prod", "f" * 16, "search", "1" * 16)))
     assert on_a_terminal(stand, f"{found}\n", "y\n")[0] == 3
     assert works(stand, found)
     code, shown = on_a_terminal(stand, f"{found}\n", "search\n")
@@ -373,7 +373,7 @@ def test_a_key_at_a_path_that_a_target_had_before_is_disabled_and_somebody_has_t
 
 def test_a_key_of_another_installation_stays_and_it_says_what_to_type_there(stand: Stand) -> None:
     stand.call("run", "--once")
-    found = stand.make_key(str(Marker("prod", "f" * 16, "billing-api", "1" * 16)))
+    found = stand.make_key(str(KeyMarker("prod", "f" * 16, "billing-api", "1" * 16)))
     ran = leaked(stand, found, "--yes")
     assert ran.returncode == 3
     assert "Another installation of rotator made it, for billing-api." in ran.stdout
@@ -433,13 +433,17 @@ def test_without_a_configuration_a_management_key_is_enough(tmp_path: Path) -> N
 
         def call(found: str) -> Ran:
             words = ("leaked", "--yes", "--base-url", sandbox.openrouter_url)
-            return run(found, *words, folder=tmp_path, **{VARIABLE: sandbox.management_key})
+            return run(
+                found, *words, folder=tmp_path, **{MANAGEMENT_KEY_ENV_VAR: sandbox.management_key}
+            )
 
         def asked(found: str) -> str:
             words = ("leaked", "--base-url", sandbox.openrouter_url)
-            return run(found, *words, folder=tmp_path, **{VARIABLE: sandbox.management_key}).stderr
+            return run(
+                found, *words, folder=tmp_path, **{MANAGEMENT_KEY_ENV_VAR: sandbox.management_key}
+            ).stderr
 
-        found, rotators = made("notebook"), made(str(Marker("prod", "f" * 16, "chat", "1" * 16)))
+        found, rotators = made("notebook"), made(str(KeyMarker("prod", "f" * 16, "chat", "1" * 16)))
         sandbox.account.spend(hashed(found), 13.5)
         assert "With --yes: It will be deleted, and applications" in " ".join(asked(found).split())
         assert sandbox.account.works(hashed(found))
@@ -460,7 +464,7 @@ def test_without_a_configuration_a_management_key_is_enough(tmp_path: Path) -> N
         assert sandbox.account.works(hashed(rotators))
         own = call(sandbox.management_key)
         assert own.returncode == 3
-        assert VARIABLE in own.stderr
+        assert MANAGEMENT_KEY_ENV_VAR in own.stderr
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import base64
 import json
 import re
 
-from rotator.cli.commands.leaked.input_reader import MAX_BYTES
+from rotator.cli.commands.leaked.input_reader import MAX_INPUT_BYTES
 from sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_leaked import hashed, leaked, on_a_terminal, works
 from tests.support.stand import Stand
@@ -85,7 +85,7 @@ def test_the_hash_of_the_management_key_is_not_called_rejected(stand: Stand) -> 
 
 def test_oversized_input_is_refused_before_any_change(stand: Stand) -> None:
     key = stand.make_key()
-    ran = leaked(stand, f"{key}\n".ljust(MAX_BYTES + 1), "--yes")
+    ran = leaked(stand, f"{key}\n".ljust(MAX_INPUT_BYTES + 1), "--yes")
     assert ran.returncode == 2
     assert "larger than 16 MiB" in ran.stderr
     assert works(stand, key)

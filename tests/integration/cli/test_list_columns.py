@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.services.csv_import.reader import Layout, read_customers
+from rotator.services.csv_import.reader import CsvLayout, parse_customer_file
 from tests.integration.cli.test_customer_list import mistakes
 
 
@@ -44,8 +44,8 @@ def test_a_column_about_money_or_access_is_refused_unless_ignored(title, cell, a
     assert message.startswith(f'1: column "{title}" seems to set')
     assert advice in message
     assert "--ignore-column" in message
-    listed = read_customers(text.encode(), Layout(ignored_columns=[title.lower()]))
-    assert (listed.mistakes, listed.ignored) == ((), (title,))
+    listed = parse_customer_file(text.encode(), CsvLayout(ignored_columns=[title.lower()]))
+    assert (listed.problems, listed.ignored_columns) == ((), (title,))
 
 
 @pytest.mark.parametrize(
@@ -76,20 +76,20 @@ def test_a_harmless_column_needs_no_flag(title, cell):
     [("suspended", ["suspended", "active", None]), ("active", ["active", "suspended", None])],
 )
 def test_a_column_of_booleans_can_decide_the_state(name, states):
-    layout = Layout({"Student ID": "member", "flag": name})
-    listed = read_customers(b"Student ID;flag\na;Yes\nb;0\nc;\nd;maybe\n", layout)
+    layout = CsvLayout({"Student ID": "member", "flag": name})
+    listed = parse_customer_file(b"Student ID;flag\na;Yes\nb;0\nc;\nd;maybe\n", layout)
     assert [listed.rows[member].settings.get("state") for member in "abc"] == states
-    assert [mistake.line for mistake in listed.mistakes] == ([4, 5] if name == "active" else [5])
+    assert [mistake.line for mistake in listed.problems] == ([4, 5] if name == "active" else [5])
 
 
 def test_a_mapped_column_cannot_compete_with_the_setting_unless_that_is_ignored():
     text = b"member,state,blocked\nacme,Texas,yes\n"
-    listed = read_customers(text, Layout({"blocked": "suspended"}))
-    assert listed.mistakes[0].told == "two columns are called state"
-    listed = read_customers(text, Layout({"blocked": "suspended"}, ["state"]))
-    assert (listed.mistakes, listed.rows["acme"].settings) == ((), {"state": "suspended"})
+    listed = parse_customer_file(text, CsvLayout({"blocked": "suspended"}))
+    assert listed.problems[0].message == "two columns are called state"
+    listed = parse_customer_file(text, CsvLayout({"blocked": "suspended"}, ["state"]))
+    assert (listed.problems, listed.rows["acme"].settings) == ((), {"state": "suspended"})
 
 
 def test_an_empty_cell_in_a_column_of_ticks_does_not_make_a_customer_active():
-    listed = read_customers(b"member,Active\na,x\nb,\nc\n", Layout({"Active": "active"}))
-    assert [mistake.line for mistake in listed.mistakes] == [3, 4]
+    listed = parse_customer_file(b"member,Active\na,x\nb,\nc\n", CsvLayout({"Active": "active"}))
+    assert [mistake.line for mistake in listed.problems] == [3, 4]

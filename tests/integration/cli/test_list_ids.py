@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 
 from rotator.services.csv_import.ids import resolve_ids
-from rotator.services.csv_import.reader import Layout, read_customers
+from rotator.services.csv_import.reader import CsvLayout, parse_customer_file
 
 
 def resolve(rows, existing=(), *, match_ids=False, new=(), ignored=()):
-    listed = read_customers(f"course,member,limit\n{rows}".encode(), Layout(ignored_rows=ignored))
-    return resolve_ids(listed, existing, match_ids=match_ids, new=new)
+    listed = parse_customer_file(
+        f"course,member,limit\n{rows}".encode(), CsvLayout(ignored_rows=ignored)
+    )
+    return resolve_ids(listed, existing, match_ids=match_ids, confirmed_new_ids=new)
 
 
 @pytest.mark.parametrize(
@@ -27,11 +29,11 @@ def resolve(rows, existing=(), *, match_ids=False, new=(), ignored=()):
 )
 def test_a_sum_row_is_refused_unless_ignored(row, label):
     rows = f"math,1001,3\nmath,1002,5\n{row}\n"
-    (mistake,) = resolve(rows).mistakes
+    (mistake,) = resolve(rows).problems
     assert mistake.line == 4
-    assert mistake.told.startswith(f'"{label}" looks like a sum row')
+    assert mistake.message.startswith(f'"{label}" looks like a sum row')
     listed = resolve(rows, ignored=[label])
-    assert (list(listed.rows), listed.mistakes, listed.ignored_lines) == (
+    assert (list(listed.rows), listed.problems, listed.ignored_lines) == (
         ["1001", "1002"],
         (),
         (4,),
@@ -39,15 +41,15 @@ def test_a_sum_row_is_refused_unless_ignored(row, label):
 
 
 def test_a_customer_can_be_called_total():
-    assert not resolve(",total,5\n", existing=["total"]).mistakes
-    assert not resolve(",total,5\n", new=["total"]).mistakes
+    assert not resolve(",total,5\n", existing=["total"]).problems
+    assert not resolve(",total,5\n", new=["total"]).problems
 
 
 @pytest.mark.parametrize(
     "rows", [",a,5\n,b,5\n,c,10\n", ",a,0\n,b,0\n,c,0\n,d,0\n", ",totally,5\n"]
 )
 def test_ordinary_rows_are_not_taken_for_a_sum(rows):
-    assert not resolve(rows).mistakes
+    assert not resolve(rows).problems
 
 
 @pytest.mark.parametrize(
@@ -56,23 +58,23 @@ def test_ordinary_rows_are_not_taken_for_a_sum(rows):
 )
 def test_a_reformatted_id_is_refused_matched_or_added(name, existing):
     rows = f",{name},5\n"
-    (mistake,) = resolve(rows, [existing]).mistakes
-    assert f"differs from {existing} " in mistake.told
+    (mistake,) = resolve(rows, [existing]).problems
+    assert f"differs from {existing} " in mistake.message
     matched, added = (
         resolve(rows, [existing], match_ids=True),
         resolve(rows, [existing], new=[name]),
     )
-    assert (list(matched.rows), matched.mistakes) == ([existing], ())
-    assert (list(added.rows), added.mistakes) == ([name], ())
+    assert (list(matched.rows), matched.problems) == ([existing], ())
+    assert (list(added.rows), added.problems) == ([name], ())
 
 
 def test_ids_that_exist_as_written_are_never_questioned():
-    assert not resolve(",42,5\n,0042,6\n,420,7\n", ["42", "0042"]).mistakes
+    assert not resolve(",42,5\n,0042,6\n,420,7\n", ["42", "0042"]).problems
 
 
 def test_matching_never_chooses_between_two_customers_or_two_rows():
-    (mistake,) = resolve(",42,5\n", ["042", "0042"], match_ids=True).mistakes
-    assert "differs from 042, 0042" in mistake.told
-    assert "--match-ids" not in mistake.told
-    (mistake,) = resolve(",42,5\n,0042,6\n", ["0042"], match_ids=True).mistakes
-    assert mistake.told == '"0042" is the same customer as in line 2'
+    (mistake,) = resolve(",42,5\n", ["042", "0042"], match_ids=True).problems
+    assert "differs from 042, 0042" in mistake.message
+    assert "--match-ids" not in mistake.message
+    (mistake,) = resolve(",42,5\n,0042,6\n", ["0042"], match_ids=True).problems
+    assert mistake.message == '"0042" is the same customer as in line 2'

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from rotator.core.customers.settings import SETTINGS
+from rotator.core.customers.settings import SETTING_PARSERS
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand
@@ -43,12 +43,12 @@ def test_every_setting_of_a_customer_has_an_option(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "beta", "--plan", "pro")
     customers = stand.sandbox.vault.read("customers")["data"]
-    assert {*customers["acme"], *customers["beta"]} == {"state", *SETTINGS}
+    assert {*customers["acme"], *customers["beta"]} == {"state", *SETTING_PARSERS}
 
 
 def test_the_help_of_an_import_names_every_column(stand: Stand) -> None:
     told = stand.call("member", "import", "--help").stdout
-    assert {"member", "state", *SETTINGS} <= set(re.findall(r"\w+", told))
+    assert {"member", "state", *SETTING_PARSERS} <= set(re.findall(r"\w+", told))
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from rotator.cli.app import cli
-from rotator.core.customers.settings import SETTINGS
+from rotator.core.customers.settings import SETTING_PARSERS
 from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand, untouched_logs
 
@@ -232,7 +232,7 @@ def test_standard_input_is_imported_within_the_same_limits(stand: Stand) -> None
 def test_a_change_of_each_setting_is_shown(stand: Stand) -> None:
     patch(stand, acme={})
     cells = {"limit": "5", "limit_reset": "daily", "policy": "standard", "plan": "pro"}
-    assert cells.keys() == SETTINGS.keys()
+    assert cells.keys() == SETTING_PARSERS.keys()
     for name, cell in cells.items():
         if name == "plan":
             stand.write([], policy=CALM, more=GROUP + PLANS)

@@ -308,7 +308,7 @@ def test_the_list_names_settings_that_do_not_count_and_does_not_save_them(stand:
 def test_a_list_that_cannot_know_who_is_near_a_limit_does_not_say_nobody(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rotator.services.customer_listing.FEW_CUSTOMERS", 1)
+    monkeypatch.setattr("rotator.services.customer_listing.MAX_CUSTOMER_LOOKUPS", 1)
     stand.write([], policy=CALM, more=GROUP + PLANS)
     patch(stand, acme={}, beta={})
     result = stand.call("member", "list", "--over", "80")

@@ -170,7 +170,7 @@ def test_a_lock_holds_whatever_the_shop_writes(
     told = customers.call("status", "customers/acme").output
     assert "locked it" in " ".join(told.split())
     assert "1 active, 1 suspended" in customers.call("status").stdout
-    monkeypatch.setattr("rotator.services.status_query.FEW_CUSTOMERS", 1)
+    monkeypatch.setattr("rotator.services.status_query.MAX_CUSTOMER_LOOKUPS", 1)
     assert "1 active, 1 suspended" in customers.call("status").stdout, "also of many"
     assert customers.call("member", "resume", "acme").exit_code == 0
     assert off(customers, "acme") == [False]

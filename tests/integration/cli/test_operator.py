@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from rotator.adapters.audit.format import ChainEnd, digest, dump, new_chain
+from rotator.adapters.audit.format import ChainPosition, dump_canonical_json, hash_line, new_chain
 from tests.support.stand import CALM, DUE, Stand, eventually
 
 
@@ -107,8 +107,10 @@ def test_a_forged_trail_does_not_hold_what_vault_remembers(stand: Stand) -> None
     place, forged = new_chain(), b""
     for record in stand.events():
         if record["event"] != "key.create":
-            line = dump({**record, "chain": place.chain, "seq": place.seq + 1, "prev": place.head})
-            place = ChainEnd(place.chain, place.seq + 1, digest(line))
+            line = dump_canonical_json(
+                {**record, "chain": place.chain, "seq": place.seq + 1, "prev": place.head}
+            )
+            place = ChainPosition(place.chain, place.seq + 1, hash_line(line))
             forged += line + b"\n"
     stand.audit.write_bytes(forged)  # nobody is there who remembers the lines
     stand.call("run", "--once")

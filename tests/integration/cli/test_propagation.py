@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import ASSUMED_PROPAGATION
+from rotator.core.keys.model import ASSUMED_PROPAGATION_SECONDS
 from rotator.services.leak_response.propagation import MAX_WAIT_SECONDS
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.test_members import GROUP, patch
@@ -76,7 +76,7 @@ def test_leaked_assumes_a_delay_if_the_response_to_the_disable_is_lost(stand, le
     result = leaked([key])
     assert result.exit_code == 0, result.output
     assert not stand.sandbox.account.works(key)
-    assert stand.times.shift > timedelta(seconds=ASSUMED_PROPAGATION - 10)
+    assert stand.times.shift > timedelta(seconds=ASSUMED_PROPAGATION_SECONDS - 10)
 
 
 def test_leaked_fails_if_the_key_outlives_the_announced_delay(stand, leaked):
@@ -128,4 +128,4 @@ def test_leaked_does_not_call_the_hash_of_a_key_rejected_that_was_just_disabled(
 def test_rotate_compromised_assumes_a_delay_if_the_response_to_the_disable_is_lost(stand, leaked):
     stand.sandbox.faults.add(Fault(**LOST_DISABLE))
     (target,) = stand.document("rotate", "billing-api", "--compromised")["targets"]
-    assert target["propagation_seconds"] > ASSUMED_PROPAGATION - 10
+    assert target["propagation_seconds"] > ASSUMED_PROPAGATION_SECONDS - 10

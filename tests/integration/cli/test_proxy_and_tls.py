@@ -18,13 +18,13 @@ from tests.support.stand import Stand
 
 TWO_ADDRESSES = """\
 import socket
-from rotator.cli.app import start
+from rotator.cli.app import run_cli
 look_up = socket.getaddrinfo
 def two(host, *rest, **more):
     places = ("127.0.0.2", "127.0.0.1") if host == "two.test" else (host,)
     return [each for place in places for each in look_up(place, *rest, **more)]
 socket.getaddrinfo = two
-start()
+run_cli()
 """
 
 

@@ -9,8 +9,8 @@ import signal
 
 import pytest
 
-from rotator.errors import AuditUnavailable
-from rotator.wiring import Services
+from rotator.errors import AuditUnavailableError
+from rotator.wiring import Runtime
 from sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_newer_ledgers import on_a_terminal
 from tests.integration.daemon.harness import running, settled
@@ -150,9 +150,9 @@ def test_what_was_done_is_told_though_the_end_cannot_be_recorded(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
-        raise AuditUnavailable("No space left on device")
+        raise AuditUnavailableError("No space left on device")
 
-    monkeypatch.setattr(Services, "say_goodbye", full)
+    monkeypatch.setattr(Runtime, "audit_stop", full)
     result = stand.call("rotate", "billing-api", "--json")
     assert result.exit_code == 0, result.output
     assert json.loads(result.stdout)["targets"][0]["new"] == stand.served()

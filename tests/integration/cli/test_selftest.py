@@ -18,7 +18,7 @@ from rotator.adapters.openrouter.client import OpenRouterClient
 from rotator.adapters.openrouter.probe import OpenRouterProbe
 from rotator.cli import app
 from rotator.cli.common import standalone
-from rotator.core.selftest import Check
+from rotator.core.selftest import SelftestCheck
 from sandbox.faults import Fault, FaultKind
 from sandbox.openrouter import key_hash
 from tests.integration.adapters.test_reach import CERTIFICATE, Proxy
@@ -80,7 +80,7 @@ def selftest(stand: Stand, *options: str, code: int = 0) -> dict:
     assert result.exit_code == code, result.output
     report = json.loads(result.stdout)
     assert_same_shape(report, SHOWN["selftest"])
-    assert [check["id"] for check in report["checks"]] == list(Check)
+    assert [check["id"] for check in report["checks"]] == list(SelftestCheck)
     assert report["ok"] is (code == 0)
     assert writes(stand) <= report["writes"] <= 30
     assert "sk-or-" not in result.output
@@ -117,7 +117,7 @@ def test_every_check_can_pass_and_nothing_else_changes(stand: Stand) -> None:
     stand.sandbox.account.propagation_seconds = 3
     before = stand.issued()
     report = selftest(stand, *FREE, *PAID, "--other-workspace-key", other)
-    assert having(report, "pass") == set(Check)
+    assert having(report, "pass") == set(SelftestCheck)
     assert {name: stand.issued()[name] for name in before} == before
     assert report["keys_created"] == len(throwaway_keys(stand)) == 10
     assert report["leftover_keys"] == []
@@ -166,7 +166,7 @@ def test_creators_beyond_the_budget_are_not_reported_as_checked(stand: Stand) ->
 
 
 def test_a_propagation_that_is_too_long_to_wait_for_is_skipped(stand: Stand, monkeypatch) -> None:
-    monkeypatch.setattr("rotator.engine.selftest.timing_checks._LONGEST_PROPAGATION", 3.0)
+    monkeypatch.setattr("rotator.engine.selftest.timing_checks._MAX_PROPAGATION_SECONDS", 3.0)
     stand.sandbox.account.propagation_seconds = 3600
     skipped = having(selftest(stand), "skipped")
     assert {"disable_propagation", "delete_propagation", "enable_propagation"} <= skipped
@@ -255,7 +255,7 @@ def test_a_failure_is_printed_with_its_impact(stand: Stand) -> None:
     stand.sandbox.account.deviations.opaque_hashes = True
     printed = stand.call("selftest", "--yes").stdout
     assert re.search(
-        rf"^FAIL +key_hash .+\n +{re.escape(Check.KEY_HASH.impact)}$", printed, re.MULTILINE
+        rf"^FAIL +key_hash .+\n +{re.escape(SelftestCheck.KEY_HASH.impact)}$", printed, re.MULTILINE
     )
 
 
@@ -452,7 +452,7 @@ def test_a_management_key_in_vault_is_read_only_at_the_start(stand: Stand, monke
 
 
 def test_the_page_lists_every_check() -> None:
-    assert first_column(part("docs/selftest.md", "| id | passes if |")) == set(Check)
+    assert first_column(part("docs/selftest.md", "| id | passes if |")) == set(SelftestCheck)
 
 
 def documented_commands() -> list[str]:

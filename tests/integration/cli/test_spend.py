@@ -21,9 +21,9 @@ import httpx
 import hvac
 import pytest
 
-from rotator.core.formatting import moment
-from rotator.core.keys.model import window_end
-from rotator.core.spending.usage import Amount, Books, Period, name_of
+from rotator.core.formatting import format_timestamp
+from rotator.core.keys.model import get_limit_period_end
+from rotator.core.spending.usage import PeriodUsage, SpendAmount, UsageSnapshot, format_period_name
 from sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_terminal import on_a_terminal
 from tests.integration.daemon.test_members import GROUP, key_of
@@ -34,13 +34,13 @@ from tests.support.stand import QUICK, Stand, eventually
 EXAMPLES = ROOT / "examples"
 PAGE = EXAMPLES.with_name("docs").joinpath("spending.md").read_text()
 SO_FAR_SHOWN = json.loads(PAGE.partition("```json so-far\n")[2].partition("```")[0])
-NOVEMBER = Period(
+NOVEMBER = PeriodUsage(
     datetime(2025, 11, 1, tzinfo=UTC),
     datetime(2025, 12, 1, tzinfo=UTC),
     {
-        "billing-api": Amount(12.5),
-        "customers/acme": Amount(3.0, 0.25),
-        "customers/bolt": Amount(4.0),
+        "billing-api": SpendAmount(12.5),
+        "customers/acme": SpendAmount(3.0, 0.25),
+        "customers/bolt": SpendAmount(4.0),
     },
 )
 
@@ -89,7 +89,9 @@ def test_who_saves_a_month_for_a_spreadsheet_reads_what_the_table_lacks(november
     """The table itself stays as it is, since programs read it."""
     month = ("spend", "--month", "2025-11", "--csv")
     table = november.call(*month).stdout.splitlines()
-    some = replace(NOVEMBER, others=Amount(4.7), at_least=frozenset({"billing-api"}))
+    some = replace(
+        NOVEMBER, unmanaged_keys=SpendAmount(4.7), undercounted_targets=frozenset({"billing-api"})
+    )
     november.sandbox.vault.write("rotator/spend/2025-11", some.to_json())
     result = november.call(*month)
     assert (result.stdout.splitlines(), result.stderr) == (table, "")
@@ -124,8 +126,8 @@ def rows(stand: Stand, *words: str) -> dict[str, dict[str, str]]:
 
 def test_a_customer_with_two_keys_has_one_sum(november: Stand) -> None:
     """But not with who has the same name on another list: that is somebody else."""
-    more = {"background/acme": Amount(1.0, 0.5), "background/cora": Amount(2.0)}
-    whole = replace(NOVEMBER, targets={**NOVEMBER.targets, **more, "team/acme": Amount(9.0)})
+    more = {"background/acme": SpendAmount(1.0, 0.5), "background/cora": SpendAmount(2.0)}
+    whole = replace(NOVEMBER, targets={**NOVEMBER.targets, **more, "team/acme": SpendAmount(9.0)})
     november.sandbox.vault.write("rotator/spend/2025-11", whole.to_json())
     team = STRANGERS.replace("secret/second", "secret/third")
     november.write(more=GROUP + BACKGROUND + team)
@@ -197,8 +199,8 @@ def test_a_customer_can_be_shown_what_is_spent_of_the_limit(stand: Stand) -> Non
     stand.sandbox.calls.reset()
     (acme,) = stand.document("spend", "customers/acme")["spending"]
     assert acme["spent"] == 9.0
-    month = window_end("monthly", datetime.now(UTC))
-    assert acme["allowance"] == {"spent": 9.0, "limit": 20.0, "until": moment(month)}
+    month = get_limit_period_end("monthly", datetime.now(UTC))
+    assert acme["allowance"] == {"spent": 9.0, "limit": 20.0, "until": format_timestamp(month)}
     read = stand.sandbox.calls.count("vault", path="*/targets/*")
     assert read == 1, "only the ledger of the one that was asked for"
     assert month is not None
@@ -216,7 +218,7 @@ def test_the_shape_of_the_document_for_web_applications_stays() -> None:
     """It is on the page on spending, and programs of others read it."""
     shown = SO_FAR_SHOWN
     assert shown["allowances"]["customers/acme"].keys() == {"spent", "limit", "until"}
-    assert Books.from_json(shown).to_json() == shown
+    assert UsageSnapshot.from_json(shown).to_json() == shown
 
 
 def test_the_example_for_web_applications_reads_the_document_with_the_line_that_vault_policy_prints(
@@ -313,7 +315,7 @@ def test_the_commands_of_the_page_on_spending_run_as_they_stand(
 ) -> None:
     """With other keys and months than it names."""
     november.call("run", "--once")
-    last_week = name_of("weekly", datetime.now(UTC) - timedelta(days=7))
+    last_week = format_period_name("weekly", datetime.now(UTC) - timedelta(days=7))
     november.sandbox.vault.write(f"rotator/spend/{last_week}", NOVEMBER.to_json())
     script = "".join(re.findall(r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE))
     unknown = hashlib.sha256(november.make_key().encode()).hexdigest()

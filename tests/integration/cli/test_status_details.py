@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from rotator.cli.common.target_format import _lines
+from rotator.cli.common.target_format import _detail_lines
 from rotator.core.ledger.model import KeyTerms
-from rotator.core.planner.plan import plan
-from rotator.core.planner.status import view
-from rotator.core.target import NO_END, KeySettings
+from rotator.core.planner.plan import plan_target
+from rotator.core.planner.status import build_target_status
+from rotator.core.target import NO_EXPIRY, KeySettings
 from sandbox.faults import Fault, FaultKind
 from tests.support.stand import QUICK, Stand, eventually
 from tests.unit.core.builders import DAY, NOW, WRITTEN, ledger, served, snapshot, target
@@ -80,12 +80,14 @@ def test_a_management_key_that_cannot_be_read_is_not_blamed_on_openrouter(stand:
 def test_a_key_of_the_first_release_is_said_to_keep_its_limit() -> None:
     for kept in (True, False):
         seen = snapshot(ledger(served=served(limit_kept=kept)))
-        assert ("limit" in dict(_lines(view(seen, plan(seen)), NOW))) is kept
+        assert (
+            "limit" in dict(_detail_lines(build_target_status(seen, plan_target(seen)), NOW))
+        ) is kept
 
 
 def shown(key: KeySettings, **changes: Any) -> dict[str, str]:
     seen = snapshot(ledger(served=served(**changes)), target=target(key=key))
-    return dict(_lines(view(seen, plan(seen)), NOW))
+    return dict(_detail_lines(build_target_status(seen, plan_target(seen)), NOW))
 
 
 def test_the_next_rotation_is_shown_in_the_zone_of_its_schedule(stand: Stand) -> None:
@@ -109,7 +111,7 @@ def test_the_limit_is_shown_with_its_period() -> None:
 
 def test_what_applies_only_to_the_next_key_is_said_so() -> None:
     assert "each key lasts 60d" in shown(KeySettings(expires_in=60 * DAY))["later"]
-    assert "no end" in shown(KeySettings(expires_in=NO_END), expires_at=NOW + 90 * DAY)["later"]
+    assert "no end" in shown(KeySettings(expires_in=NO_EXPIRY), expires_at=NOW + 90 * DAY)["later"]
     assert "workspace w1" in shown(KeySettings(workspace_id="w1"))["later"]
     ends = WRITTEN + 60 * DAY
     assert "later" not in shown(KeySettings(expires_in=60 * DAY), expires_at=ends)
@@ -165,8 +167,8 @@ def test_a_rotation_that_is_early_for_spreading_is_not_explained_by_the_age_of_t
 
     def explanation(due_from):
         seen = snapshot(ledger(served=served(due_from=due_from)), target=target(policy=policy))
-        shown = view(seen, plan(seen))
-        return shown.next_due, dict(_lines(shown, NOW))["next"]
+        shown = build_target_status(seen, plan_target(seen))
+        return shown.next_due, dict(_detail_lines(shown, NOW))["next"]
 
     slot, _ = explanation(NOW)
     assert "fixed slot" in explanation(slot - 2 * DAY)[1]

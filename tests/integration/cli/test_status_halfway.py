@@ -8,30 +8,30 @@ from datetime import timedelta
 import pytest
 
 from rotator.cli.common.status_format import print_global_warnings
-from rotator.cli.common.target_format import _lines
-from rotator.core.formatting import moment
+from rotator.cli.common.target_format import _detail_lines
+from rotator.core.formatting import format_timestamp
 from rotator.core.ledger.model import ClaimKind
 from rotator.core.model.actions import Plan
-from rotator.core.planner.plan import plan
-from rotator.core.planner.status import TargetView, view
-from rotator.core.reasons import Reason, State
+from rotator.core.planner.plan import plan_target
+from rotator.core.planner.status import TargetStatus, build_target_status
+from rotator.core.reasons import Reason, TargetState
 from rotator.engine.observation.observe import observe
-from rotator.services.status_query import Overview, Row
+from rotator.services.status_query import StatusReport, StatusRow
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.faults import for_a_while, forbidden, new_keys_refused, nobody_let_in, sealed
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, target
 
 
-def shown(lab: Lab) -> TargetView:
+def shown(lab: Lab) -> TargetStatus:
     """What `status` shows of the target now, in another process that may read no value."""
     context = lab.another("status").context
     snapshot = observe(context, lab.targets[0], may_read_values=False).snapshot
-    return view(snapshot, plan(snapshot))
+    return build_target_status(snapshot, plan_target(snapshot))
 
 
 def told(lab: Lab) -> dict[str, str]:
     """The lines of `status NAME`, by their headings."""
-    return dict(_lines(shown(lab), lab.clock.now()))
+    return dict(_detail_lines(shown(lab), lab.clock.now()))
 
 
 def due(lab: Lab) -> Lab:
@@ -64,12 +64,12 @@ def test_a_step_that_fails_is_told_with_cause_time_safety_and_the_next_try(name:
     assert seen.failure.reason is reason
     assert (seen.failure.since, seen.failure.count) == (begun, 1)
     assert seen.failure.next_try > lab.clock.now()
-    assert seen.safe == "The served key keeps working."
+    assert seen.consumer_impact == "The served key keeps working."
     assert lab.account.accepts(lab.served_hash() or "")
     line = told(lab)["failing"]
-    assert str(moment(begun)) in line
+    assert str(format_timestamp(begun)) in line
     assert "The served key keeps working. Tried again in" in line
-    assert seen.state in (State.FAILING, State.CHANGING)
+    assert seen.state in (TargetState.FAILING, TargetState.CHANGING)
 
 
 @pytest.mark.parametrize("number", range(1, 26))
@@ -82,11 +82,11 @@ def test_wherever_a_rotation_stops_status_says_so(kind: Kind, number: int) -> No
     report = lab.run()
     seen = shown(lab)
     rotated = lab.served_hash() != old and seen.claim is None
-    not_begun = lab.served_hash() == old and seen.state is State.DUE
+    not_begun = lab.served_hash() == old and seen.state is TargetState.DUE
     if not rotated and not not_begun:
         assert seen.claim is not None or seen.failure is not None, report
-    if seen.claim_ends is not None:
-        assert seen.claim_ends <= lab.clock.now() + CLAIM_TIMEOUT + timedelta(seconds=1)
+    if seen.claim_expires_at is not None:
+        assert seen.claim_expires_at <= lab.clock.now() + CLAIM_TIMEOUT + timedelta(seconds=1)
         assert "another one takes over in" in told(lab)["changing"]
     assert seen.served is not None
     assert lab.account.accepts(lab.served_hash() or "")
@@ -99,7 +99,7 @@ def test_a_claim_that_ran_out_is_told_as_interrupted() -> None:
     assert told(lab)["changing"].startswith("rotate by process-1 since ")
     seen = shown(lab)
     assert seen.claim is not None
-    assert (seen.claim.kind, seen.state) == (ClaimKind.ROTATE, State.CHANGING)
+    assert (seen.claim.kind, seen.state) == (ClaimKind.ROTATE, TargetState.CHANGING)
     lab.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=1))
     assert "interrupted. The next pass repairs it." in told(lab)["changing"]
     lab.run()
@@ -112,7 +112,7 @@ def test_a_first_key_that_fails_is_not_called_safe() -> None:
     lab.run()
     seen = shown(lab)
     assert seen.failure is not None
-    assert seen.safe == "Applications have no key yet."
+    assert seen.consumer_impact == "Applications have no key yet."
     assert "keeps working" not in told(lab)["failing"]
 
 
@@ -123,14 +123,14 @@ def test_an_expired_served_key_is_not_called_safe() -> None:
     lab.run()
     served = lab.served_hash()
     assert served is not None
-    assert shown(lab).safe == (
-        f"The served key keeps working until {moment(lab.clock.now() + timedelta(hours=20))}, "
+    assert shown(lab).consumer_impact == (
+        f"The served key keeps working until {format_timestamp(lab.clock.now() + timedelta(hours=20))}, "
         "when it expires."
     )
     lab.excused.add(served)
     lab.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
     lab.live(timedelta(hours=21))
-    assert "expired at" in shown(lab).safe
+    assert "expired at" in shown(lab).consumer_impact
     assert "refuses applications" in told(lab)["failing"]
 
 
@@ -141,7 +141,7 @@ def test_an_outage_says_that_the_served_key_was_refused_too() -> None:
     seen = shown(lab)
     assert seen.failure is not None
     assert seen.failure.reason is Reason.OUTAGE
-    assert "did not accept it either" in seen.safe
+    assert "did not accept it either" in seen.consumer_impact
 
 
 def test_a_new_key_that_is_refused_leaves_the_old_one_working() -> None:
@@ -151,7 +151,7 @@ def test_a_new_key_that_is_refused_leaves_the_old_one_working() -> None:
     seen = shown(lab)
     assert seen.failure is not None
     assert seen.failure.reason is Reason.NEW_KEY_REFUSED
-    assert seen.safe == "The served key keeps working."
+    assert seen.consumer_impact == "The served key keeps working."
 
 
 @pytest.mark.parametrize("alter", [forbidden, sealed])
@@ -171,13 +171,13 @@ def test_a_foreign_value_that_fails_to_be_looked_at_is_said_to_stay() -> None:
     lab.vault.put(PATH, {"OTHER": "stays", "OPENROUTER_API_KEY": "by hand"})
     lab.excused.add(lab.served_hash() or "")
     lab.run()
-    assert shown(lab).safe == "The foreign value stays as it is."
+    assert shown(lab).consumer_impact == "The foreign value stays as it is."
 
 
 def test_before_the_first_pass_nothing_is_claimed_of_what_is_served() -> None:
     seen = shown(Lab())
-    assert (seen.state, seen.claim) == (State.NEW, None)
-    assert seen.safe == "The value in Vault stays as it is."
+    assert (seen.state, seen.claim) == (TargetState.NEW, None)
+    assert seen.consumer_impact == "The value in Vault stays as it is."
 
 
 def test_a_pause_that_openrouter_asked_for_is_the_first_line(
@@ -188,9 +188,9 @@ def test_a_pause_that_openrouter_asked_for_is_the_first_line(
     lab.run()
 
     def first() -> str:
-        row = Row(shown(lab), Plan(Reason.NOT_DUE))
+        row = StatusRow(shown(lab), Plan(Reason.NOT_DUE))
         print_global_warnings(
-            Overview([row], lab.clock.now(), None, incomplete=False, account=None)
+            StatusReport([row], lab.clock.now(), None, is_incomplete=False, listing=None)
         )
         return capsys.readouterr().out
 

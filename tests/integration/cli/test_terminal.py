@@ -16,8 +16,8 @@ from click.testing import CliRunner
 
 from rotator.cli import exit_codes
 from rotator.cli.app import COMMANDS, cli
-from rotator.cli.output import folded, safe
-from rotator.core.formatting import in_future, span
+from rotator.cli.output import escape_controls, wrap_line
+from rotator.core.formatting import format_age, format_time_until
 from tests.integration.daemon.test_members import GROUP, PLANS
 from tests.support.forkserver import ForkedCommand
 from tests.support.paths import EXECUTABLE
@@ -74,16 +74,16 @@ def test_a_long_line_breaks_between_words_and_never_within_a_command() -> None:
     line = (
         "search: This is not a key of this account (`rotator rotate search --overwrite-foreign`)."
     )
-    assert folded(line, 60, 2).splitlines() == [
+    assert wrap_line(line, 60, 2).splitlines() == [
         "search: This is not a key of this account",
         "  (`rotator rotate search --overwrite-foreign`).",
     ]
-    assert folded("  note      one two", 17, 12).splitlines() == [
+    assert wrap_line("  note      one two", 17, 12).splitlines() == [
         "  note      one",
         " " * 12 + "two",
     ]
-    assert folded("", 60, 2) == ""
-    assert folded("a-word-longer-than-the-line", 9, 2) == "a-word-longer-than-the-line"
+    assert wrap_line("", 60, 2) == ""
+    assert wrap_line("a-word-longer-than-the-line", 9, 2) == "a-word-longer-than-the-line"
 
 
 def test_what_a_target_needs_fits_eighty_columns(stand: Stand) -> None:
@@ -119,7 +119,7 @@ def test_elsewhere_than_on_a_terminal_no_row_is_left_out_and_no_name_is_cut(stan
     ],
 )
 def test_nothing_from_outside_moves_the_cursor(given: str, shown: str) -> None:
-    assert safe(given) == shown
+    assert escape_controls(given) == shown
 
 
 def test_words_of_a_person_cannot_move_the_cursor_either(stand: Stand) -> None:
@@ -134,11 +134,11 @@ def test_words_of_a_person_cannot_move_the_cursor_either(stand: Stand) -> None:
     [(0, "0s"), (59, "59s"), (119, "119s"), (120, "2m"), (7200, "2h"), (86400, "1d"), (-5, "0s")],
 )
 def test_a_length_of_time_is_told_in_one_unit(seconds: float, shown: str) -> None:
-    assert span(seconds) == shown
+    assert format_age(seconds) == shown
 
 
 def test_no_time_is_a_dash(stand: Stand) -> None:
-    assert in_future(None, stand.times()) == "-"
+    assert format_time_until(None, stand.times()) == "-"
 
 
 def leaves(group: click.Group, prefix: tuple[str, ...] = ()) -> list[tuple[str, ...]]:

@@ -73,7 +73,7 @@ def test_check_asks_for_health_in_the_root_namespace_only(stand: Stand, proxy: P
 def test_an_oversized_version_blocks_its_target_only_while_it_is_current(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rotator.adapters.vault.connection.LONGEST_ANSWER", 2**19)
+    monkeypatch.setattr("rotator.adapters.vault.connection.MAX_RESPONSE_BYTES", 2**19)
     assert stand.call("run", "--once").exit_code == 0
     fields = {"OPENROUTER_API_KEY": stand.value()}
     stand.sandbox.vault.write("apps/billing-api", {**fields, "BUNDLE": "x" * 2**19})

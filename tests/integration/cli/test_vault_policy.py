@@ -14,8 +14,8 @@ import pytest
 
 from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
-from rotator.core.keys.installation import DOCUMENT as INSTALLATION
-from rotator.engine.storage.usage_reports import read_period
+from rotator.core.keys.installation import INSTALLATION_DOCUMENT as INSTALLATION
+from rotator.engine.storage.usage_reports import read_period_usage
 from rotator.errors import ServiceError
 from rotator.ports import Clock
 from rotator.secret import Secret
@@ -239,7 +239,7 @@ def test_a_token_that_only_looks_reads_no_value_and_each_of_its_rights_is_needed
         ledgers, client = documents(home, place, token, HandClock())
         try:
             ledgers.read(INSTALLATION)
-            read_period(ledgers, "2026-12")
+            read_period_usage(ledgers, "2026-12")
         except ServiceError:
             return False
         finally:

@@ -10,10 +10,10 @@ from datetime import datetime, timedelta
 from rotator.adapters.clock import SystemClock
 from rotator.daemon.loop import Daemon
 from rotator.web.audit_recorder import AuditRecorder
-from rotator.web.metrics import Metrics
-from rotator.web.overview import Overviews
-from rotator.web.page import Page
-from rotator.wiring import connect
+from rotator.web.metrics import MetricsCollector
+from rotator.web.overview import OverviewCache
+from rotator.web.page import StatusPage
+from rotator.wiring import create_runtime
 from tests.support.stand import Stand, eventually
 
 
@@ -34,7 +34,7 @@ class Later(SystemClock):
 def running(stand: Stand, clock: SystemClock | None = None) -> Iterator[Daemon]:
     """A daemon that is stopped in good order at the end."""
     stop = threading.Event()
-    services = connect(stand.config(), mode="run", stopping=stop.is_set, clock=clock)
+    services = create_runtime(stand.config(), mode="run", stopping=stop.is_set, clock=clock)
     daemon = Daemon(services, stop, load=stand.config)
     daemon.start()
     try:
@@ -43,21 +43,23 @@ def running(stand: Stand, clock: SystemClock | None = None) -> Iterator[Daemon]:
         daemon.stop()
         eventually(lambda: not daemon.is_changing(), "changes in progress are finished", 60)
         with suppress(AssertionError):  # else a late job opens a connection that nobody closes
-            eventually(lambda: not daemon.state.progress.now(), "no job is left", 2)
+            eventually(lambda: not daemon.state.watchdog.activities(), "no job is left", 2)
         daemon.close()
         services.close()
 
 
-def web_views(daemon: Daemon) -> tuple[Page, Metrics]:
+def web_views(daemon: Daemon) -> tuple[StatusPage, MetricsCollector]:
     """Return the daemon's status page and metrics, without the cache of an earlier request."""
     state = daemon.state
-    recorder, overviews = AuditRecorder(state.context.audit, state.clock), Overviews(state)
-    return Page(state, recorder, overviews), Metrics(state, recorder, overviews)
+    recorder, overviews = AuditRecorder(state.context.audit, state.clock), OverviewCache(state)
+    return StatusPage(state, recorder, overviews), MetricsCollector(state, recorder, overviews)
 
 
 def settled(daemon: Daemon, *names: str) -> None:
     """Wait until targets were looked at."""
-    eventually(lambda: set(names) <= set(daemon.state.table.reports()), f"{names} were looked at")
+    eventually(
+        lambda: set(names) <= set(daemon.state.registry.reports()), f"{names} were looked at"
+    )
 
 
 def resynced(daemon: Daemon) -> None:
@@ -67,4 +69,4 @@ def resynced(daemon: Daemon) -> None:
 
 def rotated(daemon: Daemon) -> None:
     """Wait until no target waits any more to be rotated on request."""
-    eventually(lambda: not daemon.state.table.demands(), "the request is fulfilled", 90)
+    eventually(lambda: not daemon.state.registry.pending_requests(), "the request is fulfilled", 90)

@@ -8,8 +8,8 @@ from typing import cast
 
 import pytest
 
-from rotator.core.keys.model import NewKey
-from rotator.daemon.account_watch import AccountWatch
+from rotator.core.keys.model import NewKeySpec
+from rotator.daemon.account_watch import AccountWatcher
 from rotator.daemon.controller.reconciler import Reconciler
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.harness import Lab
@@ -20,16 +20,16 @@ from tests.unit.web.samples import Sample
 def test_after_a_429_listings_take_half_as_many_calls() -> None:
     lab = Lab()
     for number in range(700):  # eight calls list them
-        lab.account.make(NewKey(f"made by hand {number}"))
+        lab.account.make(NewKeySpec(f"made by hand {number}"))
     state = Sample().state(lab.clock)
     state.context = lab.context
     reconciler = SimpleNamespace(queue=lambda *_: None)
-    watch = AccountWatch(state, cast("Reconciler", reconciler), lambda: lab.context.identity)
+    watch = AccountWatcher(state, cast("Reconciler", reconciler), lambda: lab.context.identity)
 
     def listings(span: timedelta) -> int:
         before = lab.faults.calls.count("openrouter.list")
         for _ in range(int(span.total_seconds())):
-            watch._list()
+            watch._poll_key_listing()
             lab.clock.advance(timedelta(seconds=1))
         return lab.faults.calls.count("openrouter.list") - before
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from rotator.engine.selftest.throwaway import ThrowawayKeys
-from rotator.web.summary import notices
+from rotator.web.summary import collect_notices
 from tests.integration.daemon.harness import resynced, running
 from tests.support.stand import Stand
 
@@ -25,14 +25,14 @@ def test_a_daemon_ignores_the_keys_of_a_selftest(stand: Stand, monkeypatch, capl
 
         def resync() -> None:
             last = daemon.state.resynced_at
-            daemon._account.resync.start()
-            daemon._account.resync.join(60)
+            daemon._account_watcher.resync_job.start()
+            daemon._account_watcher.resync_job.join(60)
             assert daemon.state.resynced_at != last
 
         def resync_first(keys: ThrowawayKeys):
             before = stand.issued()
             resync()
-            observed.append((stand.issued() == before, notices(daemon.state, None)))
+            observed.append((stand.issued() == before, collect_notices(daemon.state, None)))
             return clean_up(keys)
 
         monkeypatch.setattr(ThrowawayKeys, "clean_up", resync_first)

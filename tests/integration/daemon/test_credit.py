@@ -7,47 +7,56 @@ from math import inf
 
 import pytest
 
-from rotator.core.keys.model import Spent, window_start
-from rotator.core.ledger.model import Spending
-from rotator.core.planner.plan import plan
-from rotator.core.spending.anomalies import runaways
-from rotator.core.spending.credit import Credit, per_day
-from rotator.core.spending.usage import Amount, Books, Period, name_of
+from rotator.core.keys.model import SpendCounters, get_limit_period_start
+from rotator.core.ledger.model import SpendingReading
+from rotator.core.planner.plan import plan_target
+from rotator.core.spending.anomalies import find_spend_anomalies
+from rotator.core.spending.credit import CreditBalance, compute_daily_spend
+from rotator.core.spending.usage import PeriodUsage, SpendAmount, UsageSnapshot, format_period_name
 from rotator.core.target import KeySettings
-from rotator.daemon.notifications import looks_at
-from rotator.engine.reconcile import Report
-from rotator.engine.storage.credit import look_at_credit, look_for_runaways
+from rotator.daemon.notifications import collect_target_alerts
+from rotator.engine.reconcile import ReconcileReport
+from rotator.engine.spend_monitor import poll_credit, poll_spend_anomalies
 from rotator.events import AccountCredit, TargetAttention
-from rotator.web.summary import notices
+from rotator.web.summary import collect_notices
 from tests.integration.daemon.harness import running
 from tests.support.stand import Stand, eventually
 from tests.unit.core.builders import NOW, snapshot
 from tests.unit.engine.harness import Lab, target
 
 MONDAY = datetime(2026, 12, 7, tzinfo=UTC)
-NOTHING = Spent(0.0, 0.0, 0.0, 0.0)
+NOTHING = SpendCounters(0.0, 0.0, 0.0, 0.0)
 
 
-def books(at: datetime, weekly: float) -> Books:
-    return Books(
-        at, {"billing": Spending(at, Spent(900.0, weekly=weekly, monthly=weekly), NOTHING)}
+def books(at: datetime, weekly: float) -> UsageSnapshot:
+    return UsageSnapshot(
+        at,
+        {
+            "billing": SpendingReading(
+                at, SpendCounters(900.0, weekly=weekly, monthly=weekly), NOTHING
+            )
+        },
     )
 
 
-def spent_last_week(dollars: float) -> Period:
-    return Period(MONDAY - timedelta(days=7), MONDAY, {"billing": Amount(dollars)}, Amount())
+def spent_last_week(dollars: float) -> PeriodUsage:
+    return PeriodUsage(
+        MONDAY - timedelta(days=7), MONDAY, {"billing": SpendAmount(dollars)}, SpendAmount()
+    )
 
 
 def test_one_busy_day_is_no_pace() -> None:
     """$2 a day, $20 on one Monday: $68 last for two weeks at least, on each of the next days."""
     for day in range(1, 8):
-        pace = per_day(
+        pace = compute_daily_spend(
             books(MONDAY + timedelta(days=day - 0.01), 18.0 + 2 * day), spent_last_week(14)
         )
         assert 4 < pace < 5
-        assert not Credit(NOW, 68.0, pace).trouble()
-    assert per_day(books(MONDAY + timedelta(minutes=20), 0.1), spent_last_week(14)) < 2.1
-    assert per_day(books(MONDAY + timedelta(days=3), 21.0), None) == 3.0
+        assert not CreditBalance(NOW, 68.0, pace).build_alerts()
+    assert (
+        compute_daily_spend(books(MONDAY + timedelta(minutes=20), 0.1), spent_last_week(14)) < 2.1
+    )
+    assert compute_daily_spend(books(MONDAY + timedelta(days=3), 21.0), None) == 3.0
 
 
 @pytest.mark.parametrize(
@@ -65,12 +74,12 @@ def test_one_busy_day_is_no_pace() -> None:
 def test_a_program_that_runs_away_is_told_from_a_busy_one(
     day: int, today: float, week: float, month: float, last_month: float | None, runs_away: bool
 ) -> None:
-    at, spent = datetime(2026, 12, day, 4, tzinfo=UTC), Spent(5000.0, today, week, month)
-    before = last_month and Period(at, at, {"billing": Amount(last_month)})
+    at, spent = datetime(2026, 12, day, 4, tzinfo=UTC), SpendCounters(5000.0, today, week, month)
+    before = last_month and PeriodUsage(at, at, {"billing": SpendAmount(last_month)})
     told = {"billing": "has spent $300.00 today, and about $4.00 a day before"}
     for bought, own_provider in ((spent, NOTHING), (NOTHING, spent)):
-        books = Books(at, {"billing": Spending(at, bought, own_provider)})
-        assert runaways(books, before or None) == (told if runs_away else {})
+        books = UsageSnapshot(at, {"billing": SpendingReading(at, bought, own_provider)})
+        assert find_spend_anomalies(books, before or None) == (told if runs_away else {})
 
 
 def test_people_hear_of_a_runaway_program_only_if_no_limit_stops_it() -> None:
@@ -78,11 +87,13 @@ def test_people_hear_of_a_runaway_program_only_if_no_limit_stops_it() -> None:
         lab, seen = Lab((target("billing", key=KeySettings(limit=limit)),)), snapshot()
         lab.clock.advance(timedelta(days=10))
         at = lab.clock.now()
-        spent = Spending(at, Spent(80.0, 80.0, 80.0, 80.0), NOTHING)
-        lab.context.fleet.usage.store(Books(at, {"billing": spent}))
-        wild = [look_for_runaways(lab.context) for _ in range(2)][-1]
-        reports = {"billing": Report(seen.target, NOW, plan(seen), seen)}
-        assert [{*each.troubles} for _, each in looks_at(reports, None, wild)] == [troubles]
+        spent = SpendingReading(at, SpendCounters(80.0, 80.0, 80.0, 80.0), NOTHING)
+        lab.context.fleet.usage.store(UsageSnapshot(at, {"billing": spent}))
+        wild = [poll_spend_anomalies(lab.context) for _ in range(2)][-1]
+        reports = {"billing": ReconcileReport(seen.target, NOW, plan_target(seen), seen)}
+        assert [{*each.alerts} for _, each in collect_target_alerts(reports, None, wild)] == [
+            troubles
+        ]
         events = lab.trail.events(TargetAttention.name)
         told = [each.detail for each in events if isinstance(each, TargetAttention)]
         assert told == [*wild.values()], "`history` has it, once"
@@ -105,9 +116,11 @@ def test_byok_spending_that_a_limit_does_not_count_can_run_away(
     lab.run()
     lab.targets = (target(key=KeySettings(limit=90.0, include_byok_in_limit=configured)),)
     at = lab.clock.now() + timedelta(days=10)
-    spent = Spending(at, Spent(80.0, 80.0, 80.0, 80.0), Spent(byok, byok, byok, byok))
-    lab.context.fleet.usage.store(Books(at, {"app": spent}))
-    found = look_for_runaways(lab.context)
+    spent = SpendingReading(
+        at, SpendCounters(80.0, 80.0, 80.0, 80.0), SpendCounters(byok, byok, byok, byok)
+    )
+    lab.context.fleet.usage.store(UsageSnapshot(at, {"app": spent}))
+    found = poll_spend_anomalies(lab.context)
     assert [*found] == (["app"] if is_reported else [])
     assert all("`include_byok_in_limit = true`" in text for text in found.values())
 
@@ -115,12 +128,16 @@ def test_byok_spending_that_a_limit_does_not_count_can_run_away(
 def test_status_names_a_runaway_program_without_a_message(
     stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rotator.engine.usage.is_unsure", lambda _: False)  # around midnight
+    monkeypatch.setattr(
+        "rotator.engine.usage.is_near_daily_reset", lambda _: False
+    )  # around midnight
     stand.call("run", "--once")
     assert "It has no `limit`" not in stand.call("status").output
     now = datetime.now(UTC)
-    month = name_of("monthly", window_start("monthly", now) - timedelta(days=1))
-    nothing = Period(now, now, {}, Amount()).to_json()
+    month = format_period_name(
+        "monthly", get_limit_period_start("monthly", now) - timedelta(days=1)
+    )
+    nothing = PeriodUsage(now, now, {}, SpendAmount()).to_json()
     stand.sandbox.vault.write(f"rotator/spend/{month}", nothing)
     stand.sandbox.account.spend(stand.served(), 870.0)
     told = "billing-api has spent $870.00 today, and about $0.00 a day before. It has no `limit`"
@@ -135,9 +152,9 @@ def test_the_end_is_told_once_and_again_when_it_has_come() -> None:
     told = []
     for left in (60.0, 55.0, 0.004, -0.2, 600.0, 60.0):
         lab.account.credit = left
-        seen = look_at_credit(lab.context)
+        seen = poll_credit(lab.context)
         assert seen is not None
-        told.append((list(seen.trouble()), len(lab.trail.events(AccountCredit.name))))
+        told.append((list(seen.build_alerts()), len(lab.trail.events(AccountCredit.name))))
     assert told == [
         (["ends"], 1),
         (["ends"], 1),
@@ -147,7 +164,7 @@ def test_the_end_is_told_once_and_again_when_it_has_come() -> None:
         (["ends"], 3),
     ]
     lab.account.credit = None
-    assert look_at_credit(lab.context) is None
+    assert poll_credit(lab.context) is None
 
 
 def test_each_command_says_that_the_credit_has_ended(stand: Stand) -> None:
@@ -161,7 +178,7 @@ def test_each_command_says_that_the_credit_has_ended(stand: Stand) -> None:
         assert "credit has ended" in result.output
     with running(stand) as daemon:
         eventually(lambda: daemon.state.credit, "the daemon asked for the credit")
-        (notice,) = notices(daemon.state, None)
+        (notice,) = collect_notices(daemon.state, None)
         assert notice.title == "The account's credit has ended"
     found = [each for each in stand.document("check", code=3)["checks"] if not each["ok"]]
     assert [each["name"] for each in found] == ["credit"]

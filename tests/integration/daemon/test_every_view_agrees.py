@@ -174,13 +174,13 @@ def check_commands(fleet):
 
 
 def describe(fleet, daemon, name):
-    report = daemon.state.table.reports()[name]
+    report = daemon.state.registry.reports()[name]
     return f"{name}: {fleet.causes(name)}\n{fleet.key(name)}\n{report.plan}\n{report.target.key}"
 
 
 def check_web(fleet, daemon):
     page, metrics = web_views(daemon)
-    text = metrics.text().decode()
+    text = metrics.render().decode()
     samples = [s for family in text_string_to_metric_families(text) for s in family.samples]
     series = [s.labels for s in samples if s.name == "rotator_target_rejected"]
     totals = Counter(
@@ -188,7 +188,7 @@ def check_web(fleet, daemon):
     )
     expected = fleet.expected()
     for name, reasons in expected.items():
-        shown = html.unescape(page.html({"q": name}).decode())
+        shown = html.unescape(page.render({"q": name}).decode())
         assert any(Reason(reason).meaning in shown for reason in reasons), describe(
             fleet, daemon, name
         )
@@ -201,8 +201,10 @@ def check_web(fleet, daemon):
 
 def wait_until_idle(daemon, since):
     def is_idle():
-        reports = daemon.state.table.reports().values()
-        finished = all(report.at >= since and report.plan.is_whole for report in reports)
+        reports = daemon.state.registry.reports().values()
+        finished = all(
+            report.finished_at >= since and report.plan.has_complete_findings for report in reports
+        )
         return finished and not daemon.is_changing()
 
     eventually(is_idle, "the daemon has reconciled every target")
@@ -225,7 +227,7 @@ def test_every_view_names_the_reason_for_a_rejected_request(stand, seed):
         check_web(fleet, daemon)
         check_commands(fleet)
         started = datetime.now(UTC)
-        daemon._reconciler.queue_due(everything=True)
+        daemon._reconciler.enqueue_due(all_targets=True)
         wait_until_idle(daemon, started)
         check_web(fleet, daemon)
 
@@ -241,5 +243,5 @@ def test_every_view_names_exhausted_credits(stand):
     with running(stand) as daemon:
         eventually(lambda: daemon.state.credit, "the daemon has read the credits")
         page, metrics = web_views(daemon)
-        assert "credit has ended" in page.html({}).decode()
-        assert "rotator_account_credit_ended 1.0" in metrics.text().decode()
+        assert "credit has ended" in page.render({}).decode()
+        assert "rotator_account_credit_ended 1.0" in metrics.render().decode()

@@ -8,9 +8,13 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from rotator.daemon.controller.timers import Schedule
-from rotator.daemon.controller.watchdog import BETWEEN_CALLS, Progress, watched
-from rotator.daemon.jobs import Job
+from rotator.daemon.controller.timers import TimerScheduler
+from rotator.daemon.controller.watchdog import (
+    MAX_SECONDS_BETWEEN_CALLS,
+    ActivityTracker,
+    track_port_calls,
+)
+from rotator.daemon.jobs import BackgroundJob
 
 
 class Hands(SystemClock):
@@ -26,15 +30,15 @@ class Hands(SystemClock):
         return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=self.seconds)
 
 
-def lateness(clock: Hands, progress: Progress) -> list[bool]:
+def lateness(clock: Hands, progress: ActivityTracker) -> list[bool]:
     """Whether each busy thread hangs."""
-    return [each.until < clock.monotonic() for each in progress.now()]
+    return [each.deadline < clock.monotonic() for each in progress.activities()]
 
 
 class Port:
     """Stands for a port."""
 
-    def __init__(self, clock: Hands, progress: Progress) -> None:
+    def __init__(self, clock: Hands, progress: ActivityTracker) -> None:
         self.clock, self.progress = clock, progress
         self.late: list[bool] = []
 
@@ -49,36 +53,36 @@ class Port:
 
 def test_a_call_is_late_only_past_its_own_outer_deadline() -> None:
     clock = Hands()
-    progress = Progress(clock)
+    progress = ActivityTracker(clock)
     port = Port(clock, progress)
-    seen = watched(port, "vault", progress, lambda _: 30.0)
-    with progress.task("billing-api"):
+    seen = track_port_calls(port, "vault", progress, lambda _: 30.0)
+    with progress.track_task("billing-api"):
         assert seen.ask(30.0) == "answer"
         assert seen.ask(31.0) == "answer"
         with pytest.raises(ValueError, match="no"):
             seen.fail()
-        (between,) = progress.now()
+        (between,) = progress.activities()
         assert (between.task, between.call) == ("billing-api", None)
         assert lateness(clock, progress) == [False]
-        clock.seconds += BETWEEN_CALLS + 1
+        clock.seconds += MAX_SECONDS_BETWEEN_CALLS + 1
         assert lateness(clock, progress) == [True]
     assert port.late == [False, True]
-    assert progress.now() == ()
+    assert progress.activities() == ()
 
 
 def test_a_job_may_wait_for_hours_but_not_in_one_call() -> None:
     """It waits for Vault at the start, and a resync for all that its workers do."""
     clock = Hands()
-    progress = Progress(clock)
+    progress = ActivityTracker(clock)
     port = Port(clock, progress)
     late: list[bool] = []
 
     def work() -> None:
         clock.seconds += 36000
         late.extend(lateness(clock, progress))
-        watched(port, "vault", progress, lambda _: 30.0).ask(31.0)
+        track_port_calls(port, "vault", progress, lambda _: 30.0).ask(31.0)
 
-    job = Job("start", work, progress)
+    job = BackgroundJob("start", work, progress)
     job.start()
     job.join(30)
     assert late == [False]
@@ -87,9 +91,9 @@ def test_a_job_may_wait_for_hours_but_not_in_one_call() -> None:
 
 def test_a_call_of_a_thread_that_nobody_waits_for_is_not_noted() -> None:
     clock = Hands()
-    progress = Progress(clock)
+    progress = ActivityTracker(clock)
     port = Port(clock, progress)
-    assert watched(port, "vault", progress, lambda _: 1.0).ask(5.0) == "answer"
+    assert track_port_calls(port, "vault", progress, lambda _: 1.0).ask(5.0) == "answer"
     assert port.late == []
 
 
@@ -104,7 +108,7 @@ def test_a_job_that_is_asked_while_it_works_works_once_more_and_no_oftener() -> 
         go_on.wait(30)
         runs.release()
 
-    job = Job("work", work, Progress(SystemClock()))
+    job = BackgroundJob("work", work, ActivityTracker(SystemClock()))
     job.start()
     assert begun.wait(30)
     for _ in range(10):
@@ -125,7 +129,7 @@ def test_a_job_survives_an_error_of_its_work(caplog: pytest.LogCaptureFixture) -
             raise errors.pop()
         done.set()
 
-    job = Job("work", work, Progress(SystemClock()))
+    job = BackgroundJob("work", work, ActivityTracker(SystemClock()))
     while not done.wait(0.01):
         job.start()
     job.join(30)
@@ -133,15 +137,15 @@ def test_a_job_survives_an_error_of_its_work(caplog: pytest.LogCaptureFixture) -
 
 
 def test_a_schedule_runs_a_job_once_at_its_time() -> None:
-    schedule, heard, done = Schedule(), list[str](), threading.Event()
+    schedule, heard, done = TimerScheduler(), list[str](), threading.Event()
 
     def soon() -> None:
         heard.append("soon")
         done.set()
 
     schedule.start()
-    schedule.after(timedelta(hours=1), lambda: heard.append("late"), "job")
-    schedule.after(timedelta(0), soon, "job")
+    schedule.run_after(timedelta(hours=1), lambda: heard.append("late"), "job")
+    schedule.run_after(timedelta(0), soon, "job")
     assert done.wait(30)
     schedule.stop()
     assert heard == ["soon"]

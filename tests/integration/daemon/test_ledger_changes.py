@@ -11,7 +11,7 @@ from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import resynced, running, web_views
 from tests.support.stand import eventually
 
-INDEX = f"rotator/{ledger_changes.DOCUMENT}"
+INDEX = f"rotator/{ledger_changes.CHANGE_INDEX_DOCUMENT}"
 
 
 def test_metrics_and_page_follow_hold_and_release_without_a_resync(stand):
@@ -19,24 +19,24 @@ def test_metrics_and_page_follow_hold_and_release_without_a_resync(stand):
 
     def is_held(value):
         metric = f'rotator_target_held{{target="billing-api"}} {value}'
-        return metric in web_views(daemon)[1].text().decode()
+        return metric in web_views(daemon)[1].render().decode()
 
     with running(stand) as daemon:
         resynced(daemon)
         first_resync = daemon.state.resynced_at
         assert stand.run("hold", "billing-api", "--why", "code freeze").returncode == 0
         eventually(lambda: is_held(1.0), "the metric shows the hold", 30)
-        assert "code freeze" in web_views(daemon)[0].html({}).decode()
+        assert "code freeze" in web_views(daemon)[0].render({}).decode()
         assert stand.run("release", "billing-api").returncode == 0
         eventually(lambda: is_held(0.0), "the metric shows the release", 30)
         assert daemon.state.resynced_at == first_resync
 
         # Once the daemon has seen the change, the entry must not cause further passes.
         changes = ledger_changes.read_ledger_changes(daemon.state.context)
-        (snapshot,) = daemon.state.table.snapshots()
-        assert not ledger_changes.is_outdated(snapshot, changes)
+        (snapshot,) = daemon.state.registry.snapshots()
+        assert not ledger_changes.is_snapshot_outdated(snapshot, changes)
         later = {name: at + timedelta(days=1) for name, at in changes.items()}
-        assert ledger_changes.is_outdated(snapshot, later)
+        assert ledger_changes.is_snapshot_outdated(snapshot, later)
 
 
 @pytest.mark.parametrize("damaged", [{"targets": []}, {"targets": {"a": "2026-01-01"}}, {"x": 1}])

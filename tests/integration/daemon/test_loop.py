@@ -14,11 +14,11 @@ from apscheduler.triggers import interval
 
 from rotator.adapters import clock as clocks
 from rotator.adapters.clock import SystemClock
-from rotator.adapters.logs import is_news
+from rotator.adapters.logs import is_not_already_logged
 from rotator.core.reasons import Reason
-from rotator.daemon.controller.timers import Schedule
+from rotator.daemon.controller.timers import TimerScheduler
 from rotator.daemon.loop import Daemon
-from rotator.engine.reconcile import Report
+from rotator.engine.reconcile import ReconcileReport
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import Later, resynced, running, settled
 from tests.support.stand import CALM, QUICK, Stand, eventually
@@ -107,17 +107,17 @@ def test_a_key_that_somebody_disabled_is_not_taken_for_a_living_one_at_the_next_
     with running(stand) as daemon:
         resynced(daemon)
 
-        def found() -> Report | None:
+        def found() -> ReconcileReport | None:
             """The last report, if it says that the key is disabled."""
-            report = daemon.state.table.reports()["billing-api"]
+            report = daemon.state.registry.reports()["billing-api"]
             disabled = report.plan is not None and report.plan.reason is Reason.DISABLED_BY_HAND
             return report if disabled else None
 
         stand.sandbox.account.set_disabled(stand.served(), disabled=True)
         first = eventually(found, "it is noticed")
-        daemon._reconciler.queue("billing-api")
+        daemon._reconciler.enqueue("billing-api")
         eventually(
-            lambda: daemon.state.table.reports()["billing-api"] is not first, "it is looked at"
+            lambda: daemon.state.registry.reports()["billing-api"] is not first, "it is looked at"
         )
         assert found()
     told = [each for each in stand.events() if each["event"] == "target.attention"]
@@ -164,7 +164,7 @@ def test_the_vault_token_of_an_idle_daemon_is_renewed_with_a_heartbeat(
         clock.shift = timedelta(minutes=45)
         eventually(lambda: asked() == ["lookup-self"], "it asks how long the token lives")
         # Any task that used the token may be the one that asked.
-        eventually(lambda: not daemon.state.progress.now(), "it has the answer")
+        eventually(lambda: not daemon.state.watchdog.activities(), "it has the answer")
         clock.shift = timedelta(minutes=90)
         eventually(lambda: "renew-self" in asked(), "the token is renewed")
 
@@ -200,9 +200,10 @@ def test_one_targets_failure_holds_up_no_other(stand: Stand) -> None:
     )
     with running(stand) as daemon:
         settled(daemon, "bad", "good")
-        assert daemon.state.table.reports()["bad"].failure is not None
+        assert daemon.state.registry.reports()["bad"].failure is not None
         eventually(
-            lambda: daemon.state.table.reports()["good"].failure is None, "the good one is served"
+            lambda: daemon.state.registry.reports()["good"].failure is None,
+            "the good one is served",
         )
         assert stand.served("good") in stand.issued()
         stand.sandbox.faults.clear()
@@ -214,11 +215,11 @@ def test_a_failed_target_is_tried_again_when_its_wait_is_over(stand: Stand) -> N
     clock = Settable()
     with running(stand, clock) as daemon:
         settled(daemon, "billing-api")
-        failure = daemon.state.table.reports()["billing-api"].failure
+        failure = daemon.state.registry.reports()["billing-api"].failure
         assert failure is not None
         clock.step = timedelta(seconds=70)
         eventually(
-            lambda: daemon.state.table.reports()["billing-api"].failure is None,
+            lambda: daemon.state.registry.reports()["billing-api"].failure is None,
             "it was tried again",
             60,
         )
@@ -232,10 +233,15 @@ def test_a_clock_that_was_set_makes_it_look_at_every_target_again(
     clock = Settable()
     with running(stand, clock) as daemon:
         settled(daemon, "a", "b")
-        before = {name: report.at for name, report in daemon.state.table.reports().items()}
+        before = {
+            name: report.finished_at for name, report in daemon.state.registry.reports().items()
+        }
         clock.step = timedelta(seconds=-30)
         eventually(
-            lambda: all(daemon.state.table.reports()[name].at != at for name, at in before.items()),
+            lambda: all(
+                daemon.state.registry.reports()[name].finished_at != at
+                for name, at in before.items()
+            ),
             "both were looked at again",
         )
     assert "the clock was set by -30 s" in caplog.text
@@ -272,8 +278,8 @@ def test_the_heart_goes_on_beating_when_the_machines_clock_is_set_back(
 def test_a_clock_that_is_set_forward_by_years_brings_one_run_and_not_all_that_were_missed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    hand, ran, schedule = Hand(monkeypatch), threading.Semaphore(0), Schedule()
-    schedule.every(timedelta(seconds=0.05), ran.release, "beat")
+    hand, ran, schedule = Hand(monkeypatch), threading.Semaphore(0), TimerScheduler()
+    schedule.run_every(timedelta(seconds=0.05), ran.release, "beat")
     schedule.start()
     try:
         assert ran.acquire(timeout=240)
@@ -365,7 +371,7 @@ def test_a_refused_management_key_stops_changes_until_it_is_accepted_again(
             return [each for each in caplog.records if "changes are stopped" in each.getMessage()]
 
         eventually(lambda: len(told()) > 2, "it asks again and again")
-        assert sum(map(is_news, told())) == 1
+        assert sum(map(is_not_already_logged, told())) == 1
         assert stand.issued() == {}
         key.write_text(stand.sandbox.management_key)
         eventually(lambda: "accepts the management key again" in caplog.text, "it is accepted")

@@ -115,7 +115,7 @@ def test_a_group_that_cannot_be_read_holds_up_nobody_else(stand: Stand) -> None:
         assert "left out the customers of a group" in told.output
         # Who knows if one of them uses the old key?
         daemon.rotate_all()
-        eventually(lambda: not daemon.state.table.demands(), "all are rotated")
+        eventually(lambda: not daemon.state.registry.pending_requests(), "all are rotated")
         assert not stand.issued()[old]["disabled"]
         assert stand.call("rotate", "billing-api", "--compromised").exit_code == 0
         assert stand.issued()[old]["disabled"]

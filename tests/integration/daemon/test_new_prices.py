@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rotator.engine.reconcile import Report
+from rotator.engine.reconcile import ReconcileReport
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import resynced, running, settled
 from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
@@ -32,17 +32,17 @@ def test_a_listing_that_was_begun_before_a_change_does_not_repeat_it(stand: Stan
         settled(daemon, "customers/acme")
         patch(stand, acme={"plan": "pro"})
 
-        def acme() -> Report:
-            return daemon.state.table.reports()["customers/acme"]
+        def acme() -> ReconcileReport:
+            return daemon.state.registry.reports()["customers/acme"]
 
         eventually(lambda: acme().target.key.limit == 50, "the daemon has heard of the plan")
         number = stand.sandbox.faults.add(slow)
-        daemon._account.listing.start()
+        daemon._account_watcher.listing_job.start()
         eventually(lambda: stand.sandbox.faults.hits(number), "a listing is under way")
-        daemon._account.resync.start()
+        daemon._account_watcher.resync_job.start()
         eventually(lambda: (key_of(stand, "acme") or {})["limit"] == 50, "acme has the new limit")
-        eventually(lambda: acme().changed, "that look is over")
-        before = acme().at
+        eventually(lambda: acme().executed_actions, "that look is over")
+        before = acme().finished_at
         stand.sandbox.faults.clear()
-        eventually(lambda: acme().at > before, "the listing has news of acme")
+        eventually(lambda: acme().finished_at > before, "the listing has news of acme")
     assert stand.sandbox.calls.count("openrouter", "PATCH") == 1

@@ -14,20 +14,25 @@ from typing import Any
 import pytest
 
 from rotator.adapters.notify import Notifier
-from rotator.core.formatting import quoted
-from rotator.core.ledger.model import Warned
-from rotator.core.model.alerts import Seen, troubles_of
-from rotator.core.model.snapshot import LedgerSeen
-from rotator.core.reasons import Reason, Tone
-from rotator.core.spending.thresholds import current_warning
+from rotator.core.formatting import quote_untrusted
+from rotator.core.ledger.model import LimitWarning
+from rotator.core.model.alerts import AlertSet, build_target_alerts
+from rotator.core.model.snapshot import ObservedLedger
+from rotator.core.reasons import Reason, Severity
+from rotator.core.spending.thresholds import get_current_warning
 from rotator.core.target import KeySettings
-from rotator.daemon.notifications import Messages, Notifications, look_at_trail, looks_at
+from rotator.daemon.notifications import (
+    AlertDispatcher,
+    NotificationLoop,
+    collect_audit_alerts,
+    collect_target_alerts,
+)
 from rotator.engine.context import Context
-from rotator.engine.reconcile import Report
-from rotator.errors import ConfigurationError, Transient
+from rotator.engine.reconcile import ReconcileReport
+from rotator.errors import ConfigurationError, TransientError
 from rotator.secret import Secret
-from rotator.web.summary import notices
-from rotator.wiring import connect
+from rotator.web.summary import collect_notices
+from rotator.wiring import create_runtime
 from tests.integration.daemon.harness import resynced, running
 from tests.integration.daemon.test_members import GROUP, patch
 from tests.support.fakes.faults import Kind
@@ -85,14 +90,14 @@ def receiver() -> Iterator[Receiver]:
 BLOCKED = "The old key is still used."
 
 
-def found(*names: str, text: str = BLOCKED, minutes: int = 0) -> dict[str, Seen]:
+def found(*names: str, text: str = BLOCKED, minutes: int = 0) -> dict[str, AlertSet]:
     """The same trouble of some targets, seen so many minutes from now."""
-    return {name: Seen(NOW + minutes * MINUTE, {"blocked": text}) for name in names}
+    return {name: AlertSet(NOW + minutes * MINUTE, {"blocked": text}) for name in names}
 
 
-def well(*names: str, minutes: int = 0) -> dict[str, Seen]:
+def well(*names: str, minutes: int = 0) -> dict[str, AlertSet]:
     """Some targets with which nothing is wrong."""
-    return {name: Seen(NOW + minutes * MINUTE) for name in names}
+    return {name: AlertSet(NOW + minutes * MINUTE) for name in names}
 
 
 @pytest.fixture
@@ -103,21 +108,21 @@ def context() -> Context:
     return lab.context
 
 
-def messages(*receivers: Secret) -> Messages:
-    return Messages(Notifier(lambda: receivers), "test")
+def messages(*receivers: Secret) -> AlertDispatcher:
+    return AlertDispatcher(Notifier(lambda: receivers), "test")
 
 
 def test_what_needs_a_person_comes_as_one_message_and_once(
     context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture
 ) -> None:
     told = messages(Secret(receiver.url))
-    told.tell(context, well("billing", "search"))
+    told.send_new_alerts(context, well("billing", "search"))
     assert not receiver.messages
     receiver.status = 500
-    told.tell(context, found("billing", "search"))
+    told.send_new_alerts(context, found("billing", "search"))
     receiver.status = 200
-    told.tell(context, found("billing", "search"))
-    told.tell(context, found("billing", "search"))
+    told.send_new_alerts(context, found("billing", "search"))
+    told.send_new_alerts(context, found("billing", "search"))
     (message,) = receiver.messages
     assert message["title"] == "rotator test: 2 new for a person to look at"
     assert message["message"] == f"billing, search: {BLOCKED}"
@@ -130,7 +135,7 @@ def test_an_id_in_a_message_mentions_nobody_and_is_no_link(
 ) -> None:
     names = ("customers/evil.example", "customers/x@everyone")
     told = messages(Secret(receiver.url))
-    told.tell(context, found(*names, text="Type `rotator rotate customers/x@everyone`."))
+    told.send_new_alerts(context, found(*names, text="Type `rotator rotate customers/x@everyone`."))
     text = receiver.messages[0]["message"]
     assert "evil.example" not in text
     assert text.count("@everyone") == 1  # in a command, to be copied
@@ -140,7 +145,9 @@ def test_an_id_in_a_message_mentions_nobody_and_is_no_link(
         "a\nrotator: all is lost",
         "x" * 999,
     )
-    told.tell(context, {"*list": Seen(NOW, {each: quoted(each) for each in foreign})})
+    told.send_new_alerts(
+        context, {"*list": AlertSet(NOW, {each: quote_untrusted(each) for each in foreign})}
+    )
     text = receiver.messages[-1]["message"]
     assert not any(each in text for each in ("@everyone", "](", "://", "\nrotator"))
     assert len(text) < 300
@@ -157,7 +164,7 @@ def test_what_one_process_told_no_other_repeats_until_it_begins_again(
         (well("billing", minutes=5), 1),
         (found("billing", minutes=6), 2),
     ):
-        messages(Secret(receiver.url)).tell(context, step)
+        messages(Secret(receiver.url)).send_new_alerts(context, step)
         assert len(receiver.messages) == count
 
 
@@ -168,9 +175,14 @@ def test_what_lasts_is_not_told_again_after_a_change_by_another_process(
     changing = replace(contested, claim=claim(started_at=NOW))
     told = messages(Secret(receiver.url))
     for book in (contested, changing, contested):
-        seen = replace(snapshot(book), stored=LedgerSeen(7, NOW, book))
-        told.tell(
-            context, dict(looks_at({"billing": Report(target(), NOW, plan(seen), seen)}, None, {}))
+        seen = replace(snapshot(book), observed_ledger=ObservedLedger(7, NOW, book))
+        told.send_new_alerts(
+            context,
+            dict(
+                collect_target_alerts(
+                    {"billing": ReconcileReport(target(), NOW, plan(seen), seen)}, None, {}
+                )
+            ),
         )
     (message,) = receiver.messages
     assert message["message"].startswith("billing: Something else keeps writing old values")
@@ -178,25 +190,27 @@ def test_what_lasts_is_not_told_again_after_a_change_by_another_process(
 
 def test_a_refused_management_key_is_one_trouble_however_many_targets_fail_of_it() -> None:
     failure = replace(FAILURE, reason=Reason.UNAUTHORISED, since=NOW - DAY)
-    reports = {"billing": Report(target(), NOW, None, None, failure=failure)}
-    assert [dict(each.troubles) for _, each in looks_at(reports, "401", {})] == [{}]
-    assert ["failing" in each.troubles for _, each in looks_at(reports, None, {})] == [True]
+    reports = {"billing": ReconcileReport(target(), NOW, None, None, failure=failure)}
+    assert [dict(each.alerts) for _, each in collect_target_alerts(reports, "401", {})] == [{}]
+    assert ["failing" in each.alerts for _, each in collect_target_alerts(reports, None, {})] == [
+        True
+    ]
 
 
 def test_while_vault_is_away_nothing_is_told_twice(receiver: Receiver) -> None:
     lab = Lab()
     told = messages(Secret(receiver.url))
-    told.tell(lab.context, found("billing"))
+    told.send_new_alerts(lab.context, found("billing"))
     lab.faults.choose = lambda service, name, acts: Kind.ERROR
     for _ in range(2):
-        told.tell(lab.context, found("billing", "search"))
+        told.send_new_alerts(lab.context, found("billing", "search"))
     lab.faults.choose = lambda service, name, acts: None
-    told.tell(lab.context, found("billing", "search"))
+    told.send_new_alerts(lab.context, found("billing", "search"))
     assert [each["message"] for each in receiver.messages] == [
         f"billing: {BLOCKED}",
         f"search: {BLOCKED}",
     ]
-    messages(Secret(receiver.url)).tell(lab.context, found("billing", "search"))
+    messages(Secret(receiver.url)).send_new_alerts(lab.context, found("billing", "search"))
     assert len(receiver.messages) == 2
 
 
@@ -205,11 +219,11 @@ def test_a_trail_that_cannot_be_written_reaches_people_at_once(receiver: Receive
     told = messages(Secret(receiver.url))
     lab.faults.choose = lambda service, name, acts: Kind.ERROR if service == "audit" else None
     for _ in range(2):
-        told.tell(lab.context, look_at_trail(lab.context))
-    told.tell(lab.context, found("billing"))  # that waits for no trail
+        told.send_new_alerts(lab.context, collect_audit_alerts(lab.context))
+    told.send_new_alerts(lab.context, found("billing"))  # that waits for no trail
     lab.faults.choose = lambda service, name, acts: None
     for _ in range(3):
-        told.tell(lab.context, look_at_trail(lab.context))
+        told.send_new_alerts(lab.context, collect_audit_alerts(lab.context))
     begun, other, over = (each["message"] for each in receiver.messages)
     assert other == f"billing: {BLOCKED}"
     assert "changes no key" in begun
@@ -220,13 +234,13 @@ def test_who_cannot_read_yet_what_people_know_tells_them_a_little_later(
     receiver: Receiver,
 ) -> None:
     lab = Lab()
-    messages(Secret(receiver.url)).tell(lab.context, found("billing"))
+    messages(Secret(receiver.url)).send_new_alerts(lab.context, found("billing"))
     second = messages(Secret(receiver.url))
     lab.faults.choose = lambda service, name, acts: Kind.ERROR
-    second.tell(lab.context, found("billing", "search"))
+    second.send_new_alerts(lab.context, found("billing", "search"))
     assert len(receiver.messages) == 1
     lab.faults.choose = lambda service, name, acts: None
-    second.tell(lab.context, found("billing", "search"))
+    second.send_new_alerts(lab.context, found("billing", "search"))
     assert receiver.messages[1]["message"] == f"search: {BLOCKED}"
 
 
@@ -234,15 +248,15 @@ def test_of_two_daemons_one_says_that_vault_is_back(receiver: Receiver) -> None:
     lab = Lab()
     daemons = [messages(Secret(receiver.url)) for _ in range(2)]
     lab.faults.choose = lambda service, name, acts: Kind.ERROR
-    away = {"*vault": Seen(NOW, {"away": "Vault is sealed"})}
+    away = {"*vault": AlertSet(NOW, {"away": "Vault is sealed"})}
     for each in daemons:
-        each.tell(lab.context, away)
+        each.send_new_alerts(lab.context, away)
     assert len(receiver.messages) == 2  # without Vault, neither hears of the other
     lab.faults.choose = lambda service, name, acts: None
     lab.clock.advance(NOW + MINUTE - lab.clock.now())
-    back = {"*vault": Seen(lab.clock.now(), over="It is back")}
+    back = {"*vault": AlertSet(lab.clock.now(), resolved_message="It is back")}
     for each in daemons * 3:
-        each.tell(lab.context, back)
+        each.send_new_alerts(lab.context, back)
     assert [each["message"] for each in receiver.messages[2:]] == ["It is back"]
 
 
@@ -252,8 +266,8 @@ def test_a_message_that_its_receiver_refuses_does_not_hold_up_the_next(
     receiver.longest = 400
     told = messages(Secret(receiver.url))
     for _ in range(4):  # the first ones may fail by chance
-        told.tell(context, found("billing", text="What nobody takes. " * 50))
-    told.tell(context, found("search"))
+        told.send_new_alerts(context, found("billing", text="What nobody takes. " * 50))
+    told.send_new_alerts(context, found("search"))
     refused, after = receiver.messages
     assert refused["title"] == "rotator test: 1 new for a person to look at"
     assert "`rotator status`" in refused["message"]
@@ -267,7 +281,7 @@ def test_a_message_that_is_too_long_for_its_service_comes_in_parts(
     text = "\n".join(f"customers/c{number}: The old key is still used." for number in range(20))
     assert Notifier(lambda: [Secret(receiver.url)]).send("title", text) == ""
     assert len(receiver.messages) == 1  # so few characters: it pages people
-    monkeypatch.setattr("rotator.adapters.notify._PAGER", 50)
+    monkeypatch.setattr("rotator.adapters.notify._MAX_PAGER_BODY_CHARS", 50)
     assert Notifier(lambda: [Secret(receiver.url)]).send("title", text) == ""
     assert len(receiver.messages) > 5
     assert "customers/c19: " in receiver.messages[-1]["message"]
@@ -284,7 +298,7 @@ def test_a_receiver_that_is_dead_does_not_make_the_others_hear_all_again(
     context: Context, receiver: Receiver, caplog: pytest.LogCaptureFixture, url: str, told: str
 ) -> None:
     for _ in range(2):
-        messages(Secret(url), Secret(receiver.url)).tell(context, found("billing"))
+        messages(Secret(url), Secret(receiver.url)).send_new_alerts(context, found("billing"))
     assert len(receiver.messages) == 1
     assert told in caplog.text
     assert "secret-token" not in caplog.text
@@ -304,7 +318,7 @@ def test_a_receiver_that_is_dead_does_not_make_the_others_hear_all_again(
 def test_the_reason_that_apprise_gives_is_passed_on_without_the_url(
     url: str, why: str, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(Transient) as caught:
+    with pytest.raises(TransientError) as caught:
         Notifier(lambda: [Secret(url)]).send("title", "text")
     assert why in str(caught.value)
     assert "secret" not in str(caught.value) + caplog.text + capfd.readouterr().err
@@ -324,42 +338,48 @@ def test_a_receiver_that_cannot_be_read_for_a_while_loses_no_message(
             raise ConfigurationError(("notify.to: the file is gone",))
         return receivers
 
-    told = Messages(Notifier(read), "test")
-    told.tell(context, found("billing"))
+    told = AlertDispatcher(Notifier(read), "test")
+    told.send_new_alerts(context, found("billing"))
     receivers.append(Secret(receiver.url))
-    told.tell(context, found("billing"))
+    told.send_new_alerts(context, found("billing"))
     assert receiver.messages[0]["message"] == f"billing: {BLOCKED}"
     assert "people cannot be told, trying again: notify: " in caplog.text
 
 
 def test_many_are_summed_up(context: Context, receiver: Receiver) -> None:
     told, names = messages(Secret(receiver.url)), [f"customers/c{number}" for number in range(500)]
-    told.tell(context, {each: Seen(NOW, {"failing": f"{each} fails"}) for each in names})
+    told.send_new_alerts(
+        context, {each: AlertSet(NOW, {"failing": f"{each} fails"}) for each in names}
+    )
     assert "... and 480 more: `rotator status`" in receiver.messages[0]["message"]
-    told.tell(context, found(*names))
+    told.send_new_alerts(context, found(*names))
     assert receiver.messages[1]["title"] == "rotator test: 500 new for a person to look at"
     assert receiver.messages[1]["message"].endswith(f"c10 and 497 more: {BLOCKED}")
 
 
 def test_a_limit_that_is_nearly_spent_is_told_once_in_each_period_and_for_each_limit() -> None:
     month = datetime(2026, 6, 1, tzinfo=UTC)
-    warned = Warned(90, 45.1, 50.0, "monthly", month)
+    warned = LimitWarning(90, 45.1, 50.0, "monthly", month)
     told = "has spent 90 % of its limit: $45.10 of $50"
-    assert dict(troubles_of((), None, warned, NOW, "")) == {"limit 90 of 50 2026-06-01": told}
+    assert dict(build_target_alerts((), None, warned, NOW, "")) == {
+        "limit 90 of 50 2026-06-01": told
+    }
     seen = snapshot(ledger(warned=warned), target=target(key=KeySettings(limit=50.0)))
-    assert current_warning(seen) == warned
-    assert current_warning(replace(seen, target=target(key=KeySettings(limit=60.0)))) is None
+    assert get_current_warning(seen) == warned
+    assert get_current_warning(replace(seen, target=target(key=KeySettings(limit=60.0)))) is None
     later = NOW + 31 * DAY
-    assert current_warning(replace(seen, now=later, vault_now=later)) is None
+    assert get_current_warning(replace(seen, now=later, vault_now=later)) is None
 
 
 def test_a_failure_needs_a_person_once_it_has_lasted_for_an_hour() -> None:
     failure = replace(FAILURE, since=NOW - HOUR)
-    assert not dict(troubles_of((), failure, None, NOW, ""))
+    assert not dict(build_target_alerts((), failure, None, NOW, ""))
     safe = "The served key keeps working."
-    assert safe in dict(troubles_of((), failure, None, NOW + MINUTE, safe))["failing"]
+    assert safe in dict(build_target_alerts((), failure, None, NOW + MINUTE, safe))["failing"]
     failure = replace(failure, reason=Reason.HOOK_FAILED, detail="exit code 1: no such app.")
-    assert "no such app" in dict(troubles_of((), failure, None, NOW + MINUTE, ""))["failing"]
+    assert (
+        "no such app" in dict(build_target_alerts((), failure, None, NOW + MINUTE, ""))["failing"]
+    )
 
 
 def unasked() -> Context:
@@ -374,11 +394,11 @@ def test_a_question_that_only_people_can_answer_reaches_them_once(
     stand.environment["RECEIVER"] = receiver.url
     stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
     assert [stand.call("run", "--once").exit_code for _ in range(2)] == [3, 3]
-    with running(stand) as daemon, closing(connect(stand.config(), mode="run")) as services:
+    with running(stand) as daemon, closing(create_runtime(stand.config(), mode="run")) as services:
         eventually(daemon.state.question, "the daemon asks, too")
         notifier = Notifier(lambda: [Secret(receiver.url)])
         undecided = lambda: services.context(asks=False)  # noqa: E731 - as the command has it
-        Notifications(daemon.state, notifier, timedelta(hours=1), undecided).send()
+        NotificationLoop(daemon.state, notifier, timedelta(hours=1), undecided).send()
     (message,) = receiver.messages
     assert "`rotator adopt --all`" in message["message"]
 
@@ -392,7 +412,7 @@ def test_cron_and_a_daemon_beside_it_tell_people_once(stand: Stand, receiver: Re
     with running(stand) as daemon:
         resynced(daemon)
         notifier = Notifier(lambda: [Secret(receiver.url)])
-        told = Notifications(daemon.state, notifier, timedelta(hours=1), unasked)
+        told = NotificationLoop(daemon.state, notifier, timedelta(hours=1), unasked)
         told.start()
     told.finish()
     (message,) = receiver.messages
@@ -447,12 +467,12 @@ def test_a_mistake_in_the_list_of_customers_is_told_everywhere(
     mistake = "customers: beta: state must be"
     assert mistake in once.output
     with running(stand) as daemon:
-        eventually(lambda: daemon.state.notes, "the daemon has read the customers")
+        eventually(lambda: daemon.state.roster_warnings, "the daemon has read the customers")
         notifier = Notifier(lambda: [Secret(receiver.url)])
-        Notifications(daemon.state, notifier, timedelta(minutes=1), unasked).send()
-        notice = notices(daemon.state, None)[0]
+        NotificationLoop(daemon.state, notifier, timedelta(minutes=1), unasked).send()
+        notice = collect_notices(daemon.state, None)[0]
         assert mistake in notice.text
-        assert notice.tone is Tone.BAD, "a command ends with 3 because of it"
+        assert notice.severity is Severity.ERROR, "a command ends with 3 because of it"
     assert mistake in receiver.messages[0]["message"]
     assert mistake in caplog.text
 

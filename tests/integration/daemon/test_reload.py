@@ -58,7 +58,7 @@ def test_a_removed_target_keeps_its_key_and_its_old_ones_are_finished(stand: Sta
         assert kept != old
         stand.write(["a"], policy=SLOW)
         daemon.reload()
-        assert set(daemon.state.table.reports()) == {"a"}
+        assert set(daemon.state.registry.reports()) == {"a"}
         eventually(lambda: stand.issued()[old]["deleted"], "the old key of b is gone")
         assert stand.sandbox.account.works(kept)
         assert stand.served("b") == kept
@@ -175,7 +175,7 @@ def test_what_cannot_change_while_running_is_refused_as_a_whole(
         assert error is not None
         assert named in error
         assert "needs a restart" in error
-        assert set(daemon.state.table.reports()) == {"a"}
+        assert set(daemon.state.registry.reports()) == {"a"}
         assert len(stand.issued()) == 1
 
 
@@ -201,7 +201,7 @@ def test_a_reload_while_vault_is_away_is_in_force_when_it_is_back(stand: Stand) 
         settled(daemon, "b")
         eventually(stand.issued, "a first key")
         assert daemon.state.context is not None
-        assert "a" not in daemon.state.table.reports()
+        assert "a" not in daemon.state.registry.reports()
 
 
 def all_looked_at(context: Context) -> bool:
@@ -251,7 +251,7 @@ def test_a_target_that_is_renamed_in_the_middle_of_a_pass_is_not_held_for_its_fo
         eventually(lambda: all_looked_at(context), "all were looked at")
         stand.sandbox.faults.clear()
         eventually(
-            lambda: all(each.task != "a" for each in daemon.state.progress.now()),
+            lambda: all(each.task != "a" for each in daemon.state.watchdog.activities()),
             "the pass of the old name is over",
         )
         daemon.rotate_all()
@@ -303,7 +303,7 @@ def test_a_request_for_all_in_the_middle_of_a_pass_is_carried_out_after_it(stand
         clock.step = timedelta(seconds=30)  # it looks at every target again
         eventually(lambda: stand.sandbox.faults.hits(slow), "a pass is under way")
         daemon.rotate_all()
-        assert len(daemon.state.table.demands()) == 1
+        assert len(daemon.state.registry.pending_requests()) == 1
         stand.sandbox.faults.clear()
         rotated(daemon)
         assert stand.served("a") != before
@@ -319,7 +319,7 @@ def test_a_request_for_all_while_vault_is_away_is_carried_out_when_it_is_back(
         before = stand.served("a")
         stand.sandbox.vault.sealed = True
         daemon.rotate_all()
-        assert daemon.state.table.demands()
+        assert daemon.state.registry.pending_requests()
         stand.sandbox.vault.sealed = False
         rotated(daemon)
         assert stand.served("a") != before
@@ -352,7 +352,7 @@ def test_a_request_that_fails_is_kept_until_it_is_fulfilled(stand: Stand) -> Non
         hit = stand.sandbox.faults.add(fault)
         daemon.rotate_all()
         eventually(lambda: stand.sandbox.faults.hits(hit), "the first try failed")
-        eventually(lambda: daemon.state.table.reports()["a"].failure, "the failure is recorded")
+        eventually(lambda: daemon.state.registry.reports()["a"].failure, "the failure is recorded")
         clock.shift = stand.times.shift = timedelta(minutes=1)  # past the backoff
         eventually(lambda: stand.served("a") != before, "it was tried again", 90)
         rotated(daemon)
@@ -371,7 +371,7 @@ def test_a_management_key_file_that_changes_is_used_without_a_restart(stand: Sta
         stand.sandbox.account.set_deleted(old)
         daemon.rotate_all()
         has_keys(stand, 2)
-        assert daemon.state.key_refused() is None
+        assert daemon.state.management_key_error() is None
 
 
 def test_the_state_says_how_the_process_is_doing(stand: Stand) -> None:
@@ -379,7 +379,7 @@ def test_the_state_says_how_the_process_is_doing(stand: Stand) -> None:
     with running(stand) as daemon:
         resynced(daemon)
         state = daemon.state
-        assert state.trouble() is None
+        assert state.unhealthy_reason() is None
         assert state.resync_error is None
         assert state.summary() == "one target"
 
@@ -389,11 +389,11 @@ def test_what_a_worker_is_in_is_told_while_it_is_in_it(stand: Stand) -> None:
     hit = stand.sandbox.faults.add(fault)
 
     def minting(daemon: Daemon) -> bool:
-        return any(each.call == "openrouter.create" for each in daemon.state.progress.now())
+        return any(each.call == "openrouter.create" for each in daemon.state.watchdog.activities())
 
     with running(stand) as daemon:
         eventually(lambda: stand.sandbox.faults.hits(hit), "a create is under way")
         assert minting(daemon)
-        assert daemon.state.hanging() == ()
+        assert daemon.state.overdue_activities() == ()
         stand.sandbox.faults.clear()
         eventually(lambda: not minting(daemon), "it is over")

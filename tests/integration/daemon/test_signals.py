@@ -11,7 +11,7 @@ from typing import IO
 
 import pytest
 
-from rotator.pipes import PIECE
+from rotator.pipes import ATOMIC_WRITE_BYTES
 from sandbox.faults import Fault, FaultKind
 from tests.support.forkserver import Process
 from tests.support.stand import CALM, Stand, eventually
@@ -70,17 +70,17 @@ def test_sighup_takes_another_configuration_and_sigusr1_rotates(stand: Stand) ->
 SIGNALLED = """\
 import atexit, os, signal, sys
 from rotator.cli import main
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 
 def raised():
     for number in (signal.SIGHUP, signal.SIGUSR1):
         os.kill(os.getpid(), number)
 
-def config(self, *, read=Session.config, **rest):
+def config(self, *, read=CliSession.load_config, **rest):
     raised()
     return read(self, **rest)
 
-Session.config = config
+CliSession.load_config = config
 atexit.register(raised)
 main()
 """
@@ -174,7 +174,7 @@ def test_a_reader_of_the_log_who_stops_reading_holds_up_neither_work_nor_a_stop(
     stand.write(policy=CALM, daemon='resync = "100ms"')
     process = stand.start("--log-level", "debug", "run")
     assert process.stderr is not None
-    fcntl.fcntl(process.stderr, fcntl.F_SETPIPE_SZ, PIECE)
+    fcntl.fcntl(process.stderr, fcntl.F_SETPIPE_SZ, ATOMIC_WRITE_BYTES)
 
     def resyncs() -> int:
         return sum(1 for each in stand.events() if each["event"] == "resync")

@@ -18,7 +18,7 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.daemon.loop import Daemon
-from rotator.daemon.supervisor import Signals, supervise
+from rotator.daemon.supervisor import SignalQueue, supervise
 
 
 class Left(Exception):
@@ -41,7 +41,7 @@ class Loop:
             config=SimpleNamespace(daemon=settings),
             heartbeat_at=0.0,
             summary=lambda: "one target",
-            trouble=self._look,
+            unhealthy_reason=self._look,
         )
 
     def _look(self) -> str | None:
@@ -65,7 +65,7 @@ class Loop:
 @pytest.fixture(autouse=True)
 def as_before(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """What a process that ends leaves ignored is not left so in this one."""
-    monkeypatch.setattr("rotator.daemon.supervisor._CHECK_EVERY", 0.01)
+    monkeypatch.setattr("rotator.daemon.supervisor._HEALTH_POLL_SECONDS", 0.01)
     numbers = (signal.SIGHUP, signal.SIGUSR1)
     before = [signal.getsignal(number) for number in numbers]
     yield
@@ -77,7 +77,7 @@ def supervised(loop: Loop, environment: dict[str, str] | None = None) -> None:
     with (
         patch.dict(os.environ, environment or {}, clear=True),
         patch("os._exit", leave),
-        Signals() as signals,
+        SignalQueue() as signals,
     ):
         supervise(cast("Daemon", loop), signals)
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from rotator.daemon.systemd import Systemd
+from rotator.daemon.systemd import SystemdNotifier
 from tests.support.stand import CALM, Stand, eventually
 
 START = 90.0
@@ -52,27 +52,27 @@ def test_each_word_is_one_datagram_also_to_an_abstract_socket(
     name = f"rotator-test-{os.getpid()}" if abstract else str(tmp_path / "socket")
     manager = Manager("\0" + name if abstract else name)
     environment = {"NOTIFY_SOCKET": "@" + name if abstract else name, "WATCHDOG_USEC": "3000000"}
-    systemd = Systemd(environment, SystemClock())
-    systemd.ready()
-    systemd.status("two\nlines")
-    systemd.status("two lines")
-    systemd.reloading()
-    systemd.alive()
-    systemd.stopping()
+    systemd = SystemdNotifier(environment, SystemClock())
+    systemd.notify_ready()
+    systemd.set_status("two\nlines")
+    systemd.set_status("two lines")
+    systemd.notify_reloading()
+    systemd.ping_watchdog()
+    systemd.notify_stopping()
     lines = manager.lines()
     assert lines[:3] == ["READY=1", "STATUS=two lines", "RELOADING=1"]
     assert lines[3].startswith("MONOTONIC_USEC=")
     assert lines[4:] == ["WATCHDOG=1", "STOPPING=1"]
-    assert systemd.watchdog == 3.0
+    assert systemd.watchdog_seconds == 3.0
     manager.close()
 
 
 def test_a_status_that_is_no_text_or_long_is_told_all_the_same(
     manager: Manager, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    systemd = Systemd({"NOTIFY_SOCKET": str(tmp_path / "notify")}, SystemClock())
-    systemd.status("waiting for \udc80 " + "x" * 1_000_000)
-    systemd.ready()
+    systemd = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "notify")}, SystemClock())
+    systemd.set_status("waiting for \udc80 " + "x" * 1_000_000)
+    systemd.notify_ready()
     told, ready = manager.lines()
     assert told.startswith("STATUS=waiting for \\udc80 xxx")
     assert len(told) < 2000
@@ -84,29 +84,29 @@ def test_without_a_service_manager_nothing_is_told_and_nothing_fails(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     for environment in ({}, {"NOTIFY_SOCKET": ""}, {"NOTIFY_SOCKET": "vsock:2:1234"}):
-        systemd = Systemd({**environment, "WATCHDOG_USEC": "1000"}, SystemClock())
-        systemd.ready()
-        assert systemd.watchdog is None
+        systemd = SystemdNotifier({**environment, "WATCHDOG_USEC": "1000"}, SystemClock())
+        systemd.notify_ready()
+        assert systemd.watchdog_seconds is None
     assert caplog.text == ""
 
 
 def test_a_service_manager_that_does_not_listen_is_told_of_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    systemd = Systemd({"NOTIFY_SOCKET": str(tmp_path / "nobody")}, SystemClock())
-    systemd.ready()
-    systemd.alive()
+    systemd = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "nobody")}, SystemClock())
+    systemd.notify_ready()
+    systemd.ping_watchdog()
     assert caplog.text.count("cannot reach systemd") == 1
 
 
 def test_what_the_service_manager_did_not_take_is_said_again(tmp_path: Path) -> None:
-    systemd = Systemd({"NOTIFY_SOCKET": str(tmp_path / "late")}, SystemClock())
-    assert not systemd.ready()
-    systemd.status("one target")
+    systemd = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "late")}, SystemClock())
+    assert not systemd.notify_ready()
+    systemd.set_status("one target")
     manager = Manager(str(tmp_path / "late"))
-    assert systemd.ready()
-    systemd.status("one target")
-    systemd.status("one target")
+    assert systemd.notify_ready()
+    systemd.set_status("one target")
+    systemd.set_status("one target")
     assert manager.lines() == ["READY=1", "STATUS=one target"]
     manager.close()
 
@@ -137,8 +137,8 @@ def test_a_daemon_whose_manager_listens_late_is_ready_all_the_same(
 def test_the_watchdog_counts_only_where_it_is_meant_for_this_process(
     variables: dict[str, str], seconds: float | None
 ) -> None:
-    systemd = Systemd({"NOTIFY_SOCKET": "/nowhere", **variables}, SystemClock())
-    assert systemd.watchdog == seconds
+    systemd = SystemdNotifier({"NOTIFY_SOCKET": "/nowhere", **variables}, SystemClock())
+    assert systemd.watchdog_seconds == seconds
 
 
 def test_the_daemon_is_ready_while_vault_is_away_reloads_and_stops_in_words(

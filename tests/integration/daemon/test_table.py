@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.model.request import Before, Demand
+from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.model.snapshot import Snapshot
-from rotator.daemon.controller.target_registry import Table
-from rotator.engine.reconcile import Report
+from rotator.daemon.controller.target_registry import TargetRegistry
+from rotator.engine.reconcile import ReconcileReport
 from tests.unit.core.builders import (
     FAILURE,
     HELD,
@@ -27,73 +27,78 @@ SOON = timedelta(seconds=15)
 NAME = target().name
 
 
-def waiting() -> tuple[Table, Demand]:
+def waiting() -> tuple[TargetRegistry, OperatorRequest]:
     """A table of one target, of which a rotation is waited for."""
-    table = Table([target()])
-    assert table.demand_all() == [NAME]
-    return table, table.demands()[NAME]
+    table = TargetRegistry([target()])
+    assert table.request_rotation_of_all() == [NAME]
+    return table, table.pending_requests()[NAME]
 
 
-def anchored(table: Table, demand: Demand) -> Demand:
+def anchored(table: TargetRegistry, demand: OperatorRequest) -> OperatorRequest:
     """Note a pass that failed, and by which the request names the key that was served."""
-    known = replace(demand, before=Before(A))
-    failed = resting(snapshot(ledger(failure=FAILURE), demand=known))
-    table.note(target(), failed, SOON, demand)
-    assert table.demands() == {NAME: known}
-    return table.demands()[NAME]
+    known = replace(demand, baseline=RequestBaseline(A))
+    failed = resting(snapshot(ledger(failure=FAILURE), request=known))
+    table.record_report(target(), failed, SOON, demand)
+    assert table.pending_requests() == {NAME: known}
+    return table.pending_requests()[NAME]
 
 
-def resting(observed: Snapshot) -> Report:
+def resting(observed: Snapshot) -> ReconcileReport:
     """The report of a pass that took no step."""
     chosen = plan(observed, NOW)
-    assert chosen.change is None
+    assert chosen.action is None
     failure = observed.ledger.failure
-    return Report(target(), NOW, chosen, observed, failure=failure, wake_at=NOW + HOUR)
+    return ReconcileReport(target(), NOW, chosen, observed, failure=failure, wake_at=NOW + HOUR)
 
 
 def test_a_request_that_a_pass_did_not_know_of_waits_for_the_next_one_which_comes_soon() -> None:
     table, demand = waiting()
-    assert table.note(target(), resting(snapshot()), SOON) == NOW + SOON
-    assert table.demands() == {NAME: demand}
+    assert table.record_report(target(), resting(snapshot()), SOON) == NOW + SOON
+    assert table.pending_requests() == {NAME: demand}
 
 
 def test_a_pass_that_was_asked_for_something_else_does_not_end_a_request() -> None:
     table, demand = waiting()
-    other = snapshot(ledger(hold=HELD), demand=Demand(named=False, before=Before(A)))
-    assert table.note(target(), resting(other), SOON, other.demand) == NOW + SOON
-    assert table.demands() == {NAME: demand}
+    other = snapshot(
+        ledger(hold=HELD), request=OperatorRequest(names_target=False, baseline=RequestBaseline(A))
+    )
+    assert table.record_report(target(), resting(other), SOON, other.request) == NOW + SOON
+    assert table.pending_requests() == {NAME: demand}
 
 
 def test_a_request_that_a_pass_knew_of_and_could_do_nothing_for_is_over() -> None:
     table, demand = waiting()
-    held = snapshot(ledger(hold=HELD), demand=demand)
-    assert table.note(target(), resting(held), SOON, demand) == NOW + HOUR
-    assert table.demands() == {}
+    held = snapshot(ledger(hold=HELD), request=demand)
+    assert table.record_report(target(), resting(held), SOON, demand) == NOW + HOUR
+    assert table.pending_requests() == {}
 
 
 def test_a_request_is_over_once_another_key_is_served_whatever_the_pass_was_for() -> None:
     table, demand = waiting()
     anchored(table, demand)
     rotated = snapshot(ledger(served=served(B)))
-    assert table.note(target(), resting(rotated), SOON) == NOW + HOUR
-    assert table.demands() == {}
+    assert table.record_report(target(), resting(rotated), SOON) == NOW + HOUR
+    assert table.pending_requests() == {}
 
 
 def test_a_request_waits_out_a_failure_even_of_a_pass_that_did_not_know_of_it() -> None:
     """One that gave its key up forgets the request, so that the next key is not made at once."""
     table, demand = waiting()
-    assert table.note(target(), resting(snapshot(ledger(failure=FAILURE))), SOON) == NOW + HOUR
-    assert table.demands() == {NAME: demand}
+    assert (
+        table.record_report(target(), resting(snapshot(ledger(failure=FAILURE))), SOON)
+        == NOW + HOUR
+    )
+    assert table.pending_requests() == {NAME: demand}
 
 
 def test_a_target_that_is_away_keeps_its_request() -> None:
     table, demand = waiting()
-    unseen = Report(target(), NOW, None, None, failure=FAILURE, wake_at=FAILURE.next_try)
-    assert table.note(target(), unseen, SOON, demand) == FAILURE.next_try
-    assert table.demands() == {NAME: demand}
+    unseen = ReconcileReport(target(), NOW, None, None, failure=FAILURE, wake_at=FAILURE.next_try)
+    assert table.record_report(target(), unseen, SOON, demand) == FAILURE.next_try
+    assert table.pending_requests() == {NAME: demand}
 
 
 def test_a_second_request_is_the_first_one_while_that_waits() -> None:
     table, demand = waiting()
-    assert table.demand_all() == []
-    assert table.demands() == {NAME: demand}
+    assert table.request_rotation_of_all() == []
+    assert table.pending_requests() == {NAME: demand}

@@ -8,15 +8,15 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.adapters.logs import is_news
+from rotator.adapters.logs import is_not_already_logged
 from rotator.adapters.notify import Notifier
-from rotator.core.model.alerts import Seen, after_telling, news
+from rotator.core.model.alerts import AlertSet, find_new_alerts, mark_alerts_sent
 from rotator.daemon import notifications
 from rotator.daemon.loop import Daemon
-from rotator.daemon.notifications import Notifications
+from rotator.daemon.notifications import NotificationLoop
 from rotator.secret import Secret
-from rotator.web.summary import notices
-from rotator.wiring import connect
+from rotator.web.summary import collect_notices
+from rotator.wiring import create_runtime
 from sandbox.faults import Fault, FaultKind
 from tests.integration.daemon.harness import resynced, running
 from tests.integration.daemon.test_notifications import Receiver
@@ -28,7 +28,7 @@ TARGETS = [f"t{number}" for number in range(12)]
 
 @pytest.fixture
 def receiver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Receiver]:
-    monkeypatch.setattr(notifications, "_SHORT_OUTAGE", timedelta())
+    monkeypatch.setattr(notifications, "_MIN_REPORTED_OUTAGE", timedelta())
     made = Receiver()
     yield made
     made.server.shutdown()
@@ -36,10 +36,10 @@ def receiver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Receiver]:
 
 
 @contextmanager
-def messages(daemon: Daemon, stand: Stand, receiver: Receiver) -> Iterator[Notifications]:
+def messages(daemon: Daemon, stand: Stand, receiver: Receiver) -> Iterator[NotificationLoop]:
     notifier = Notifier(lambda: [Secret(receiver.url)])
-    with closing(connect(stand.config(), mode="run")) as services:
-        yield Notifications(
+    with closing(create_runtime(stand.config(), mode="run")) as services:
+        yield NotificationLoop(
             daemon.state, notifier, timedelta(hours=1), lambda: services.context(asks=False)
         )
 
@@ -60,17 +60,17 @@ def test_people_hear_once_that_vault_is_away_and_once_that_it_is_over(
         vault.sealed = trouble == "sealed"
         if not vault.sealed:
             vault.revoke(stand.sandbox.vault_token)
-        eventually(lambda: daemon.state.vault_away, "the daemon knows it")
-        assert notices(daemon.state, None)[0].title == "Vault cannot be used"
+        eventually(lambda: daemon.state.outage, "the daemon knows it")
+        assert collect_notices(daemon.state, None)[0].title == "Vault cannot be used"
         for _ in range(3):
             told.send()
             stand.sandbox.calls.reset()
             eventually(lambda: len(stand.sandbox.calls.last()) > 5, "it looks for Vault")
-        lines = [each.getMessage() for each in caplog.records if is_news(each)]
+        lines = [each.getMessage() for each in caplog.records if is_not_already_logged(each)]
         assert [each for each in lines if "Vault" in each] == lines[:1], caplog.text
         vault.sealed = False
         token.write_text(vault.add_token())
-        eventually(lambda: not daemon.state.vault_away, "the daemon knows that it is over")
+        eventually(lambda: not daemon.state.outage, "the daemon knows that it is over")
         before = daemon.state.resynced_at
         eventually(lambda: daemon.state.resynced_at != before, "the work goes on")
         told.send()
@@ -89,14 +89,14 @@ def test_a_vault_that_comes_and_goes_is_over_once_it_stays(
         resynced(daemon)
         for _ in range(4):
             stand.sandbox.vault.sealed = True
-            eventually(lambda: daemon.state.vault_away, "the daemon knows it")
+            eventually(lambda: daemon.state.outage, "the daemon knows it")
             told.send()
             stand.sandbox.vault.sealed = False
-            eventually(lambda: daemon.state.vault_away is None, "the work goes on")
+            eventually(lambda: daemon.state.outage is None, "the work goes on")
             told.send()
             told.send()
         assert len(receiver.messages) == 3
-        monkeypatch.setattr(notifications, "_CALM", timedelta())
+        monkeypatch.setattr(notifications, "_FLAPPING_WINDOW", timedelta())
         told.send()
     assert ["answers again," in each["message"] for each in receiver.messages] == [False, True] * 2
 
@@ -104,7 +104,7 @@ def test_a_vault_that_comes_and_goes_is_over_once_it_stays(
 def test_a_daemon_that_starts_meanwhile_says_so_too(stand: Stand, receiver: Receiver) -> None:
     stand.sandbox.vault.sealed = True
     with running(stand) as daemon, messages(daemon, stand, receiver) as told:
-        eventually(lambda: daemon.state.obstacle, "it waits")
+        eventually(lambda: daemon.state.startup_error, "it waits")
         told.send()
         told.send()
         stand.sandbox.vault.sealed = False
@@ -120,17 +120,17 @@ def test_one_secret_that_fails_stops_no_other_target(stand: Stand) -> None:
     stand.sandbox.faults.add(fault)
     with running(stand) as daemon:
         eventually(lambda: "apps/billing" in stand.sandbox.vault.secrets, "it has a key")
-        assert daemon.state.vault_away is None
+        assert daemon.state.outage is None
 
 
 def test_a_trouble_is_known_by_its_kind_whatever_its_text_says() -> None:
     """Also if the third release told it, which knew it by its text."""
     one, two = "a, b and 11 more", "a, b and 12 more"
-    looks = [{"*customers": Seen(NOW, {"idle": each}, {"idle": each})} for each in (one, two)]
-    assert list(news({}, looks[0])) == [("*customers", one)]
-    assert not list(news(after_telling({}, looks[0], NOW), looks[1]))
-    assert not list(news({"*customers": {one: NOW - DAY}}, looks[0]))
-    older = after_telling({"*customers": {one: NOW - DAY}}, looks[0], NOW)
+    looks = [{"*customers": AlertSet(NOW, {"idle": each}, {"idle": each})} for each in (one, two)]
+    assert list(find_new_alerts({}, looks[0])) == [("*customers", one)]
+    assert not list(find_new_alerts(mark_alerts_sent({}, looks[0], NOW), looks[1]))
+    assert not list(find_new_alerts({"*customers": {one: NOW - DAY}}, looks[0]))
+    older = mark_alerts_sent({"*customers": {one: NOW - DAY}}, looks[0], NOW)
     assert older["*customers"].keys() == {
         "idle",
         one,

@@ -8,32 +8,32 @@ from collections.abc import Iterator
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from rotator.core.target import Policy, SecretRef, Target
-from rotator.daemon.controller.watchdog import Progress
-from rotator.daemon.controller.workers import Workers
+from rotator.core.target import RotationPolicy, SecretRef, Target
+from rotator.daemon.controller.watchdog import ActivityTracker
+from rotator.daemon.controller.workers import WorkerPool
 
 PATIENCE = 30
 
 
 @pytest.fixture
-def one() -> Iterator[Workers]:
-    workers = Workers(1, Progress(SystemClock()))
+def one() -> Iterator[WorkerPool]:
+    workers = WorkerPool(1, ActivityTracker(SystemClock()))
     yield workers
     workers.stop()
 
 
 @pytest.fixture
-def four() -> Iterator[Workers]:
-    workers = Workers(4, Progress(SystemClock()))
+def four() -> Iterator[WorkerPool]:
+    workers = WorkerPool(4, ActivityTracker(SystemClock()))
     yield workers
     workers.stop()
 
 
 def target(name: str) -> Target:
-    return Target(name, SecretRef(f"secret/{name}", "KEY"), Policy())
+    return Target(name, SecretRef(f"secret/{name}", "KEY"), RotationPolicy())
 
 
-def occupied(workers: Workers, name: str) -> threading.Event:
+def occupied(workers: WorkerPool, name: str) -> threading.Event:
     """Keep a worker busy with a target until the returned event is set."""
     begun, let_go = threading.Event(), threading.Event()
 
@@ -46,7 +46,7 @@ def occupied(workers: Workers, name: str) -> threading.Event:
     return let_go
 
 
-def test_a_target_never_runs_twice_at_once_however_many_threads_there_are(four: Workers) -> None:
+def test_a_target_never_runs_twice_at_once_however_many_threads_there_are(four: WorkerPool) -> None:
     at_once, most, guard = 0, 0, threading.Lock()
     done = threading.Semaphore(0)
 
@@ -60,13 +60,13 @@ def test_a_target_never_runs_twice_at_once_however_many_threads_there_are(four: 
             at_once -= 1
 
     for _ in range(40):
-        four.submit("same", work, ended=done.release)
+        four.submit("same", work, on_done=done.release)
     assert all(done.acquire(timeout=PATIENCE) for _ in range(40))
     assert most == 1
 
 
-def test_a_second_run_of_a_busy_target_keeps_no_thread_from_others(one: Workers) -> None:
-    workers = Workers(2, Progress(SystemClock()))
+def test_a_second_run_of_a_busy_target_keeps_no_thread_from_others(one: WorkerPool) -> None:
+    workers = WorkerPool(2, ActivityTracker(SystemClock()))
     let_go = occupied(workers, "a")
     again, other = threading.Event(), threading.Event()
     workers.submit("a", again.set)
@@ -78,13 +78,13 @@ def test_a_second_run_of_a_busy_target_keeps_no_thread_from_others(one: Workers)
     workers.stop()
 
 
-def test_urgent_targets_go_first_and_then_those_that_are_due_longest(one: Workers) -> None:
+def test_urgent_targets_go_first_and_then_those_that_are_due_longest(one: WorkerPool) -> None:
     let_go = occupied(one, "busy")
     order: list[str] = []
     done = threading.Semaphore(0)
 
     def note(name: str, *, urgent: bool = False, due: float = 0.0) -> None:
-        one.submit(name, lambda: order.append(name), urgent=urgent, due=due, ended=done.release)
+        one.submit(name, lambda: order.append(name), urgent=urgent, due=due, on_done=done.release)
 
     note("later", due=20.0)
     note("sooner", due=10.0)
@@ -94,7 +94,7 @@ def test_urgent_targets_go_first_and_then_those_that_are_due_longest(one: Worker
     assert order == ["dead", "sooner", "later"]
 
 
-def test_a_failure_of_one_task_leaves_its_thread_to_the_others(one: Workers) -> None:
+def test_a_failure_of_one_task_leaves_its_thread_to_the_others(one: WorkerPool) -> None:
     reached = threading.Event()
 
     def fails() -> None:
@@ -105,21 +105,21 @@ def test_a_failure_of_one_task_leaves_its_thread_to_the_others(one: Workers) -> 
     assert reached.wait(PATIENCE)
 
 
-def test_a_stop_finishes_what_has_begun_and_drops_the_rest(one: Workers) -> None:
+def test_a_stop_finishes_what_has_begun_and_drops_the_rest(one: WorkerPool) -> None:
     let_go = occupied(one, "busy")
     ran, ended = threading.Event(), threading.Event()
-    one.submit("waiting", ran.set, ended=ended.set)
+    one.submit("waiting", ran.set, on_done=ended.set)
     one.stop()
     assert ended.wait(PATIENCE)
     late = threading.Event()
-    one.submit("late", ran.set, ended=late.set)
+    one.submit("late", ran.set, on_done=late.set)
     assert late.is_set()
     let_go.set()
     assert not ran.is_set()
 
 
 def test_a_map_returns_every_result_but_those_of_failures(
-    four: Workers, caplog: pytest.LogCaptureFixture
+    four: WorkerPool, caplog: pytest.LogCaptureFixture
 ) -> None:
     def work(each: Target) -> str:
         if each.name == "t7":
@@ -131,7 +131,7 @@ def test_a_map_returns_every_result_but_those_of_failures(
     assert "target t7: ValueError" in caplog.text
 
 
-def test_a_map_that_is_stopped_returns_what_was_done(one: Workers) -> None:
+def test_a_map_that_is_stopped_returns_what_was_done(one: WorkerPool) -> None:
     targets = [target(f"t{number}") for number in range(5)]
     begun, let_go = threading.Event(), threading.Event()
 

@@ -6,7 +6,7 @@ import hashlib
 
 import pytest
 
-from rotator.core.keys.leak_response import Disable, Replace
+from rotator.core.keys.leak_response import DisableStrategy, ReplaceStrategy
 from rotator.services.connection import Caller
 from rotator.services.errors import CancelledError
 from rotator.services.leak_response.candidates import find_candidates
@@ -48,7 +48,7 @@ def test_a_served_key_is_replaced_before_it_is_disabled(stand):
     leaked, other, seen = stand.value(), stand.value("search"), len(stand.events())
     operator = Operator(stand, ConfirmStop)
     (result,) = operator.report(f"OPENROUTER_API_KEY={leaked}")
-    assert operator.asked == [ConfirmStop(Replace("billing-api"))]
+    assert operator.asked == [ConfirmStop(ReplaceStrategy("billing-api"))]
     assert result.verdict is KeyVerdict.REJECTED
     assert [outcome.new for outcome in result.stop.replaced] == [stand.served()]
     assert [works(stand, key) for key in (leaked, stand.value(), other)] == [False, True, True]
@@ -83,7 +83,7 @@ def test_a_hash_beside_a_whole_key_needs_its_own_confirmation(stand, hash_confir
     leaked, logged = map(stand.value, NAMES)
     operator = Operator(stand, ConfirmStop, *[ConfirmHashLeaked] * hash_confirmed)
     whole, hashed = operator.report(f"key_hash={stand.served('search')} key={leaked}")
-    assert operator.asked[:2] == [ConfirmStop(Replace("billing-api")), ConfirmHashLeaked()]
+    assert operator.asked[:2] == [ConfirmStop(ReplaceStrategy("billing-api")), ConfirmHashLeaked()]
     assert whole.verdict is KeyVerdict.REJECTED
     assert hashed.verdict is (KeyVerdict.REJECTED if hash_confirmed else KeyVerdict.NOT_STOPPED)
     assert [works(stand, leaked), works(stand, logged)] == [False, not hash_confirmed]
@@ -95,7 +95,7 @@ def test_without_vault_the_key_is_deleted_and_its_target_is_reported(stand):
     operator = Operator(stand, ConfirmStop)
     (result,) = operator.report(leaked)
     assert operator.warnings[0].startswith("continuing without Vault")
-    assert operator.asked == [ConfirmStop(Disable(may_serve=("billing-api",)))]
+    assert operator.asked == [ConfirmStop(DisableStrategy(targets_at_risk=("billing-api",)))]
     assert result.verdict is KeyVerdict.REJECTED
     assert (result.stop.replaced, result.stop.targets_without_key) == ((), ("billing-api",))
     assert stand.issued()[key_hash]["deleted"]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.core.model.actions import Rotate
-from rotator.core.reasons import State
+from rotator.core.model.actions import RotateKey
+from rotator.core.reasons import TargetState
 from rotator.services.connection import Caller
 from rotator.services.errors import InvalidRequestError
 from rotator.services.status_query import StatusRequest, query_status
@@ -19,9 +19,9 @@ def test_a_query_previews_the_first_key_and_changes_nothing(stand: Stand) -> Non
     (row,) = query_status(config, StatusRequest(), caller).rows
     (preview,) = query_status(config, StatusRequest(preview=True), caller).rows
 
-    assert (row.target.name, row.state) == ("billing-api", State.NEW)
-    assert preview.state is State.DUE
-    assert isinstance(preview.plan.change, Rotate)
+    assert (row.target.name, row.state) == ("billing-api", TargetState.NEW)
+    assert preview.state is TargetState.DUE
+    assert isinstance(preview.plan.action, RotateKey)
     assert stand.state() == state_before
     assert stand.events() == []
     with pytest.raises(InvalidRequestError, match="has no target 'search'"):

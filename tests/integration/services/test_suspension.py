@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.core.model.outcome import Verdict
+from rotator.core.model.outcome import ResultCode
 from rotator.services.connection import Caller
 from rotator.services.customer_changes import MassStop, select_customers
 from rotator.services.customer_update import CustomerUpdateRequest, update_customers
@@ -57,7 +57,7 @@ def reconcile_customer(stand, customer):
 
 def test_keys_are_disabled_and_the_list_decides_from_then_on(stand):
     (outcome,) = suspend(stand, "acme")
-    assert (outcome.name, outcome.verdict) == ("customers/acme", Verdict.DONE)
+    assert (outcome.name, outcome.verdict) == ("customers/acme", ResultCode.DONE)
     assert disabled_customers(stand) == ["acme"]
     assert suspended_in_list(stand) == ["acme"]
 
@@ -91,7 +91,7 @@ def test_keys_are_disabled_and_stay_disabled_if_the_list_cannot_be_written(stand
         Fault(api="vault", path=path, method="POST", kind=FaultKind.ERROR, status=403, count=None)
     )
     (outcome,) = suspend(stand, "acme")
-    assert outcome.verdict is Verdict.ATTENTION
+    assert outcome.verdict is ResultCode.ATTENTION
     assert "its list does not say so" in outcome.detail
     assert disabled_customers(stand) == ["acme"]
     assert suspended_in_list(stand) == []

@@ -11,9 +11,9 @@ from unittest.mock import patch
 
 import pytest
 
-from rotator.errors import AddressUnavailable
-from rotator.web.app import App, Request, Response
-from rotator.web.server import listening, running
+from rotator.errors import AddressUnavailableError
+from rotator.web.app import WebApp, WebRequest, WebResponse
+from rotator.web.server import open_listener, run_server_thread
 
 Address = tuple[str, int]
 
@@ -24,19 +24,21 @@ MANY = 4_000_000
 class Echo:
     """Responds with the request."""
 
-    def respond(self, request: Request) -> Response:
+    def respond(self, request: WebRequest) -> WebResponse:
         told = f"{request.method} {request.path} {request.query} {request.host}\n"
-        return Response(200, told.encode() * (MANY if request.path == "/big" else 1))
+        return WebResponse(200, told.encode() * (MANY if request.path == "/big" else 1))
 
 
 @contextmanager
 def serving(
     longest: float = 15.0, most: int = 64, host: str = "127.0.0.1", port: int = 0
 ) -> Iterator[Address]:
-    listener = listening(host, port)
+    listener = open_listener(host, port)
     address = listener.getsockname()[:2]
-    limits = patch.multiple("rotator.web.server", LONGEST=longest, MOST=most)
-    with limits, running(cast("App", Echo()), listener):
+    limits = patch.multiple(
+        "rotator.web.server", MAX_CONNECTION_SECONDS=longest, MAX_CONNECTIONS=most
+    )
+    with limits, run_server_thread(cast("WebApp", Echo()), listener):
         yield address
 
 
@@ -135,11 +137,11 @@ def test_a_stop_closes_what_is_open_and_the_port_can_be_taken_again() -> None:
 def test_an_address_in_use_is_a_mistake_in_the_configuration_that_names_it() -> None:
     with serving() as server:
         host, port = server
-        with pytest.raises(AddressUnavailable, match=rf"http\.listen.*{host}:{port}.*in use"):
-            listening(host, port)
+        with pytest.raises(AddressUnavailableError, match=rf"http\.listen.*{host}:{port}.*in use"):
+            open_listener(host, port)
 
 
 @pytest.mark.parametrize("host", ["203.0.113.7", "no-such-host.invalid"])
 def test_an_address_that_is_not_ours_is_one_too(host: str) -> None:
-    with pytest.raises(AddressUnavailable, match="cannot listen on"):
-        listening(host, 0)
+    with pytest.raises(AddressUnavailableError, match="cannot listen on"):
+        open_listener(host, 0)

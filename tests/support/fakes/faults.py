@@ -10,12 +10,12 @@ from enum import StrEnum
 from typing import Any, TypeVar
 
 from rotator.errors import (
-    AuditUnavailable,
-    OutcomeUnknown,
-    Refused,
+    AuditUnavailableError,
+    OutcomeUnknownError,
+    RejectedError,
     RotatorError,
-    Transient,
-    Unauthorised,
+    TransientError,
+    UnauthorizedError,
 )
 
 T = TypeVar("T")
@@ -184,14 +184,14 @@ class Faults:
 
     def _error(self, service: str, name: str, kind: Kind) -> RotatorError:
         if service == "audit":
-            return AuditUnavailable(f"{name}: disk full")
+            return AuditUnavailableError(f"{name}: disk full")
         if kind in (Kind.REFUSED, Kind.FORBIDDEN):
             status = 403 if kind is Kind.FORBIDDEN else 400
-            return Refused(service, name, "refused", status=status)
+            return RejectedError(service, name, "refused", status=status)
         if kind is Kind.UNAUTHORISED:
-            return Unauthorised(service, name, "refused", status=401)
+            return UnauthorizedError(service, name, "refused", status=401)
         limited = kind is Kind.LIMITED
-        return Transient(
+        return TransientError(
             service,
             name,
             "not now",
@@ -210,13 +210,13 @@ class Faults:
         acts: bool,
     ) -> T:
         if service == "audit":
-            raise AuditUnavailable(f"{name}: written, but not acknowledged")
+            raise AuditUnavailableError(f"{name}: written, but not acknowledged")
         if not acts:
-            raise Transient(service, name, "no answer")
+            raise TransientError(service, name, "no answer")
         return self._settled(service, name, settle if kind is not Kind.UNSETTLED else lambda: None)
 
     def _settled(self, service: str, name: str, settle: Callable[[], tuple[T] | None]) -> T:
         found = settle()
         if found is None:
-            raise OutcomeUnknown(service, name, "no answer")
+            raise OutcomeUnknownError(service, name, "no answer")
         return found[0]

@@ -9,10 +9,10 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import TypeVar
 
-from rotator.core.keys.attachments import MOST, Attachable, Attachment
-from rotator.core.keys.model import CallerKey, IssuedKey, KeyLimit, NewKey, Workspace
-from rotator.core.keys.policies import PolicyAssignment, PolicySummary
-from rotator.errors import Refused, TooLarge, Transient, Unauthorised
+from rotator.core.keys.attachments import MAX_ALLOWLIST_KEYS, Attachment, AttachmentKind
+from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
+from rotator.core.keys.model import IssuedKey, KeyLimit, KeySelfInfo, NewKeySpec, Workspace
+from rotator.errors import RejectedError, TooLargeError, TransientError, UnauthorizedError
 from rotator.ports import MintedKey
 from rotator.secret import Secret
 from tests.support.fakes.faults import Faults
@@ -62,22 +62,22 @@ class FakeAccount:
     lists: dict[Attachment, frozenset[str]] = field(default_factory=dict)
     policies: dict[Attachment, frozenset[str]] = field(default_factory=dict)
     mirrors: dict[str, frozenset[Attachment]] = field(default_factory=dict)
-    opted_out: dict[Attachable, set[str]] = field(default_factory=dict)
-    withheld: set[Attachable] = field(default_factory=set)
+    opted_out: dict[AttachmentKind, set[str]] = field(default_factory=dict)
+    withheld: set[AttachmentKind] = field(default_factory=set)
     hangs: bool = False
     credit: float | None = None
     limited_at: dict[str, datetime] = field(default_factory=dict)
-    on_make: Callable[[NewKey], None] = lambda _: None
+    on_make: Callable[[NewKeySpec], None] = lambda _: None
     on_disable: Callable[[str], None] = lambda _: None
     on_enable: Callable[[str], None] = lambda _: None
     on_delete: Callable[[str], None] = lambda _: None
 
-    def make(self, new: NewKey) -> MintedKey:
+    def make(self, new: NewKeySpec) -> MintedKey:
         """Create a key."""
         if not self.has(new.workspace_id):
-            raise Refused("openrouter", "create key", "no such workspace", status=400)
+            raise RejectedError("openrouter", "create key", "no such workspace", status=400)
         if not 1 <= len(new.name) <= 256:
-            raise Refused("openrouter", "create key", "name: 1 to 256 characters", status=400)
+            raise RejectedError("openrouter", "create key", "name: 1 to 256 characters", status=400)
         _check_limit("create key", new.limit)
         self.on_make(new)
         self.minted += 1
@@ -109,17 +109,17 @@ class FakeAccount:
     def set_disabled(self, key_hash: str, disabled: bool) -> IssuedKey:
         """Disable or enable a key."""
         if key_hash not in self.keys:
-            raise Refused("openrouter", "update key", "no such key", status=404)
+            raise RejectedError("openrouter", "update key", "no such key", status=404)
         (self.on_disable if disabled else self.on_enable)(key_hash)
         return self.change(key_hash, disabled=disabled)
 
     def set_limit(self, key_hash: str, limit: KeyLimit) -> IssuedKey:
         """Change what a key may spend."""
         if key_hash not in self.keys:
-            raise Refused("openrouter", "update key", "no such key", status=404)
+            raise RejectedError("openrouter", "update key", "no such key", status=404)
         _check_limit("update key", limit.amount)
         self.limited_at[key_hash] = self.now()
-        spent = self.keys[key_hash].credits.within(limit.reset) or 0.0
+        spent = self.keys[key_hash].credits.get_period_amount(limit.reset) or 0.0
         return self.change(
             key_hash,
             limit=limit.amount,
@@ -136,14 +136,14 @@ class FakeAccount:
             self.guardrails.pop(key_hash, None)
             self.deleted.append(key_hash)
 
-    def attached(self, kind: Attachable) -> dict[str, frozenset[Attachment]]:
+    def attached(self, kind: AttachmentKind) -> dict[str, frozenset[Attachment]]:
         """Return what keys are attached to."""
         self._check_right(kind)
         found = {
             each: frozenset(place for place, keys in self.lists.items() if each in keys)
             for each in self.keys
         }
-        if not kind.is_list:
+        if not kind.is_allowlist:
             found = {
                 key: frozenset({Attachment(kind, each)}) for key, each in self.guardrails.items()
             }
@@ -157,10 +157,10 @@ class FakeAccount:
         """Attach a key, which leaves any other guardrail."""
         self._check_right(place.kind)
         if key_hash not in self.keys:
-            raise Transient("openrouter", "attach a key", "the key is not known there yet")
-        if place.kind.is_list and place not in self.lists:
-            raise Refused("openrouter", "attach a key", "there is no such thing", status=404)
-        if not place.kind.is_list:
+            raise TransientError("openrouter", "attach a key", "the key is not known there yet")
+        if place.kind.is_allowlist and place not in self.lists:
+            raise RejectedError("openrouter", "attach a key", "there is no such thing", status=404)
+        if not place.kind.is_allowlist:
             is_repeat = self.guardrails.get(key_hash) == place.id
             self.guardrails[key_hash] = place.id
             for policy in () if is_repeat else self.mirrors.get(place.id, ()):
@@ -171,14 +171,14 @@ class FakeAccount:
     def detach(self, key_hash: str, place: Attachment, new: str | None) -> None:
         """Take a key out of a guardrail, or off a list, where another one gets its place."""
         self._check_right(place.kind)
-        if not place.kind.is_list:
+        if not place.kind.is_allowlist:
             if self.guardrails.get(key_hash) == place.id:
                 del self.guardrails[key_hash]
                 for policy in self.mirrors.get(place.id, ()):
                     self.policies[policy] -= {key_hash}
             return
         if place not in self.lists:
-            raise Refused("openrouter", "detach a key", "there is no such thing", status=404)
+            raise RejectedError("openrouter", "detach a key", "there is no such thing", status=404)
         listed = self.lists[place]
         rest = (listed - {key_hash}) | ({new} if new is not None else set())
         if key_hash in listed and rest:
@@ -186,12 +186,14 @@ class FakeAccount:
 
     def list_policies(self) -> tuple[PolicySummary, ...]:
         """Return all guardrail policies."""
-        self._check_right(Attachable.GUARDRAIL)
+        self._check_right(AttachmentKind.GUARDRAIL)
         return tuple(
             PolicySummary(
                 policy,
                 affects_keys=bool(keys) or policy.kind in self.opted_out,
-                mirrors=frozenset(name for name, own in self.mirrors.items() if policy in own),
+                mirrored_guardrails=frozenset(
+                    name for name, own in self.mirrors.items() if policy in own
+                ),
             )
             for policy, keys in self.policies.items()
         )
@@ -201,34 +203,34 @@ class FakeAccount:
         assigned = (policy for policy, keys in self.policies.items() if key_hash in keys)
         return frozenset(assigned if key_hash in self.keys else ())
 
-    def policy_assignment(self, key_hash: str, kind: Attachable) -> PolicyAssignment:
+    def policy_assignment(self, key_hash: str, kind: AttachmentKind) -> PolicyAssignment:
         """Return a key's assignment for one policy type."""
-        self._check_right(Attachable.GUARDRAIL)
+        self._check_right(AttachmentKind.GUARDRAIL)
         self._check_right(kind)
         own = frozenset(policy for policy in self.policies_of(key_hash) if policy.kind is kind)
         return PolicyAssignment(own, opted_out=key_hash in self.opted_out.get(kind, ()))
 
     def assign_policy(self, key_hash: str, policy: Attachment) -> None:
         """Assign a policy to a key, in place of any other of that type."""
-        self._check_right(Attachable.GUARDRAIL)
+        self._check_right(AttachmentKind.GUARDRAIL)
         self._check_right(policy.kind)
         if key_hash not in self.keys:
-            raise Refused("openrouter", "assign a policy", "unknown key", status=400)
+            raise RejectedError("openrouter", "assign a policy", "unknown key", status=400)
         if policy not in self.policies:
-            raise Refused("openrouter", "assign a policy", "no such policy", status=404)
+            raise RejectedError("openrouter", "assign a policy", "no such policy", status=404)
         for other in self.policy_assignment(key_hash, policy.kind).policies:
             self.policies[other] -= {key_hash}
         self.policies[policy] |= {key_hash}
 
     def _write(self, place: Attachment, hashes: frozenset[str]) -> None:
         live = hashes & self.keys.keys()
-        if len(live) > MOST:
-            raise TooLarge("openrouter", "change a list", "it is full", status=400)
+        if len(live) > MAX_ALLOWLIST_KEYS:
+            raise TooLargeError("openrouter", "change a list", "it is full", status=400)
         self.lists[place] = live
 
-    def _check_right(self, kind: Attachable) -> None:
+    def _check_right(self, kind: AttachmentKind) -> None:
         if kind in self.withheld:
-            raise Refused("openrouter", f"list {kind}s", "no permission", status=403)
+            raise RejectedError("openrouter", f"list {kind}s", "no permission", status=403)
 
     def use(self, key_hash: str, spent: float = 0.25) -> IssuedKey:
         """Let a consumer use a key."""
@@ -253,7 +255,7 @@ class FakeAccount:
         if not self.has(workspace):
             operation = f"list keys of workspace {workspace or ''}".rstrip()
             status = 404 if workspace else 400
-            raise Refused("openrouter", operation, "no such workspace", status=status)
+            raise RejectedError("openrouter", operation, "no such workspace", status=status)
         return tuple(key for key in self.keys.values() if key.workspace_id == workspace)
 
     def accepts(self, key_hash: str) -> bool:
@@ -273,7 +275,9 @@ class FakeAccount:
 
 def _check_limit(operation: str, limit: float | None) -> None:
     if limit is not None and not 0 <= limit < 1_000_000:
-        raise Refused("openrouter", operation, "limit: at least 0, below 1,000,000", status=400)
+        raise RejectedError(
+            "openrouter", operation, "limit: at least 0, below 1,000,000", status=400
+        )
 
 
 class FakeIssuer:
@@ -283,7 +287,7 @@ class FakeIssuer:
         self.account = account
         self._faults = faults
 
-    def create(self, new: NewKey) -> MintedKey:
+    def create(self, new: NewKeySpec) -> MintedKey:
         return self._call("create", lambda: self.account.make(new), acts=True)
 
     def list_keys(self, workspace: str | None) -> tuple[IssuedKey, ...]:
@@ -310,7 +314,7 @@ class FakeIssuer:
     def set_limit(self, key_hash: str, limit: KeyLimit) -> IssuedKey:
         def settled() -> tuple[IssuedKey] | None:
             key = self.account.keys.get(key_hash)
-            return (key,) if key is not None and limit.is_of(key) else None
+            return (key,) if key is not None and limit.matches_key(key) else None
 
         return self._call(
             "limit", lambda: self.account.set_limit(key_hash, limit), acts=True, settle=settled
@@ -322,27 +326,31 @@ class FakeIssuer:
 
         self._call("delete", lambda: self.account.remove(key_hash), acts=True, settle=settled)
 
-    def whoami(self, secret: Secret) -> CallerKey | None:
-        def asked() -> CallerKey | None:
+    def whoami(self, secret: Secret) -> KeySelfInfo | None:
+        def asked() -> KeySelfInfo | None:
             key_hash = secret.sha256()
             key = self.account.keys.get(key_hash)
             if key is not None and self.account.lives_too_long(key):
-                raise Refused("openrouter", "check key", "exceeds the maximum lifetime", status=403)
+                raise RejectedError(
+                    "openrouter", "check key", "exceeds the maximum lifetime", status=403
+                )
             if not self.account.accepts(key_hash):
                 return None
             expires_at = key.expires_at if key is not None else None
             kinds = {policy.kind for policy in self.account.policies_of(key_hash)}
-            guarded = key_hash in self.account.guardrails or Attachable.BUDGET_POLICY in kinds
-            return CallerKey(is_management_key=False, expires_at=expires_at, guarded=guarded)
+            guarded = key_hash in self.account.guardrails or AttachmentKind.BUDGET_POLICY in kinds
+            return KeySelfInfo(
+                is_management_key=False, expires_at=expires_at, has_guardrail_budget=guarded
+            )
 
         return self._faults.call("openrouter", "whoami", asked, acts=False)
 
-    def whoami_management(self) -> CallerKey:
-        return self._call("whoami_management", lambda: CallerKey(is_management_key=True))
+    def whoami_management(self) -> KeySelfInfo:
+        return self._call("whoami_management", lambda: KeySelfInfo(is_management_key=True))
 
     def attached(
         self,
-        kind: Attachable,
+        kind: AttachmentKind,
         workspace: str | None,
         seconds: float,
         *,
@@ -364,7 +372,7 @@ class FakeIssuer:
         return self._attachments("policies", self.account.list_policies, seconds)
 
     def policy_assignment(
-        self, key_hash: str, kind: Attachable, workspace: str | None, seconds: float
+        self, key_hash: str, kind: AttachmentKind, workspace: str | None, seconds: float
     ) -> PolicyAssignment:
         del workspace
         effect = partial(self.account.policy_assignment, key_hash, kind)
@@ -385,7 +393,7 @@ class FakeIssuer:
         def answered() -> T:
             if self.account.hangs:
                 self._faults.sleep(seconds)
-                raise Transient("openrouter", name, "no answer")
+                raise TransientError("openrouter", name, "no answer")
             return effect()
 
         return self._call(name, answered, acts=acts, settle=lambda: None)
@@ -405,7 +413,9 @@ class FakeIssuer:
 
         def let_in() -> T:
             if not self.account.manages:
-                raise Unauthorised("openrouter", name, "the management key is refused", status=401)
+                raise UnauthorizedError(
+                    "openrouter", name, "the management key is refused", status=401
+                )
             return effect()
 
         return self._faults.call("openrouter", name, let_in, acts=acts, settle=settle)

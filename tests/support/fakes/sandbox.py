@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from rotator.adapters.openrouter.keys import KeyReader, creation_body
-from rotator.core.keys.attachments import Attachable, Attachment
-from rotator.core.keys.model import CallerKey, IssuedKey, KeyLimit, NewKey, Workspace
-from rotator.core.keys.policies import PolicyAssignment, PolicySummary
-from rotator.errors import Refused
+from rotator.adapters.openrouter.keys import KeyParser, build_create_body
+from rotator.core.keys.attachments import Attachment, AttachmentKind
+from rotator.core.keys.guardrail_policies import PolicyAssignment, PolicySummary
+from rotator.core.keys.model import IssuedKey, KeyLimit, KeySelfInfo, NewKeySpec, Workspace
+from rotator.errors import RejectedError
 from rotator.ports import MintedKey
 from rotator.secret import Secret
 from sandbox.openrouter import PAGE, ApiError, OpenRouterAccount
@@ -30,11 +30,11 @@ class SandboxIssuer:
         self.shown: Callable[[dict[str, Any]], dict[str, Any]] = lambda entry: entry
         self._authorization = f"Bearer {management_key}"
         self._faults = faults
-        self._reader = KeyReader()
+        self._reader = KeyParser()
 
-    def create(self, new: NewKey) -> MintedKey:
+    def create(self, new: NewKeySpec) -> MintedKey:
         def create() -> MintedKey:
-            body = creation_body(new)
+            body = build_create_body(new)
             made = self.account.create_key(self._authorization, body)
             return MintedKey(self._key(made["data"]), Secret(made["key"]))
 
@@ -85,24 +85,24 @@ class SandboxIssuer:
             "delete", lambda: self.account.delete_key(self._authorization, key_hash), acts=True
         )
 
-    def whoami(self, secret: Secret) -> CallerKey | None:
-        def ask() -> CallerKey | None:
+    def whoami(self, secret: Secret) -> KeySelfInfo | None:
+        def ask() -> KeySelfInfo | None:
             try:
                 self.account.current_key(f"Bearer {secret.reveal()}")
             except ApiError:
                 return None
-            return CallerKey(is_management_key=False)
+            return KeySelfInfo(is_management_key=False)
 
         return self._call("whoami", ask)
 
-    def whoami_management(self) -> CallerKey:
-        return CallerKey(is_management_key=True)
+    def whoami_management(self) -> KeySelfInfo:
+        return KeySelfInfo(is_management_key=True)
 
     def attached(
-        self, kind: Attachable, workspace: str | None, seconds: float, *, glance: bool = False
+        self, kind: AttachmentKind, workspace: str | None, seconds: float, *, glance: bool = False
     ) -> dict[str, frozenset[Attachment]]:
         del workspace, seconds, glance
-        if kind.is_list:
+        if kind.is_allowlist:
             return {}
         page = self.account.list_assignments(self._authorization, {"limit": 100})
         found = (
@@ -122,7 +122,7 @@ class SandboxIssuer:
         return ()
 
     def policy_assignment(
-        self, key_hash: str, kind: Attachable, workspace: str | None, seconds: float
+        self, key_hash: str, kind: AttachmentKind, workspace: str | None, seconds: float
     ) -> PolicyAssignment:
         raise AssertionError("this account has no guardrail policies")
 
@@ -139,7 +139,7 @@ class SandboxIssuer:
         return self._key(self.account.update_key(self._authorization, key_hash, changes)["data"])
 
     def _key(self, entry: dict[str, Any]) -> IssuedKey:
-        key = self._reader.key(self.shown(entry))
+        key = self._reader.parse_key_entry(self.shown(entry))
         assert key is not None
         return key
 
@@ -148,6 +148,8 @@ class SandboxIssuer:
             try:
                 return effect()
             except ApiError as error:
-                raise Refused("openrouter", name, error.message, status=error.status) from None
+                raise RejectedError(
+                    "openrouter", name, error.message, status=error.status
+                ) from None
 
         return self._faults.call("openrouter", name, answered, acts=acts)

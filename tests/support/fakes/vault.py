@@ -9,8 +9,13 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from rotator.errors import CheckAndSetConflict, OutcomeUnknown, TooLarge, Transient
-from rotator.ports import LedgerRecord, SecretMetadata, SecretVersion, Written
+from rotator.errors import (
+    CheckAndSetConflictError,
+    OutcomeUnknownError,
+    TooLargeError,
+    TransientError,
+)
+from rotator.ports import LedgerRecord, SecretMetadata, SecretVersion, WrittenVersion
 from rotator.secret import SecretFields
 from tests.support.fakes.faults import Faults
 
@@ -48,41 +53,43 @@ class FakeVault:
         self._lock = threading.Lock()
         self._last = datetime.min.replace(tzinfo=UTC)
 
-    def put(self, path: str, data: Mapping[str, Any], cas: int | None = None) -> Written:
+    def put(self, path: str, data: Mapping[str, Any], cas: int | None = None) -> WrittenVersion:
         """Write a version, on condition where `cas` is given."""
         if path in self.damaged:
-            raise OutcomeUnknown("vault", f"write {path}", "internal error", status=500)
+            raise OutcomeUnknownError("vault", f"write {path}", "internal error", status=500)
         with self._lock:
             versions = self.paths.setdefault(path, [])
             if cas is not None and cas != len(versions):
-                raise CheckAndSetConflict(
+                raise CheckAndSetConflictError(
                     "vault", f"write {path}", "check-and-set did not match", status=400
                 )
             text = json.dumps(dict(data), separators=(",", ":"))
             if len(text) > self.largest - 256 or (
                 len(text) > 20_000 and _most_entries(data) > 10_000
             ):
-                raise TooLarge("vault", f"write {path}", "too large", status=500)
+                raise TooLargeError("vault", f"write {path}", "too large", status=500)
             made, lives = self._new_instant(), self.delete_version_after
             lifetime = min((lives[each] for each in ("", path) if each in lives), default=None)
             ends = None if lifetime is None else made + lifetime
             versions.append(Entry(json.loads(text), made, ends))
-            written = Written(len(versions), made, self.date(), ends)
+            written = WrittenVersion(len(versions), made, self.date(), ends)
         self.on_write(path)
         return written
 
-    def written(self, path: str, data: Mapping[str, Any], version: int) -> tuple[Written] | None:
+    def written(
+        self, path: str, data: Mapping[str, Any], version: int
+    ) -> tuple[WrittenVersion] | None:
         """Return what a write whose answer was lost did, if exactly this data stands there."""
         versions = self.paths.get(path) or []
         if len(versions) != version or versions[-1].data != dict(data):
             return None
         last = versions[-1]
-        return (Written(version, last.created_time, self.date(), last.deletion_time),)
+        return (WrittenVersion(version, last.created_time, self.date(), last.deletion_time),)
 
     def versions(self, path: str) -> list[Entry]:
         """Return what Vault answers about a path."""
         if path in self.damaged:
-            raise Transient("vault", f"read {path}", "internal error", status=500)
+            raise TransientError("vault", f"read {path}", "internal error", status=500)
         return self._living(path)
 
     def _living(self, path: str) -> list[Entry]:
@@ -166,7 +173,7 @@ class FakeSecrets:
 
         return self._faults.call("vault", "read", seen, acts=False)
 
-    def write(self, path: str, fields: SecretFields, cas: int) -> Written:
+    def write(self, path: str, fields: SecretFields, cas: int) -> WrittenVersion:
         data = fields.reveal()
         return self._faults.call(
             "vault",
@@ -203,7 +210,7 @@ class FakeLedgers:
 
         return self._faults.call("vault", "read_ledger", seen, acts=False)
 
-    def write(self, name: str, document: Mapping[str, Any], cas: int) -> Written:
+    def write(self, name: str, document: Mapping[str, Any], cas: int) -> WrittenVersion:
         path, data = self.prefix + name, dict(document)
         return self._faults.call(
             "vault",

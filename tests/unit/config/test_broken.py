@@ -472,7 +472,7 @@ def test_customers_whose_first_group_is_left_out_are_not_given_what_they_have_th
         ('members = "secret/shop"\n', "", [False]),
     ):
         config = parse((GOOD + groups.replace(old, new, 1)).encode(), FILE, forgiving=True)
-        assert [each.leads for each in config.groups] == expected
+        assert [each.is_primary for each in config.groups] == expected
 
 
 def test_there_are_enough_broken_configurations() -> None:

@@ -14,9 +14,9 @@ from pydantic.fields import FieldInfo
 
 from docs.tables import keys
 from rotator.config import load
-from rotator.config.schema import Auth
+from rotator.config.schema import VaultAuth
 from rotator.config.targets import PolicyTable, TargetKeyTable
-from rotator.core.target import KeySettings, Policy
+from rotator.core.target import KeySettings, RotationPolicy
 from tests.support.paths import ROOT
 
 EXAMPLE = ROOT / "config.example.toml"
@@ -49,7 +49,7 @@ def value_at(document: Any, key: str) -> Any:
 def test_the_example_is_a_configuration_as_it_stands() -> None:
     config = load(EXAMPLE)
     assert config.warnings == ()
-    assert [target.policy for target in config.targets] == [Policy()]
+    assert [target.policy for target in config.targets] == [RotationPolicy()]
 
 
 @pytest.mark.parametrize("key", SCHEMA)
@@ -72,7 +72,7 @@ def test_the_example_has_every_key_with_its_default(key: str) -> None:
 
 
 def test_each_login_method_is_mounted_under_its_name_by_default() -> None:
-    models = [each for each in get_args(Auth) if "mount" in each.model_fields]
+    models = [each for each in get_args(VaultAuth) if "mount" in each.model_fields]
     assert len(models) == 4
     for model in models:
         (method,) = get_args(model.model_fields["method"].annotation)
@@ -90,11 +90,11 @@ def test_the_small_configuration_in_the_documentation_is_accepted(tmp_path: Path
 
 def test_every_setting_of_a_policy_and_of_a_key_is_in_the_file() -> None:
     by_itself = {"spread", "left_behind"}  # groups have them, and targets do not
-    for table, settings in ((PolicyTable, Policy), (TargetKeyTable, KeySettings)):
+    for table, settings in ((PolicyTable, RotationPolicy), (TargetKeyTable, KeySettings)):
         assert set(table.model_fields) == {each.name for each in fields(settings)} - by_itself
 
 
-@pytest.mark.parametrize("settings", [Policy, KeySettings])
+@pytest.mark.parametrize("settings", [RotationPolicy, KeySettings])
 def test_every_setting_has_an_effect(settings: type) -> None:
     """Somebody who adds one may forget the place that goes by it."""
     declared = {ROOT / "rotator" / "core" / "target.py"}

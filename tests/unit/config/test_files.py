@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rotator.config import References, SecretSource, load, parse
+from rotator.config import SecretResolver, SecretSource, load, parse
 from rotator.errors import ConfigurationError
 from tests.unit.config.test_broken import GOOD
 
@@ -24,7 +24,7 @@ def test_a_pipe_without_a_writer_is_refused_and_not_waited_for(tmp_path: Path) -
     os.mkfifo(pipe)
     assert refused(pipe).endswith("is a pipe or a device: name a regular file")
     with pytest.raises(ConfigurationError, match="is a pipe or a device"):
-        References({}).read(SecretSource(file=pipe), "vault.auth.token")
+        SecretResolver({}).read(SecretSource(file=pipe), "vault.auth.token")
 
 
 def test_a_device_without_an_end_is_refused() -> None:
@@ -41,7 +41,7 @@ def test_a_file_that_is_too_long_is_refused_before_it_is_read(tmp_path: Path) ->
     os.truncate(file, 50_000_000)
     assert refused(file).endswith("is longer than 4194304 bytes")
     with pytest.raises(ConfigurationError, match="is longer than 65536 bytes"):
-        References({}).read(SecretSource(file=file), "vault.auth.token")
+        SecretResolver({}).read(SecretSource(file=file), "vault.auth.token")
 
 
 def test_a_link_to_a_regular_file_is_followed(tmp_path: Path) -> None:

@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.config import SecretSource, parse
-from rotator.config.generator import First, fits, written
-from rotator.core.keys.discovery import FirstTarget, Place, discover
+from rotator.config.generator import InitialConfig, is_configurable, render_config
+from rotator.core.keys.discovery import KeyLocation, ProposedTarget, propose_targets
 from rotator.core.keys.installation import Installation
-from rotator.core.keys.marker import Marker
+from rotator.core.keys.marker import KeyMarker
 from rotator.core.keys.model import IssuedKey
 
 NOW = datetime(2026, 12, 23, tzinfo=UTC)
@@ -22,18 +22,18 @@ TEXT = st.text(min_size=1, max_size=12) | st.text(
     "ab/\"'\\#={}[]\n\r\t\x7f\u2028\ud800é ", min_size=1
 )
 PLACES = st.lists(
-    st.builds(Place, TEXT.map("secret/{}".format), TEXT, st.sampled_from("123")), max_size=8
+    st.builds(KeyLocation, TEXT.map("secret/{}".format), TEXT, st.sampled_from("123")), max_size=8
 )
 
 
 @given(PLACES, TEXT)
 def test_a_first_configuration_loads_without_a_mistake_whatever_its_secrets_are_called(
-    places: list[Place], note: str
+    places: list[KeyLocation], note: str
 ) -> None:
     keys = {name: IssuedKey(name, name, disabled=False) for name in "123"}
-    usable = {(each.secret, each.field): each for each in places if fits(each)}
-    found = discover(usable.values(), keys, None, NOW)
-    first = First(
+    usable = {(each.secret, each.field): each for each in places if is_configurable(each)}
+    found = propose_targets(usable.values(), keys, None, NOW)
+    first = InitialConfig(
         instance="main",
         management_key=SecretSource(file=Path("/home/a \"b' \\c/management-key")),
         address="https://vault.example.com:8200",
@@ -44,7 +44,7 @@ def test_a_first_configuration_loads_without_a_mistake_whatever_its_secrets_are_
         namespace='team-"a"',
         notes=(*found.notes, note),
     )
-    config = parse(written(first).encode(), Path("config.toml"))
+    config = parse(render_config(first).encode(), Path("config.toml"))
     assert config.warnings == () or not usable
     assert {(each.secret.path, each.secret.field) for each in config.targets} == usable.keys()
     assert config.openrouter.management_key == first.management_key
@@ -52,7 +52,7 @@ def test_a_first_configuration_loads_without_a_mistake_whatever_its_secrets_are_
 
 
 CONSOLE_KEY = IssuedKey("1", "billing", disabled=False, limit=10.0, limit_remaining=3.25)
-SUCCESSOR = replace(CONSOLE_KEY, name=str(Marker("main", "f" * 16, "billing", "1" * 16)))
+SUCCESSOR = replace(CONSOLE_KEY, name=str(KeyMarker("main", "f" * 16, "billing", "1" * 16)))
 
 
 @pytest.mark.parametrize("members", [(), ("secret/customers",)], ids=["target", "group"])
@@ -71,13 +71,13 @@ SUCCESSOR = replace(CONSOLE_KEY, name=str(Marker("main", "f" * 16, "billing", "1
 def test_a_limit_that_is_found_is_only_a_comment_and_never_a_remainder(
     key: IssuedKey, suggestion: str, members: tuple[str, ...]
 ) -> None:
-    places, ours = [Place("secret/billing", "KEY", "1")], Installation("f" * 16, "main")
-    (target,) = discover(places, {"1": key}, ours, NOW).targets
+    places, ours = [KeyLocation("secret/billing", "KEY", "1")], Installation("f" * 16, "main")
+    (target,) = propose_targets(places, {"1": key}, ours, NOW).targets
     if members:
-        target = FirstTarget("clients", "secret/keys/{member}", "KEY", members=members, key=key)
+        target = ProposedTarget("clients", "secret/keys/{member}", "KEY", members=members, key=key)
     source = SecretSource(env="NAME")
-    text = written(
-        First(
+    text = render_config(
+        InitialConfig(
             "main",
             source,
             "https://vault.example.com",

@@ -19,23 +19,26 @@ from rotator.config.schema import (
     DaemonConfig,
     JwtAuth,
     KubernetesAuth,
-    Listen,
+    ListenAddress,
     TokenAuth,
 )
 from rotator.core.scheduling.durations import format_duration
-from rotator.core.scheduling.schedule import longest_gap, rotation_due_at
+from rotator.core.scheduling.schedule import (
+    compute_max_rotation_interval,
+    compute_scheduled_rotation,
+)
 from rotator.core.target import (
-    AfterDeadline,
-    AtMost,
     Blackout,
-    Drain,
-    Evidence,
+    DeadlineAction,
+    DrainEvidence,
+    DrainPolicy,
     KeySettings,
-    OnDisabled,
-    Policy,
+    OnDisabledAction,
+    RotationPolicy,
+    RotationWindow,
+    SafetyThreshold,
     SecretRef,
     Target,
-    Window,
 )
 from rotator.errors import ConfigurationError
 
@@ -133,11 +136,13 @@ def read(text: str) -> Config:
 
 def test_a_minimal_file_has_every_default() -> None:
     config = read(MINIMAL)
-    assert config.targets == (Target("a", SecretRef("secret/a", "OPENROUTER_API_KEY"), Policy()),)
+    assert config.targets == (
+        Target("a", SecretRef("secret/a", "OPENROUTER_API_KEY"), RotationPolicy()),
+    )
     assert config.http is None
     assert config.warnings == ()
     assert config.openrouter.timeout == timedelta(seconds=60)
-    assert config.daemon.max_dead == AtMost(share=0.1)
+    assert config.daemon.max_dead == SafetyThreshold(share=0.1)
 
 
 def test_every_setting_reaches_its_value() -> None:
@@ -173,8 +178,8 @@ def test_every_setting_reaches_its_value() -> None:
     assert daemon.workers == 64
     assert daemon.claim_timeout == timedelta(seconds=20)
     assert daemon.shutdown_grace == timedelta(milliseconds=500)
-    assert (daemon.adopt_over, daemon.max_dead) == (timedelta(), AtMost(count=5))
-    assert config.http == HttpConfig(listen=Listen("::1", 0), page=True)
+    assert (daemon.adopt_over, daemon.max_dead) == (timedelta(), SafetyThreshold(count=5))
+    assert config.http == HttpConfig(listen=ListenAddress("::1", 0), page=True)
     assert config.audit.path is None
     assert (config.log.level, config.log.format) == ("debug", "json")
 
@@ -184,7 +189,7 @@ def test_a_target_has_its_policy_and_what_its_keys_are_made_with() -> None:
     assert target == Target(
         name="billing-api",
         secret=SecretRef("secret/apps/billing", "KEY"),
-        policy=Policy(
+        policy=RotationPolicy(
             every=None,
             cron="30 2 * * mon-fri",
             timezone=ZoneInfo("Europe/Berlin"),
@@ -192,15 +197,18 @@ def test_a_target_has_its_policy_and_what_its_keys_are_made_with() -> None:
             min_age=timedelta(),
             max_age=timedelta(days=10),
             grace=timedelta(seconds=10),
-            drain=Drain(
-                timedelta(seconds=5), timedelta(seconds=5), AfterDeadline.DISABLE, Evidence.USAGE
+            drain=DrainPolicy(
+                timedelta(seconds=5),
+                timedelta(seconds=5),
+                DeadlineAction.DISABLE,
+                DrainEvidence.USAGE,
             ),
             quarantine=timedelta(seconds=15),
-            on_disabled=OnDisabled.ROTATE,
+            on_disabled=OnDisabledAction.ROTATE,
             windows=(
-                Window(frozenset(range(5)), 120, 240),
-                Window(frozenset({4, 5, 6, 0, 2}), 1320, 90),
-                Window(frozenset(range(7)), 0, 1440),
+                RotationWindow(frozenset(range(5)), 120, 240),
+                RotationWindow(frozenset({4, 5, 6, 0, 2}), 1320, 90),
+                RotationWindow(frozenset(range(7)), 0, 1440),
             ),
             blackouts=(
                 Blackout(date(2026, 12, 20), date(2027, 1, 5)),
@@ -289,18 +297,18 @@ def test_cron_and_windows_that_meet_now_and_then_are_accepted(
 @pytest.mark.parametrize(
     ("limit", "targets", "believed"),
     [
-        (AtMost(share=0.1), 0, 3),
-        (AtMost(share=0.1), 30, 3),
-        (AtMost(share=0.1), 49, 4),
-        (AtMost(share=0.1), 500, 50),
-        (AtMost(share=1.0), 10, 10),
-        (AtMost(count=5), 1000, 5),
+        (SafetyThreshold(share=0.1), 0, 3),
+        (SafetyThreshold(share=0.1), 30, 3),
+        (SafetyThreshold(share=0.1), 49, 4),
+        (SafetyThreshold(share=0.1), 500, 50),
+        (SafetyThreshold(share=1.0), 10, 10),
+        (SafetyThreshold(count=5), 1000, 5),
     ],
 )
 def test_a_share_of_dead_targets_is_never_fewer_than_three(
-    limit: AtMost, targets: int, believed: int
+    limit: SafetyThreshold, targets: int, believed: int
 ) -> None:
-    assert limit.of(targets) == believed
+    assert limit.get_max_affected(targets) == believed
 
 
 def test_a_file_that_is_not_there_is_one_problem(tmp_path: Path) -> None:
@@ -475,10 +483,10 @@ def test_an_accepted_policy_plans_and_a_refused_one_says_where(policy: dict[str,
             assert said
         return
     now = datetime(2026, 11, 23, tzinfo=UTC)
-    due = rotation_due_at(
+    due = compute_scheduled_rotation(
         target.policy, target.name, now, due_from=now, first_seen=now, adopt_over=timedelta()
     )
-    assert now < due.at <= now + longest_gap(target.policy)
+    assert now < due.at <= now + compute_max_rotation_interval(target.policy)
 
 
 @given(st.timedeltas(timedelta(microseconds=1), timedelta(days=3650)))

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rotator.config.toml_positions import Path, line_of, locate
+from rotator.config.toml_positions import KeyPath, find_line, index_key_lines
 
 DOCUMENT = '''\
 # [not.a.table]
@@ -48,7 +48,7 @@ dates = [1979-05-27T07:32:00Z, 1979-05-27]
 
 def test_every_kind_of_place_is_found() -> None:
     tomllib.loads(DOCUMENT)  # or the test would prove nothing
-    expected: dict[Path, int] = {
+    expected: dict[KeyPath, int] = {
         ("instance",): 2,
         ("quoted.key",): 3,
         ("openrouter",): 5,
@@ -80,14 +80,14 @@ def test_every_kind_of_place_is_found() -> None:
         ("target", 1, "dates", 0): 31,
         ("target", 1, "dates", 1): 31,
     }
-    assert locate(DOCUMENT) == expected
-    assert locate(DOCUMENT.replace("\n", "\r\n")) == expected
+    assert index_key_lines(DOCUMENT) == expected
+    assert index_key_lines(DOCUMENT.replace("\n", "\r\n")) == expected
 
 
 def test_what_is_missing_is_told_by_what_stands_around_it() -> None:
-    lines = locate(DOCUMENT)
-    assert line_of(lines, ("target", 1, "key", "expires_in")) == 30
-    assert line_of(lines, ("vault", "address")) is None
+    lines = index_key_lines(DOCUMENT)
+    assert find_line(lines, ("target", 1, "key", "expires_in")) == 30
+    assert find_line(lines, ("vault", "address")) is None
 
 
 KEYS = st.text(alphabet="ab.- \"'\\#é", min_size=1, max_size=4)
@@ -125,7 +125,7 @@ def written(value: object) -> str:
     return str(value)
 
 
-def places(value: object, path: Path) -> Iterator[Path]:
+def places(value: object, path: KeyPath) -> Iterator[KeyPath]:
     """Every place in a value, its own included."""
     yield path
     if isinstance(value, dict):
@@ -139,9 +139,9 @@ def places(value: object, path: Path) -> Iterator[Path]:
 @given(DOCUMENTS, st.booleans())
 def test_any_document_is_followed_to_its_end(document: dict[str, object], tables: bool) -> None:
     lines: list[str] = []
-    expected: dict[Path, int] = {}
+    expected: dict[KeyPath, int] = {}
 
-    def write(key: str, value: object, path: Path) -> None:
+    def write(key: str, value: object, path: KeyPath) -> None:
         lines.append(f"{quoted(key)} = {written(value)}")
         for place in places(value, (*path, key)):
             expected.setdefault(place, len(lines))
@@ -161,9 +161,9 @@ def test_any_document_is_followed_to_its_end(document: dict[str, object], tables
                 write(inner, value, (key, index))
     text = "\n".join(lines)
     assert tomllib.loads(text) == document
-    assert locate(text) == expected
+    assert index_key_lines(text) == expected
 
 
 @given(st.text(alphabet="ab[]{}=\"'\\#.,\n ", max_size=40))
 def test_a_document_that_is_no_toml_is_never_an_error_of_the_locator(text: str) -> None:
-    assert all(1 <= line <= text.count("\n") + 1 for line in locate(text).values())
+    assert all(1 <= line <= text.count("\n") + 1 for line in index_key_lines(text).values())

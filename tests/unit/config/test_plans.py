@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.core.customers.group import MemberPlan
+from rotator.core.customers.group import CustomerPlan
 from rotator.errors import ConfigurationError
 from tests.unit.config.test_load import MINIMAL, read
 
@@ -21,7 +21,7 @@ SHOP = MINIMAL + GROUP.format("shop", '"secret/customers"')
 def test_a_group_has_plans() -> None:
     plans = '[group.plan.pro]\nlimit = 50\n[group.plan.slow]\npolicy = "standard"\n'
     (group,) = read(SHOP + plans).groups
-    assert group.plans == {"pro": MemberPlan(50.0), "slow": MemberPlan(policy="standard")}
+    assert group.plans == {"pro": CustomerPlan(50.0), "slow": CustomerPlan(policy="standard")}
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_a_mistake_in_a_plan_says_where_and_what(plan: str, told: str) -> None:
 
 def test_two_groups_may_follow_one_list_and_the_first_leads() -> None:
     first, second = read(SHOP + GROUP.format("background", '"secret/customers"')).groups
-    assert (first.leads, second.leads) == (True, False)
+    assert (first.is_primary, second.is_primary) == (True, False)
     for more, told in (
         (
             GROUP.format("b", '["secret/customers", "secret/more"]'),

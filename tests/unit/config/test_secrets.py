@@ -9,7 +9,7 @@ from types import MappingProxyType
 
 import pytest
 
-from rotator.config import References, SecretSource
+from rotator.config import SecretResolver, SecretSource
 from rotator.core.target import SecretRef
 from rotator.errors import ConfigurationError
 from rotator.secret import Secret
@@ -22,7 +22,7 @@ def found(
     env: Mapping[str, str] = MappingProxyType({}),
     read_vault: Callable[[SecretRef], Secret | None] = lambda _: None,
 ) -> str:
-    return References(env, read_vault).read(source, "openrouter.management_key").reveal()
+    return SecretResolver(env, read_vault).read(source, "openrouter.management_key").reveal()
 
 
 def refused(source: SecretSource) -> str:

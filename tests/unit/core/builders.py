@@ -11,37 +11,37 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
-from rotator.core.keys.marker import Marker
+from rotator.core.keys.marker import KeyMarker
 from rotator.core.keys.model import IssuedKey
-from rotator.core.ledger.edits import Edit
+from rotator.core.ledger.edits import LedgerEdit
 from rotator.core.ledger.model import (
     Claim,
     ClaimKind,
-    Failure,
+    FailureRecord,
     ForeignValue,
     Hold,
     KeyTerms,
     Ledger,
-    PolicyDurations,
-    Removal,
+    RemovalMode,
+    RetirementPolicy,
     RetiringKey,
     ServedKey,
 )
-from rotator.core.model.actions import Change, Fence, Plan, Record, Settle
+from rotator.core.model.actions import Action, FenceSecret, Plan, RecoverClaim, UpdateLedger
 from rotator.core.model.snapshot import (
-    Draft,
-    Identity,
-    LedgerSeen,
-    Listing,
-    Look,
-    SecretSeen,
-    Settings,
+    ClaimIds,
+    KeyLookupResult,
+    ObservedLedger,
+    ObservedSecret,
+    ObservedValue,
+    PlannerSettings,
+    ProcessIdentity,
     Snapshot,
-    ValueSeen,
+    TargetListing,
 )
-from rotator.core.planner.plan import plan as plan_of
+from rotator.core.planner.plan import plan_target as plan_of
 from rotator.core.reasons import Reason
-from rotator.core.target import Drain, Policy, SecretRef, Target
+from rotator.core.target import DrainPolicy, RotationPolicy, SecretRef, Target
 
 NOW = datetime(2026, 6, 10, 12, tzinfo=UTC)  # a Wednesday
 HOUR = timedelta(hours=1)
@@ -56,9 +56,9 @@ INSTALLATION = "0123456789abcdef"
 NONCE = "00000000000000a1"
 OTHER_NONCE = "00000000000000b2"
 DRAWN_NONCE = "00000000000000f9"
-IDENTITY = Identity("prod", INSTALLATION, "replica-1")
+IDENTITY = ProcessIdentity("prod", INSTALLATION, "replica-1")
 TIMEOUT = 5 * MINUTE
-SETTINGS = Settings(claim_timeout=TIMEOUT, adopt_over=7 * DAY, max_dead=3)
+SETTINGS = PlannerSettings(claim_timeout=TIMEOUT, adopt_over=7 * DAY, max_dead=3)
 
 
 def h(name: str) -> str:
@@ -71,10 +71,10 @@ A, B, C, D = h("A"), h("B"), h("C"), h("D")
 
 def marked(nonce: str = NONCE, *, target: str = "billing", installation: str = INSTALLATION) -> str:
     """The name of a key that this program made."""
-    return str(Marker("prod", installation, target, nonce))
+    return str(KeyMarker("prod", installation, target, nonce))
 
 
-def policy(**changes: Any) -> Policy:
+def policy(**changes: Any) -> RotationPolicy:
     """A policy: thirty days, grace of a day, quiet for an hour, a week's deadline, quarantine of 3 days.
 
     ``quiet_for``, ``deadline``, ``then`` and ``evidence`` may be given flat.
@@ -84,7 +84,7 @@ def policy(**changes: Any) -> Policy:
         for name in ("quiet_for", "deadline", "then", "evidence")
         if name in changes
     }
-    return Policy(**{"drain": Drain(**inner), **changes})
+    return RotationPolicy(**{"drain": DrainPolicy(**inner), **changes})
 
 
 def target(**changes: Any) -> Target:
@@ -132,7 +132,11 @@ def goes(why: Reason) -> dict[str, Any]:
     never = why is Reason.LEFT_BEHIND
     return {
         "why": why,
-        "removal": Removal.AT_ONCE if at_once else Removal.NEVER if never else Removal.AFTER_GRACE,
+        "removal": RemovalMode.AT_ONCE
+        if at_once
+        else RemovalMode.NEVER
+        if never
+        else RemovalMode.AFTER_GRACE,
         "never_served": why is Reason.NEVER_SERVED,
         "compromised": why is Reason.COMPROMISED,
     }
@@ -185,7 +189,7 @@ def ledger(**changes: Any) -> Ledger:
     """The ledger of a target that serves A and has nothing else to do."""
     base = Ledger(
         secret=PATH,
-        policy=PolicyDurations.of(policy()),
+        policy=RetirementPolicy.from_policy(policy()),
         first_seen=NOW - 100 * DAY,
         claim=None,
         served=served(),
@@ -193,26 +197,29 @@ def ledger(**changes: Any) -> Ledger:
     return replace(base, **changes)
 
 
-def seen(version: int = 3, digest: str | None = None, **changes: Any) -> SecretSeen:
+def seen(version: int = 3, digest: str | None = None, **changes: Any) -> ObservedSecret:
     """The secret at a version; its value was read only where a digest is given."""
     created = WRITTEN if version == 3 else NOW - MINUTE
-    value = ValueSeen(digest) if digest is not None else None
-    return replace(SecretSeen(version, created, live=True, value=value), **changes)
+    value = ObservedValue(digest) if digest is not None else None
+    return replace(ObservedSecret(version, created, live=True, value=value), **changes)
 
 
-ABSENT = ValueSeen(None)
-NO_SECRET = SecretSeen(0, None, live=False)
-DELETED = SecretSeen(3, WRITTEN, live=False)
+ABSENT = ObservedValue(None)
+NO_SECRET = ObservedSecret(0, None, live=False)
+DELETED = ObservedSecret(3, WRITTEN, live=False)
 
 
-def looks(*keys: IssuedKey, gone: tuple[str, ...] = ()) -> dict[str, Look]:
+def looks(*keys: IssuedKey, gone: tuple[str, ...] = ()) -> dict[str, KeyLookupResult]:
     """What GETs of keys said; those of ``gone`` are unknown to OpenRouter."""
-    return {**{key.hash: Look(key) for key in keys}, **{key_hash: Look(None) for key_hash in gone}}
+    return {
+        **{key.hash: KeyLookupResult(key) for key in keys},
+        **{key_hash: KeyLookupResult(None) for key_hash in gone},
+    }
 
 
-def listing(*keys: IssuedKey, fresh: bool = True, at: datetime = NOW) -> Listing:
+def listing(*keys: IssuedKey, fresh: bool = True, at: datetime = NOW) -> TargetListing:
     """A listing of these keys."""
-    return Listing({key.hash: key for key in keys}, fresh, at)
+    return TargetListing({key.hash: key for key in keys}, fresh, at)
 
 
 def snapshot(book: Ledger | None = None, **changes: Any) -> Snapshot:
@@ -221,10 +228,10 @@ def snapshot(book: Ledger | None = None, **changes: Any) -> Snapshot:
         target=target(),
         identity=IDENTITY,
         settings=SETTINGS,
-        draft=Draft("beef", DRAWN_NONCE),
+        claim_ids=ClaimIds("beef", DRAWN_NONCE),
         now=NOW,
         vault_now=NOW,
-        stored=LedgerSeen(7, NOW - HOUR, book if book is not None else ledger()),
+        observed_ledger=ObservedLedger(7, NOW - HOUR, book if book is not None else ledger()),
         secret=seen(),
     )
     return replace(base, **changes)
@@ -232,16 +239,16 @@ def snapshot(book: Ledger | None = None, **changes: Any) -> Snapshot:
 
 def without_ledger(**changes: Any) -> Snapshot:
     """A target of which nothing is remembered."""
-    return replace(snapshot(), stored=LedgerSeen(0, None, None), **changes)
+    return replace(snapshot(), observed_ledger=ObservedLedger(0, None, None), **changes)
 
 
 def with_ledger(observed: Snapshot, **changes: Any) -> Snapshot:
     """The same with changes to its ledger."""
     book = replace(observed.ledger, **changes)
-    return replace(observed, stored=replace(observed.stored, ledger=book))
+    return replace(observed, observed_ledger=replace(observed.observed_ledger, ledger=book))
 
 
-FAILURE = Failure(Reason.UNAVAILABLE, "no answer", NOW - HOUR, 3, NOW + HOUR)
+FAILURE = FailureRecord(Reason.UNAVAILABLE, "no answer", NOW - HOUR, 3, NOW + HOUR)
 HELD = Hold(Reason.HELD, "audit week", "ops", NOW - DAY)
 FOREIGN = ForeignValue(3, WRITTEN, NOW - DAY)
 
@@ -251,22 +258,22 @@ def plan(observed: Snapshot, now: datetime = NOW) -> Plan:
     return plan_of(replace(observed, now=now))
 
 
-K = TypeVar("K", bound=Change)
-E = TypeVar("E", bound=Edit)
+K = TypeVar("K", bound=Action)
+E = TypeVar("E", bound=LedgerEdit)
 
 
 def the_change(chosen: Plan, kind: type[K]) -> K:
     """The change that a plan makes, which must be of that kind."""
-    assert isinstance(chosen.change, kind), chosen
-    return chosen.change
+    assert isinstance(chosen.action, kind), chosen
+    return chosen.action
 
 
-def edit_of(change: Change | None) -> Edit | None:
+def edit_of(change: Action | None) -> LedgerEdit | None:
     """What a change records of its own, if it succeeds."""
     match change:
-        case Record(edit):
+        case UpdateLedger(edit):
             return edit
-        case Fence(_, then) | Settle(then=then):
+        case FenceSecret(_, then) | RecoverClaim(edit=then):
             return then
         case _:
             return None
@@ -274,12 +281,12 @@ def edit_of(change: Change | None) -> Edit | None:
 
 def the_edit(chosen: Plan, kind: type[E]) -> E:
     """The edit that a plan records, which must be of that kind."""
-    edit = edit_of(chosen.change)
+    edit = edit_of(chosen.action)
     assert isinstance(edit, kind), chosen
     return edit
 
 
 def after(observed: Snapshot, chosen: Plan) -> Ledger:
     """The ledger once what the plan records was applied to it."""
-    edit = edit_of(chosen.change)
+    edit = edit_of(chosen.action)
     return edit.apply(observed.ledger) if edit is not None else observed.ledger

@@ -12,41 +12,45 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey, NewKey
+from rotator.core.keys.model import IssuedKey, NewKeySpec
 from rotator.core.ledger import edits
-from rotator.core.ledger.edits import FirstLedger
-from rotator.core.ledger.model import Claim, Ledger, Removal, ServedKey
+from rotator.core.ledger.edits import CreateLedger
+from rotator.core.ledger.model import Claim, Ledger, RemovalMode, ServedKey
 from rotator.core.model.actions import (
-    Change,
-    Delete,
-    Disable,
-    Enable,
-    Fence,
-    Need,
-    NeedListing,
-    NeedLook,
-    NeedProbe,
-    NeedValue,
-    NeedVersions,
+    Action,
+    DeleteOldKey,
+    DisableOldKey,
+    EnableServedKey,
+    FenceSecret,
+    NeedKeyListing,
+    NeedKeyLookup,
+    NeedSecretValue,
+    NeedSecretVersions,
+    NeedServedKeyProbe,
+    ObservationNeed,
     Plan,
-    Record,
-    RollBack,
-    Rotate,
-    SetLimit,
-    Settle,
+    RecoverClaim,
+    RollBackKey,
+    RotateKey,
+    SetKeyLimit,
+    UpdateLedger,
 )
-from rotator.core.model.request import Demand
+from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import (
-    Draft,
-    LedgerSeen,
-    Listing,
-    Look,
-    SecretSeen,
+    ClaimIds,
+    KeyLookupResult,
+    ObservedLedger,
+    ObservedSecret,
+    ObservedValue,
     Snapshot,
-    ValueSeen,
+    TargetListing,
 )
-from rotator.core.planner.plan import plan
-from rotator.core.planner.recovery import following, served_again, terms_of
+from rotator.core.planner.plan import plan_target
+from rotator.core.planner.recovery import (
+    build_restored_key,
+    extract_key_terms,
+    keep_last_observed_version,
+)
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from tests.unit.core.builders import IDENTITY, INSTALLATION, NOW, SETTINGS, h
@@ -79,7 +83,7 @@ class World:
     last_served: dict[str, datetime] = field(default_factory=dict)
     hands_on: set[str] = field(default_factory=set)
     memory_lost: bool = False
-    demand: Demand | None = None
+    demand: OperatorRequest | None = None
     writes_left: int | None = None
     drawn: int = 0
     done: list[str] = field(default_factory=list)
@@ -104,39 +108,42 @@ class World:
     def observe(self) -> Snapshot:
         """Ledger and metadata, and no more."""
         created = self.versions[-1].created if self.versions else None
-        self.demand = self.demand.anchored(self.ledger) if self.demand is not None else None
+        self.demand = self.demand.with_baseline(self.ledger) if self.demand is not None else None
         return Snapshot(
             target=self.target,
             identity=IDENTITY,
             settings=SETTINGS,
-            draft=Draft(self.draw("op"), self.draw("nonce")),
+            claim_ids=ClaimIds(self.draw("op"), self.draw("nonce")),
             now=self.now,
             vault_now=self.now,
-            stored=LedgerSeen(self.ledger_version, self.ledger_created, self.ledger),
-            secret=SecretSeen(len(self.versions), created, self.live),
-            demand=self.demand,
+            observed_ledger=ObservedLedger(self.ledger_version, self.ledger_created, self.ledger),
+            secret=ObservedSecret(len(self.versions), created, self.live),
+            request=self.demand,
         )
 
-    def satisfy(self, snapshot: Snapshot, need: Need) -> Snapshot:
+    def satisfy(self, snapshot: Snapshot, need: ObservationNeed) -> Snapshot:
         """The snapshot with what was asked for."""
         match need:
-            case NeedValue():
-                value = ValueSeen(self.value)
+            case NeedSecretValue():
+                value = ObservedValue(self.value)
                 return replace(snapshot, secret=replace(snapshot.secret, value=value))
-            case NeedVersions(versions):
+            case NeedSecretVersions(versions):
                 read = {n: self.versions[n - 1].digest for n in versions}
-                return replace(snapshot, versions={**snapshot.versions, **read})
-            case NeedLook(key):
-                looks: Mapping[str, Look] = {**snapshot.looks, key: Look(self.keys.get(key))}
-                return replace(snapshot, looks=looks)
-            case NeedListing():
+                return replace(snapshot, version_digests={**snapshot.version_digests, **read})
+            case NeedKeyLookup(key):
+                looks: Mapping[str, KeyLookupResult] = {
+                    **snapshot.lookups,
+                    key: KeyLookupResult(self.keys.get(key)),
+                }
+                return replace(snapshot, lookups=looks)
+            case NeedKeyListing():
                 return replace(snapshot, listing=self._listing(snapshot))
-            case NeedProbe():
-                return replace(snapshot, served_works=self.works(self.value))
+            case NeedServedKeyProbe():
+                return replace(snapshot, served_key_accepted=self.works(self.value))
 
-    def _listing(self, snapshot: Snapshot) -> Listing:
+    def _listing(self, snapshot: Snapshot) -> TargetListing:
         """Return a listing of every workspace that the target names."""
-        return Listing(dict(self.keys), fresh=True, at=snapshot.now)
+        return TargetListing(dict(self.keys), is_fresh=True, started_at=snapshot.now)
 
     def works(self, key_hash: str | None) -> bool:
         """Whether OpenRouter accepts a key."""
@@ -172,18 +179,18 @@ class World:
         for _ in range(40):
             snapshot = self.observe()
             if listing:
-                snapshot = self.satisfy(snapshot, NeedListing())
+                snapshot = self.satisfy(snapshot, NeedKeyListing())
             chosen = self.settle(snapshot)
-            if chosen.change is None:
+            if chosen.action is None:
                 return chosen
-            self.carry_out(chosen.change)
-            self.done.append(chosen.change.code)
+            self.carry_out(chosen.action)
+            self.done.append(chosen.action.code)
         raise AssertionError(f"no end of plans: {self.done[-12:]}")
 
     def settle(self, snapshot: Snapshot) -> Plan:
         """Plan, observing what is asked for."""
         for _ in range(12):
-            chosen = plan(snapshot)
+            chosen = plan_target(snapshot)
             if not chosen.needs:
                 return chosen
             for need in chosen.needs:
@@ -197,10 +204,10 @@ class World:
         if self.writes_left is not None:
             self.writes_left -= 1
 
-    def record(self, edit: edits.Edit) -> None:
+    def record(self, edit: edits.LedgerEdit) -> None:
         """Apply an edit to the ledger."""
         self.may_write()
-        if isinstance(edit, FirstLedger):
+        if isinstance(edit, CreateLedger):
             self.write_ledger(edit.ledger)
         else:
             self.write_ledger(edit.apply(self.known))
@@ -211,21 +218,21 @@ class World:
         assert self.ledger is not None
         return self.ledger
 
-    def carry_out(self, change: Change) -> None:
+    def carry_out(self, change: Action) -> None:
         """Carry out a change in the order of `rotator.engine`, and check what it does."""
         match change:
-            case Record(edit):
+            case UpdateLedger(edit):
                 self.record(edit)
-            case Rotate(claim, new, leaked):
-                self.record(edits.TakeClaim(claim, leaked=leaked))
+            case RotateKey(claim, new, leaked):
+                self.record(edits.AcquireClaim(claim, mark_compromised=leaked))
                 key = self.make(new)
                 self.publish(key.hash, claim)
-                self.record(edits.Promote(self.promoted(key, claim)))
-            case RollBack(claim, version, enable):
+                self.record(edits.PromoteKey(self.promoted(key, claim)))
+            case RollBackKey(claim, version, enable):
                 self.roll_back(claim, version, enable=enable)
-            case Enable(key_hash):
+            case EnableServedKey(key_hash):
                 self.enable(key_hash)
-            case SetLimit(key_hash, limit):
+            case SetKeyLimit(key_hash, limit):
                 self.may_write()
                 self.keys[key_hash] = replace(
                     self.keys[key_hash],
@@ -233,33 +240,33 @@ class World:
                     limit_reset=limit.reset,
                     include_byok_in_limit=limit.include_byok,
                 )
-            case Disable(claim):
+            case DisableOldKey(claim):
                 assert claim.key is not None
-                self.record(edits.TakeClaim(claim))
+                self.record(edits.AcquireClaim(claim))
                 self.may_write()
                 self.check_removal(claim.key)
                 self.keys[claim.key] = replace(self.keys[claim.key], disabled=True)
                 self.hands_on.discard(claim.key)
-                self.record(edits.KeyDisabled(claim.key, self.now))
-            case Delete(claim):
+                self.record(edits.RecordKeyDisabled(claim.key, self.now))
+            case DeleteOldKey(claim):
                 assert claim.key is not None
-                self.record(edits.TakeClaim(claim))
+                self.record(edits.AcquireClaim(claim))
                 self.may_write()
                 self.check_removal(claim.key)
                 assert self.keys[claim.key].disabled, "only a disabled key is deleted"
                 del self.keys[claim.key]
-                self.record(edits.KeyRemoved(claim.key))
-            case Fence(claim, then):
-                self.record(edits.TakeClaim(claim))
+                self.record(edits.RecordKeyDeleted(claim.key))
+            case FenceSecret(claim, then):
+                self.record(edits.AcquireClaim(claim))
                 self.fence()
                 self.record(then)
-            case Settle():
+            case RecoverClaim():
                 if change.fence:
-                    self.record(edits.TakeOver(IDENTITY.holder, self.now))
+                    self.record(edits.TakeOverClaim(IDENTITY.holder, self.now))
                     self.fence()
-                self.record(change.then)
+                self.record(change.edit)
 
-    def make(self, new: NewKey) -> IssuedKey:
+    def make(self, new: NewKeySpec) -> IssuedKey:
         """Make a key."""
         self.may_write()
         made = h(f"key {self.draw('key')}")
@@ -290,17 +297,19 @@ class World:
         """Serve an old key again."""
         assert claim.key is not None
         assert self.versions[version - 1].digest == claim.key, "the version holds another value"
-        self.record(edits.TakeClaim(claim))
+        self.record(edits.AcquireClaim(claim))
         if enable:
             self.may_write()
             self.keys[claim.key] = replace(self.keys[claim.key], disabled=False)
             self.hands_on.discard(claim.key)
         assert self.works(claim.key), "a dead key is published"
         self.publish(claim.key, claim)
-        entry = self.known.entry(claim.key)
+        entry = self.known.find_retiring_key(claim.key)
         assert entry is not None
-        served = replace(served_again(self.observe(), entry), compromised=False)
-        self.record(edits.Promote(following(self.known, served), Reason.PUT_ASIDE))
+        served = replace(build_restored_key(self.observe(), entry), compromised=False)
+        self.record(
+            edits.PromoteKey(keep_last_observed_version(self.known, served), Reason.PUT_ASIDE)
+        )
 
     def promoted(self, key: IssuedKey, claim: Claim) -> ServedKey:
         """The record of the new key that was just published."""
@@ -315,19 +324,19 @@ class World:
             due_from=self.now,
             secret_version=len(self.versions),
             secret_created_time=self.versions[-1].created,
-            terms=terms_of(key),
+            terms=extract_key_terms(key),
         )
 
     def check_removal(self, key_hash: str) -> None:
         """Check, by what the world knows, that a key may be disabled or deleted now."""
         assert key_hash != self.value, "a served key is removed"
         assert self.live, "a key is removed while nothing can be read"
-        key, entry = self.keys[key_hash], self.known.entry(key_hash)
+        key, entry = self.keys[key_hash], self.known.find_retiring_key(key_hash)
         assert entry is not None, "a key is removed that no entry names"
         known = parse_marker(key.name) is not None or key_hash in self.last_served
         assert known, "a foreign key is removed"
         served_until = self.last_served.get(key_hash)
-        by_word = entry.removal is Removal.AT_ONCE and not entry.never_served
+        by_word = entry.removal is RemovalMode.AT_ONCE and not entry.never_served
         if served_until is None or by_word:
             return
         policy = self.target.policy

@@ -17,40 +17,40 @@ from rotator.core.ledger.model import (
     AuditHead,
     Claim,
     ClaimKind,
-    Failure,
+    FailureRecord,
     ForeignValue,
     Hold,
     KeyTerms,
     Ledger,
-    PolicyDurations,
-    PutBack,
-    Removal,
+    PutBackRecord,
+    RemovalMode,
+    RetirementPolicy,
     RetiringKey,
     ServedKey,
 )
-from rotator.core.model.request import Before, Demand, Rollback
+from rotator.core.model.request import OperatorRequest, RequestBaseline, RollbackSelection
 from rotator.core.model.snapshot import (
-    Draft,
-    LedgerSeen,
-    Listing,
-    Look,
-    SecretSeen,
-    Settings,
+    ClaimIds,
+    KeyLookupResult,
+    ObservedLedger,
+    ObservedSecret,
+    ObservedValue,
+    PlannerSettings,
     Snapshot,
-    ValueSeen,
+    TargetListing,
 )
 from rotator.core.reasons import Reason
 from rotator.core.target import (
-    AfterDeadline,
     Blackout,
-    Drain,
-    Evidence,
+    DeadlineAction,
+    DrainEvidence,
+    DrainPolicy,
     KeySettings,
     LimitReset,
-    OnDisabled,
-    Policy,
+    OnDisabledAction,
+    RotationPolicy,
+    RotationWindow,
     Target,
-    Window,
 )
 from tests.unit.core.builders import (
     DAY,
@@ -105,29 +105,33 @@ terms = st.builds(
 )
 
 windows = st.sampled_from(
-    ((), (Window(frozenset(range(5)), 540, 1020),), (Window(frozenset({6}), 0, 60),))
+    (
+        (),
+        (RotationWindow(frozenset(range(5)), 540, 1020),),
+        (RotationWindow(frozenset({6}), 0, 60),),
+    )
 )
 blackouts = st.sampled_from(((), (Blackout(NOW.date(), NOW.date()),)))
 
 
 @st.composite
-def policies(draw: st.DrawFn) -> Policy:
+def policies(draw: st.DrawFn) -> RotationPolicy:
     """Any policy that the configuration could hold."""
     by_cron = draw(st.booleans())
-    return Policy(
+    return RotationPolicy(
         every=None if by_cron else draw(st.sampled_from((HOUR, 10 * DAY, 30 * DAY))),
         cron="0 3 * * sun" if by_cron else None,
         jitter=draw(st.sampled_from((timedelta(), MINUTE))),
         max_age=draw(st.sampled_from((None, 40 * DAY))),
         grace=draw(spans),
-        drain=Drain(
+        drain=DrainPolicy(
             draw(spans),
             draw(spans),
-            draw(st.sampled_from(AfterDeadline)),
-            draw(st.sampled_from(Evidence)),
+            draw(st.sampled_from(DeadlineAction)),
+            draw(st.sampled_from(DrainEvidence)),
         ),
         quarantine=draw(spans),
-        on_disabled=draw(st.sampled_from(OnDisabled)),
+        on_disabled=draw(st.sampled_from(OnDisabledAction)),
         windows=draw(windows),
         blackouts=draw(blackouts),
     )
@@ -151,7 +155,7 @@ def targets(draw: st.DrawFn) -> Target:
         draw(st.sampled_from((PATH, PATH, PATH, OTHER_PATH))),
         draw(policies()),
         draw(key_settings),
-        configured=draw(st.sampled_from((True, True, True, False))),
+        is_configured=draw(st.sampled_from((True, True, True, False))),
     )
 
 
@@ -232,7 +236,7 @@ def retiring_keys(draw: st.DrawFn, key_hash: str) -> RetiringKey:
         first_since=draw(st.none() | st.none() | pasts),
         secret_recreated=draw(st.integers(0, 7)) == 7,
         why=draw(st.sampled_from(Reason)),
-        removal=draw(st.sampled_from(Removal)),
+        removal=draw(st.sampled_from(RemovalMode)),
         never_served=draw(st.booleans()),
         compromised=draw(st.booleans()),
         limit_kept=draw(st.booleans()),
@@ -288,7 +292,7 @@ holds = st.builds(
     until=st.none() | pasts,
 )
 failures = st.builds(
-    Failure,
+    FailureRecord,
     reason=st.sampled_from(Reason),
     detail=st.just("no answer"),
     since=pasts,
@@ -311,14 +315,14 @@ def ledgers(draw: st.DrawFn, *, any_schema: bool = False) -> Ledger:
         old = [each for each in old if each != chosen["served"].hash]
     return Ledger(
         secret=draw(st.sampled_from((PATH, PATH, PATH, OTHER_PATH))),
-        policy=PolicyDurations.of(draw(policies())),
+        policy=RetirementPolicy.from_policy(draw(policies())),
         first_seen=draw(pasts),
         audit_heads=draw(st.just(()) | st.just((AuditHead("ops-1:/audit.jsonl", "c" * 64),))),
         claim=draw(st.none() | claims()),
         retiring=tuple(draw(retiring_keys(each)) for each in old),
         abandoned=tuple(draw(st.lists(nonces, unique=True))),
         deleted=tuple(draw(st.lists(hashes.flatmap(retiring_keys), max_size=2))),
-        put_back=draw(st.none() | st.builds(PutBack, hash=hashes, at=pasts)),
+        put_back=draw(st.none() | st.builds(PutBackRecord, hash=hashes, at=pasts)),
         hold=draw(st.none() | st.none() | holds),
         failure=draw(st.none() | st.none() | failures),
         **chosen,
@@ -326,66 +330,70 @@ def ledgers(draw: st.DrawFn, *, any_schema: bool = False) -> Ledger:
 
 
 values = (
-    st.builds(ValueSeen, sha256=hashes)
-    | st.builds(ValueSeen, sha256=hashes)
-    | st.just(ValueSeen(None))
-    | st.builds(ValueSeen, sha256=st.just(h("nobody's")))
+    st.builds(ObservedValue, sha256=hashes)
+    | st.builds(ObservedValue, sha256=hashes)
+    | st.just(ObservedValue(None))
+    | st.builds(ObservedValue, sha256=st.just(h("nobody's")))
 )
 
 
 @st.composite
-def secrets_seen(draw: st.DrawFn, book: Ledger | None) -> SecretSeen:
+def secrets_seen(draw: st.DrawFn, book: Ledger | None) -> ObservedSecret:
     """The secret, often at the version that the ledger names and holding what it says."""
     served = book.served if book is not None else None
     if served is not None and draw(st.booleans()):
-        value = draw(st.none() | st.just(ValueSeen(served.value_sha256)))
-        return SecretSeen(served.secret_version, served.secret_created_time, live=True, value=value)
+        value = draw(st.none() | st.just(ObservedValue(served.value_sha256)))
+        return ObservedSecret(
+            served.secret_version, served.secret_created_time, live=True, value=value
+        )
     version = draw(st.integers(0, 30))
     live = version > 0 and draw(st.sampled_from((True, True, True, False)))
     created = written_at(version) if version else None
     if created is not None and not draw(st.integers(0, 9)):
         created += timedelta(seconds=1)  # deleted and made again
-    return SecretSeen(version, created, live=live, value=draw(st.none() | values) if live else None)
+    return ObservedSecret(
+        version, created, live=live, value=draw(st.none() | values) if live else None
+    )
 
 
 demands = st.builds(
-    Demand,
-    named=st.booleans(),
+    OperatorRequest,
+    names_target=st.booleans(),
     compromised=st.booleans(),
-    takes_over=st.booleans(),
+    preempts_claim=st.booleans(),
     overwrite_foreign=st.booleans(),
-    before=st.none() | st.builds(Before, st.none() | hashes, st.none() | instants),
-    rollback=st.none() | st.builds(Rollback, key=st.none() | hashes),
+    baseline=st.none() | st.builds(RequestBaseline, st.none() | hashes, st.none() | instants),
+    rollback=st.none() | st.builds(RollbackSelection, key=st.none() | hashes),
     adopt=st.booleans(),
 )
 
 
 @st.composite
-def looks_at(draw: st.DrawFn) -> dict[str, Look]:
+def looks_at(draw: st.DrawFn) -> dict[str, KeyLookupResult]:
     """GETs of some keys, of which OpenRouter may know nothing."""
     asked = draw(st.lists(hashes, unique=True))
-    return {each: Look(draw(st.none() | issued_keys(each))) for each in asked}
+    return {each: KeyLookupResult(draw(st.none() | issued_keys(each))) for each in asked}
 
 
 @st.composite
-def listings(draw: st.DrawFn) -> Listing:
+def listings(draw: st.DrawFn) -> TargetListing:
     """A listing of some keys."""
     found = draw(st.lists(hashes, unique=True))
     keys = {each: draw(issued_keys(each)) for each in found}
-    return Listing(keys, fresh=draw(st.booleans()), at=NOW)
+    return TargetListing(keys, is_fresh=draw(st.booleans()), started_at=NOW)
 
 
 @st.composite
-def ledgers_seen(draw: st.DrawFn) -> LedgerSeen:
+def ledgers_seen(draw: st.DrawFn) -> ObservedLedger:
     """A ledger, or none, or one that cannot be used."""
     shape = draw(st.integers(0, 11))
     created = draw(instants)
     if shape == 0:
-        return LedgerSeen(draw(st.sampled_from((0, 4))), created, None)
+        return ObservedLedger(draw(st.sampled_from((0, 4))), created, None)
     if shape == 1:
         trouble = draw(st.sampled_from((Reason.LEDGER_NEWER, Reason.LEDGER_UNREADABLE)))
-        return LedgerSeen(4, created, None, trouble, "not understood")
-    return LedgerSeen(4, created, draw(ledgers()))
+        return ObservedLedger(4, created, None, trouble, "not understood")
+    return ObservedLedger(4, created, draw(ledgers()))
 
 
 @st.composite
@@ -405,19 +413,19 @@ def snapshots(draw: st.DrawFn) -> Snapshot:
     return Snapshot(
         target=target,
         identity=IDENTITY,
-        settings=Settings(5 * MINUTE, 7 * DAY, draw(st.integers(1, 3))),
-        draft=Draft("beef", DRAWN_NONCE),
+        settings=PlannerSettings(5 * MINUTE, 7 * DAY, draw(st.integers(1, 3))),
+        claim_ids=ClaimIds("beef", DRAWN_NONCE),
         now=NOW,
         vault_now=NOW + skew,
-        stored=stored,
+        observed_ledger=stored,
         secret=secret,
-        versions={each: draw(maybe_hash) for each in read} if may_read else {},
-        looks=draw(looks_at()),
+        version_digests={each: draw(maybe_hash) for each in read} if may_read else {},
+        lookups=draw(looks_at()),
         listing=draw(st.none() | listings()),
-        served_works=draw(st.sampled_from((None, True, False))) if may_read else None,
-        shared=dict.fromkeys(others, frozenset({"payroll"})),
-        witnesses=tuple(draw(st.lists(hashes, unique=True, max_size=2))),
-        dead=draw(st.sampled_from((0, 3))),
-        demand=draw(st.none() | st.none() | demands),
+        served_key_accepted=draw(st.sampled_from((None, True, False))) if may_read else None,
+        served_by_peers=dict.fromkeys(others, frozenset({"payroll"})),
+        canary_keys=tuple(draw(st.lists(hashes, unique=True, max_size=2))),
+        invalid_peer_key_count=draw(st.sampled_from((0, 3))),
+        request=draw(st.none() | st.none() | demands),
         may_read_values=may_read,
     )

@@ -2,7 +2,7 @@ import codecs
 
 import pytest
 
-from rotator.core.encodings import decode_text, wide_encoding
+from rotator.core.encodings import decode_text, detect_wide_encoding
 
 TEXT = "member,limit\r\nacme,5 €\r\n"
 
@@ -29,4 +29,4 @@ def test_utf_16_is_recognized_without_a_byte_order_mark(encoding):
 
 @pytest.mark.parametrize("data", [b"", b"a", b"PK\x03\x04\x14\x00\x06\x00", b"\x00" * 64])
 def test_short_and_binary_files_are_not_taken_for_utf_16(data):
-    assert wide_encoding(data) is None
+    assert detect_wide_encoding(data) is None

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rotator.core.keys.marker import Marker, parse_marker
-from rotator.core.ledger.model import Failure
+from rotator.core.keys.marker import KeyMarker, parse_marker
+from rotator.core.ledger.model import FailureRecord
 from rotator.core.model.actions import Finding
-from rotator.core.model.backoff import Cause, failure_after, next_failure
+from rotator.core.model.backoff import FailureCause, build_next_failure, build_target_failure
 from rotator.core.reasons import Reason
-from rotator.core.scheduling.schedule import BACKOFF_BASE, BACKOFF_CAP, backoff
-from rotator.core.scheduling.timestamps import is_believable
+from rotator.core.scheduling.schedule import BACKOFF_BASE, BACKOFF_CAP, compute_backoff
+from rotator.core.scheduling.timestamps import is_plausible_timestamp
 from rotator.core.target import SecretRef
 from tests.unit.core.builders import (
     DAY,
@@ -40,8 +40,8 @@ names = st.from_regex(r"[a-z0-9][a-z0-9._-]{0,62}", fullmatch=True)
 hexes = st.from_regex(r"[0-9a-f]{16}", fullmatch=True)
 
 
-@given(st.builds(Marker, instance=names, installation=hexes, target=names, nonce=hexes))
-def test_every_marker_is_read_back_from_its_text(marker: Marker) -> None:
+@given(st.builds(KeyMarker, instance=names, installation=hexes, target=names, nonce=hexes))
+def test_every_marker_is_read_back_from_its_text(marker: KeyMarker) -> None:
     assert parse_marker(str(marker)) == marker
 
 
@@ -50,7 +50,7 @@ def test_every_marker_is_read_back_from_its_text(marker: Marker) -> None:
 def test_a_name_is_no_longer_than_openrouter_takes_and_says_whose_key_it_is(
     instance: str, customer: str
 ) -> None:
-    marker = Marker(instance, "0" * 16, f"{'g' * 63}/{customer}", "1" * 16)
+    marker = KeyMarker(instance, "0" * 16, f"{'g' * 63}/{customer}", "1" * 16)
     assert len(str(marker)) <= 256
     found = parse_marker(str(marker))
     assert found is not None
@@ -115,19 +115,19 @@ def test_a_place_is_told_as_path_and_field() -> None:
 
 # Failures.
 
-NO_ANSWER = Cause(Reason.UNAVAILABLE, "no answer")
+NO_ANSWER = FailureCause(Reason.UNAVAILABLE, "no answer")
 
 
 def failed(
-    before: Failure | None = None,
+    before: FailureRecord | None = None,
     *,
     retry_after: timedelta = timedelta(),
     left: timedelta | None = None,
-) -> Failure:
+) -> FailureRecord:
     """The failure to remember after one more."""
-    cause = Cause(Reason.UNAVAILABLE, "no answer", retry_after.total_seconds())
+    cause = FailureCause(Reason.UNAVAILABLE, "no answer", retry_after.total_seconds())
     expires_at = NOW + left if left is not None else None
-    return next_failure("billing", before, cause, NOW, expires_at)
+    return build_next_failure("billing", before, cause, NOW, expires_at)
 
 
 def test_failures_in_a_row_wait_longer_and_longer_up_to_a_cap() -> None:
@@ -177,18 +177,18 @@ def test_once_the_served_key_has_expired_a_retry_comes_soon_however_often_it_fai
 def test_the_failure_after_an_observation_counts_on_from_its_ledger() -> None:
     expiring = served(expires_at=NOW + MINUTE)
     observed = snapshot(ledger(served=expiring, failure=FAILURE))
-    after = failure_after(observed, NO_ANSWER)
+    after = build_target_failure(observed, NO_ANSWER)
     assert (after.count, after.next_try) == (FAILURE.count + 1, NOW + MINUTE / 2)
-    nothing = failure_after(snapshot(ledger(served=None)), NO_ANSWER)
+    nothing = build_target_failure(snapshot(ledger(served=None)), NO_ANSWER)
     assert (nothing.count, nothing.since) == (1, NOW)
-    assert failure_after(without_ledger(), NO_ANSWER).count == 1
+    assert build_target_failure(without_ledger(), NO_ANSWER).count == 1
 
 
 def test_a_first_expired_claim_is_followed_up_at_once_and_a_second_one_waits() -> None:
-    expired = Cause(Reason.CLAIM_EXPIRED, "a process died")
-    first = next_failure("billing", None, expired, NOW)
+    expired = FailureCause(Reason.CLAIM_EXPIRED, "a process died")
+    first = build_next_failure("billing", None, expired, NOW)
     assert first.next_try == NOW
-    assert next_failure("billing", first, expired, NOW).next_try > NOW
+    assert build_next_failure("billing", first, expired, NOW).next_try > NOW
 
 
 @pytest.mark.parametrize(
@@ -201,12 +201,12 @@ def test_a_first_expired_claim_is_followed_up_at_once_and_a_second_one_waits() -
     ],
 )
 def test_an_instant_is_believed_from_1970_to_2499(at: datetime, believed: bool) -> None:
-    assert is_believable(at) is believed
+    assert is_plausible_timestamp(at) is believed
 
 
 def test_a_failure_waits_by_the_name_of_its_target() -> None:
     waits = {
-        failure_after(snapshot(target=target(name=name)), NO_ANSWER).next_try
+        build_target_failure(snapshot(target=target(name=name)), NO_ANSWER).next_try
         for name in ("billing", "payroll", "crm")
     }
-    assert waits == {NOW + backoff(1, name) for name in ("billing", "payroll", "crm")}
+    assert waits == {NOW + compute_backoff(1, name) for name in ("billing", "payroll", "crm")}

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from rotator.core.target import CustomerRef, Policy, SecretRef, Target, parse_customer_ref
+from rotator.core.target import CustomerRef, RotationPolicy, SecretRef, Target, parse_customer_ref
 
 SECRET = SecretRef("secret/app", "key")
 
 
 def test_a_customers_target_knows_its_group_and_id() -> None:
     customer = CustomerRef("team", "ann@example.com")
-    target = Target(str(customer), SECRET, Policy())
+    target = Target(str(customer), SECRET, RotationPolicy())
     assert target.name == "team/ann@example.com"
     assert target.is_customer
     assert (target.customer, target.group) == (customer, "team")
@@ -17,7 +17,7 @@ def test_a_customers_target_knows_its_group_and_id() -> None:
 
 
 def test_a_standalone_target_has_no_group() -> None:
-    target = Target("billing-api", SECRET, Policy())
+    target = Target("billing-api", SECRET, RotationPolicy())
     assert not target.is_customer
     assert (target.customer, target.group, target.customer_id) == (None, None, None)
 

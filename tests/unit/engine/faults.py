@@ -13,15 +13,15 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.reasons import Reason
 from rotator.engine.operations.hold import release_hold
 from rotator.engine.operations.retire import retire_keys
 from rotator.errors import (
-    AuditUnavailable,
-    OutcomeUnknown,
-    Refused,
-    Transient,
+    AuditUnavailableError,
+    OutcomeUnknownError,
+    RejectedError,
+    TransientError,
 )
 from tests.support.fakes.faults import Kind
 from tests.support.fakes.vault import Entry
@@ -153,7 +153,7 @@ def limited(wait: Callable[[Lab], float | None]) -> Callable[[Lab, str, bool, Ef
     def alter(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
         del acts, effect
         service, name = call.split(".")
-        raise Transient(
+        raise TransientError(
             service,
             name,
             "too many requests",
@@ -181,7 +181,7 @@ def another_account(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
         case "openrouter.get" | "openrouter.delete":
             return None
         case _ if acts and call.startswith("openrouter"):
-            raise Refused("openrouter", call, "not found", status=404)
+            raise RejectedError("openrouter", call, "not found", status=404)
     return effect()
 
 
@@ -189,7 +189,7 @@ def listing_repeats(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
     """Fail as the adapter does on a listing that repeats, skips or cuts a page."""
     del lab, acts
     if call == "openrouter.list":
-        raise Transient("openrouter", "list keys", "a page repeats keys of an earlier one")
+        raise TransientError("openrouter", "list keys", "a page repeats keys of an earlier one")
     return effect()
 
 
@@ -197,7 +197,7 @@ def sealed(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
     """Answer as a sealed or standby Vault."""
     del lab, acts
     if call.startswith("vault"):
-        raise Transient("vault", call, "Vault is sealed", status=503)
+        raise TransientError("vault", call, "Vault is sealed", status=503)
     return effect()
 
 
@@ -205,7 +205,7 @@ def read_only(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
     """Answer as a Vault that cannot write: a 500, after which nobody knows."""
     del lab
     if acts and call.startswith("vault"):
-        raise OutcomeUnknown("vault", call, "cannot write to readonly storage", status=500)
+        raise OutcomeUnknownError("vault", call, "cannot write to readonly storage", status=500)
     return effect()
 
 
@@ -213,7 +213,7 @@ def forbidden(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
     """Answer as a Vault whose policy no longer allows writes."""
     del lab
     if acts and call.startswith("vault"):
-        raise Refused("vault", call, "permission denied", status=403)
+        raise RejectedError("vault", call, "permission denied", status=403)
     return effect()
 
 
@@ -221,7 +221,7 @@ def disk_full(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
     """Fail every append before it is written."""
     del lab, acts
     if call == "audit.append":
-        raise AuditUnavailable("append: no space left on device")
+        raise AuditUnavailableError("append: no space left on device")
     return effect()
 
 
@@ -230,7 +230,7 @@ def not_acknowledged(lab: Lab, call: str, acts: bool, effect: Effect) -> Any:
     del lab, acts
     done = effect()
     if call == "audit.append":
-        raise AuditUnavailable("append: written, but not acknowledged")
+        raise AuditUnavailableError("append: written, but not acknowledged")
     return done
 
 
@@ -360,7 +360,7 @@ def foreign_value_pasted(lab: Lab) -> None:
 
 def console_key_pasted(lab: Lab) -> None:
     """A person makes a key in the console and pastes it over ours."""
-    made = lab.account.make(NewKey("made by hand", limit=50.0, limit_reset="daily"))
+    made = lab.account.make(NewKeySpec("made by hand", limit=50.0, limit_reset="daily"))
     _put(lab, **{FIELD: made.secret.reveal()})
 
 

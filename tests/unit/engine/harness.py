@@ -12,17 +12,17 @@ import itertools
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
-from rotator.core.ledger.model import Failure, Ledger
-from rotator.core.model.request import Demand
-from rotator.core.model.snapshot import Identity, Settings
-from rotator.core.target import Drain, KeySettings, Policy, SecretRef, Target
+from rotator.core.ledger.model import FailureRecord, Ledger
+from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity
+from rotator.core.target import DrainPolicy, KeySettings, RotationPolicy, SecretRef, Target
 from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
 from rotator.engine.operations.operation import Operation
-from rotator.engine.rate_limiter import Gate
-from rotator.engine.reconcile import Report, reconcile
-from rotator.engine.resync import ResyncReport, resync, settle_interrupted
-from rotator.errors import AuditUnavailable, ServiceError
+from rotator.engine.rate_limiter import RateLimiter
+from rotator.engine.reconcile import ReconcileReport, reconcile
+from rotator.engine.resync import ResyncReport, close_interrupted_intents, resync
+from rotator.errors import AuditUnavailableError, ServiceError
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Faults, Late, ProcessDeath
@@ -37,10 +37,10 @@ CLAIM_TIMEOUT = timedelta(minutes=5)
 _RESYNC = timedelta(hours=1)
 _MOST_PASSES = 3000
 
-POLICY = Policy(
+POLICY = RotationPolicy(
     every=timedelta(hours=12),
     grace=timedelta(hours=1),
-    drain=Drain(quiet_for=timedelta(minutes=10), deadline=timedelta(hours=4)),
+    drain=DrainPolicy(quiet_for=timedelta(minutes=10), deadline=timedelta(hours=4)),
     quarantine=timedelta(hours=2),
 )
 
@@ -49,7 +49,7 @@ def target(
     name: str = "app",
     *,
     path: str = PATH,
-    policy: Policy = POLICY,
+    policy: RotationPolicy = POLICY,
     key: KeySettings | None = None,
 ) -> Target:
     """Return a target with short waits."""
@@ -85,47 +85,47 @@ class Process:
             secrets=FakeSecrets(lab.vault, self.faults),
             ledgers=FakeLedgers(lab.vault, self.faults),
             audit=FakeAudit(lab.trail, self.faults, holder),
-            identity=Identity("test", INSTALLATION, holder, None, lab.adopted_until),
-            settings=Settings(CLAIM_TIMEOUT, timedelta(days=7), 3),
-            gate=Gate(lab.clock, 6000),
-            draw=lab.draw,
-            current=lab.current,
+            identity=ProcessIdentity("test", INSTALLATION, holder, None, lab.adopted_until),
+            settings=PlannerSettings(CLAIM_TIMEOUT, timedelta(days=7), 3),
+            rate_limiter=RateLimiter(lab.clock, 6000),
+            new_id=lab.draw,
+            refresh_target=lab.current,
             fleet=Fleet.for_targets(lab.targets),
         )
-        self.reports: dict[str, Report] = {}
+        self.reports: dict[str, ReconcileReport] = {}
         self.booted = False
 
-    def run(self, *, demand: Demand | None = None, full: bool = False) -> Report:
+    def run(self, *, demand: OperatorRequest | None = None, full: bool = False) -> ReconcileReport:
         """Make one pass over the first target, or over all, and die if it must."""
         first = self.lab.targets[0]
         try:
             if full or not self.booted:
                 outcome = self._resync(demand)
-                self.booted = self.booted or outcome.failed is None
+                self.booted = self.booted or outcome.listing_error is None
                 report = next(each for each in outcome.reports if each.target.name == first.name)
             else:
                 earlier = self._failure(first.name)
-                report = reconcile(self.context, first, demand=demand, earlier=earlier)
+                report = reconcile(self.context, first, request=demand, previous_failure=earlier)
         except ProcessDeath:
             self.boot()
-            report = Report(first, self.lab.clock.now(), None, None)
+            report = ReconcileReport(first, self.lab.clock.now(), None, None)
         self._ask_about_management_key()
         self.reports[first.name] = report
         return report
 
     def _ask_about_management_key(self) -> None:
         """Allow changes again once the management key is accepted, as the daemon's loop does."""
-        if self.context.gate.refused() is None:
+        if self.context.rate_limiter.blocked_reason() is None:
             return
         try:
             self.context.issuer.whoami_management()
         except (ServiceError, ProcessDeath):
             return
-        self.context.gate.accept()
+        self.context.rate_limiter.unblock_writes()
 
-    def _resync(self, demand: Demand | None) -> ResyncReport:
-        with contextlib.suppress(ServiceError, AuditUnavailable):
-            settle_interrupted(self.context, self.lab.targets)
+    def _resync(self, demand: OperatorRequest | None) -> ResyncReport:
+        with contextlib.suppress(ServiceError, AuditUnavailableError):
+            close_interrupted_intents(self.context, self.lab.targets)
         earlier = {
             name: report.failure
             for name, report in self.reports.items()
@@ -135,15 +135,15 @@ class Process:
         return resync(
             self.context,
             self.lab.targets,
-            earlier=earlier,
-            demand=lambda each: demand if each.name == wanted else None,
+            previous_failures=earlier,
+            get_request=lambda each: demand if each.name == wanted else None,
         )
 
-    def _failure(self, name: str) -> Failure | None:
+    def _failure(self, name: str) -> FailureRecord | None:
         report = self.reports.get(name)
         return report.failure if report is not None else None
 
-    def live(self, until: timedelta, *, demand: Demand | None = None) -> None:
+    def live(self, until: timedelta, *, demand: OperatorRequest | None = None) -> None:
         """Live for a while: passes when they are due, a resync each hour."""
         clock = self.lab.clock
         ends = clock.now() + until
@@ -227,15 +227,15 @@ class Lab:
         return self.process.faults
 
     @property
-    def reports(self) -> dict[str, Report]:
+    def reports(self) -> dict[str, ReconcileReport]:
         """The process's last reports."""
         return self.process.reports
 
-    def run(self, *, demand: Demand | None = None, full: bool = False) -> Report:
+    def run(self, *, demand: OperatorRequest | None = None, full: bool = False) -> ReconcileReport:
         """Let the process make one pass."""
         return self.process.run(demand=demand, full=full)
 
-    def live(self, until: timedelta, *, demand: Demand | None = None) -> None:
+    def live(self, until: timedelta, *, demand: OperatorRequest | None = None) -> None:
         """Let the process live for a while."""
         self.process.live(until, demand=demand)
 

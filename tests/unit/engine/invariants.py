@@ -10,10 +10,10 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import IssuedKey, NewKey
+from rotator.core.keys.model import IssuedKey, NewKeySpec
 from rotator.core.ledger.codec import decode_ledger
 from rotator.core.ledger.model import Claim, ClaimKind, Ledger
-from rotator.core.target import Access, AfterDeadline, Evidence, Target
+from rotator.core.target import AccessState, DeadlineAction, DrainEvidence, Target
 from rotator.events import Event, KeyCreate, Phase, Result, SecretPublish, StepSettled
 from tests.support.fakes.audit import FakeTrail
 from tests.support.fakes.issuer import FakeAccount
@@ -193,7 +193,7 @@ class Promises:
             if not self.account.accepts(served):
                 raise BrokenPromiseError(f"{each.name} serves a dead key")
             book = self._usable(each.name)
-            entry = book.entry(served) if book is not None else None
+            entry = book.find_retiring_key(served) if book is not None else None
             if entry is not None and entry.never_served:
                 raise BrokenPromiseError(f"{each.name} serves a key that was given up")
         if (self.vault.current(self.targets[0].secret.path) or {}).get("OTHER") != self.other:
@@ -203,7 +203,7 @@ class Promises:
         """Tell whether no key of a target has to work: it is not active, or was so just now."""
         book = self._usable(target.name)
         by_hand = book is not None and book.paused is not None and book.paused.by
-        if target.access is not Access.ACTIVE or by_hand:
+        if target.access is not AccessState.ACTIVE or by_hand:
             self.paused.add(target.name)
         elif self.account.accepts(served or ""):
             self.paused.discard(target.name)
@@ -257,7 +257,7 @@ class Promises:
 
     # Before each effect.
 
-    def _before_make(self, new: NewKey) -> None:
+    def _before_make(self, new: NewKeySpec) -> None:
         """A nonce makes one key, and a cap is never lifted by a rotation."""
         if new.name in self._names:
             raise BrokenPromiseError(f"{new.name} is made a second time")
@@ -291,9 +291,9 @@ class Promises:
         if now - last < policy.grace:
             raise BrokenPromiseError(f"{key_hash[:8]} disabled within its grace period")
         used = key.last_used_at
-        if used is None and policy.drain.evidence is Evidence.LAST_USED:
+        if used is None and policy.drain.evidence is DrainEvidence.LAST_USED:
             raise BrokenPromiseError(f"{key_hash[:8]} disabled without proof that it is quiet")
-        kept = policy.drain.then is AfterDeadline.KEEP
+        kept = policy.drain.then is DeadlineAction.KEEP
         over = now - last >= policy.grace + policy.drain.deadline
         if used is not None and now - used < policy.drain.quiet_for and (kept or not over):
             raise BrokenPromiseError(f"{key_hash[:8]} disabled while it is used")
@@ -329,7 +329,7 @@ class Promises:
         if key_hash in {self.served_now()[name] for name in served}:
             return False
         return any(
-            ledger is not None and ledger.paused is not None and ledger.knows(key_hash)
+            ledger is not None and ledger.paused is not None and ledger.tracks_key(key_hash)
             for ledger in ledgers.values()
         )
 
@@ -397,7 +397,7 @@ class Promises:
             raise BrokenPromiseError(f"{target.name} is paused, but a key of it works")
         if ledger is None or ledger.claim is not None or ledger.failure is not None:
             raise BrokenPromiseError(f"{target.name}: it did not come to rest: {ledger}")
-        if target.access is Access.ENDED and (own or self.served_hash(target.secret.path)):
+        if target.access is AccessState.ENDED and (own or self.served_hash(target.secret.path)):
             raise BrokenPromiseError(f"{target.name} has ended, but something of it is left")
 
     # In the end.
@@ -411,7 +411,7 @@ class Promises:
         served_now = self.served_now()
         for target in self.targets:
             name, served, book = target.name, served_now[target.name], self.ledger(target.name)
-            if target.access is not Access.ACTIVE:
+            if target.access is not AccessState.ACTIVE:
                 self._check_off(target, book)
                 continue
             if name in self.paused:

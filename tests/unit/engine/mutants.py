@@ -21,29 +21,29 @@ from rotator.adapters.openrouter import (
     errors,
     listing,
 )
-from rotator.core.keys.marker import Marker, parse_marker
-from rotator.core.keys.model import IssuedKey, NewKey
+from rotator.core.keys.marker import KeyMarker, parse_marker
+from rotator.core.keys.model import IssuedKey, NewKeySpec
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import ClaimKind, Ledger, ServedKey
 from rotator.core.model import snapshot as snapshots
-from rotator.core.model.actions import Delete, Disable, Plan
-from rotator.core.model.request import Demand, Rollback
-from rotator.core.model.snapshot import LedgerSeen, Look, SecretSeen, Snapshot
+from rotator.core.model.actions import DeleteOldKey, DisableOldKey, Plan
+from rotator.core.model.request import OperatorRequest, RollbackSelection
+from rotator.core.model.snapshot import KeyLookupResult, ObservedLedger, ObservedSecret, Snapshot
 from rotator.core.planner import drift, rotation
 from rotator.core.planner import plan as planning
 from rotator.core.rules import desired_state, drain
-from rotator.core.target import Access, AfterDeadline, Drain, KeySettings
+from rotator.core.target import AccessState, DeadlineAction, DrainPolicy, KeySettings
 from rotator.engine import reconcile
 from rotator.engine.actions import attempt as attempts
 from rotator.engine.actions import recover, retire, rotate
-from rotator.engine.actions.attempt import Attempt, ChangeFailed
+from rotator.engine.actions.attempt import ActionAttempt, ActionFailedError
 from rotator.engine.context import Context
 from rotator.engine.fleet.key_index import KeyIndex
 from rotator.engine.observation import key_listing, observe, resolve_plan
 from rotator.engine.observation.observe import Observation
 from rotator.engine.storage import audit
-from rotator.errors import OutcomeUnknown, Refused, Transient
-from rotator.ports import MintedKey, Written
+from rotator.errors import OutcomeUnknownError, RejectedError, TransientError
+from rotator.ports import MintedKey, WrittenVersion
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.openrouter.raw_server import RawServer, cut
 from tests.integration.adapters.openrouter.test_listing import Account, hash_of
@@ -73,7 +73,7 @@ def undisturbed() -> None:
 
 def an_end_for_old_keys() -> None:
     """Nothing goes wrong, and the policy disables old keys that are still used."""
-    drain = replace(POLICY.drain, then=AfterDeadline.DISABLE)
+    drain = replace(POLICY.drain, then=DeadlineAction.DISABLE)
     lab = Lab(targets=(target(policy=replace(POLICY, drain=drain)),))
     lab.live(19 * HOUR)
     lab.check_at_rest()
@@ -164,7 +164,7 @@ def a_publish_lands_late() -> None:
     lab.clock.advance(HOUR)
     lab.faults.choose = published_late(1)
     lab.faults.very_late_by = 3 * HOUR
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     lab.live(5 * HOUR)
     assert lab.faults.hit
     lab.come_to_rest()
@@ -173,7 +173,7 @@ def a_publish_lands_late() -> None:
 def an_orphan_whose_publish_lands_late() -> None:
     """The ledger is lost while a publish is under way that lands a quarter of an hour later."""
     minute = timedelta(minutes=1)
-    drain = Drain(quiet_for=minute, deadline=minute, then=AfterDeadline.DISABLE)
+    drain = DrainPolicy(quiet_for=minute, deadline=minute, then=DeadlineAction.DISABLE)
     quick = replace(POLICY, grace=minute, drain=drain, quarantine=minute)
     lab = Lab(targets=(target(policy=quick),), cache=minute / 2)
     lab.faults.choose = published_late(2)
@@ -189,7 +189,7 @@ def paste_back_when_a_disable_is_claimed() -> None:
     lab.run()
     old = (lab.vault.current(PATH) or {})[FIELD]
     check = lab.faults.after_each
-    pasted: list[Written] = []
+    pasted: list[WrittenVersion] = []
 
     def claimed() -> None:
         check()
@@ -209,7 +209,7 @@ def paste_back_while_the_trail_is_slow() -> None:
     lab = Lab()
     lab.run()
     old = (lab.vault.current(PATH) or {})[FIELD]
-    pasted: list[Written] = []
+    pasted: list[WrittenVersion] = []
 
     def meanwhile(seconds: float) -> None:
         pasted.append(lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), FIELD: old}))
@@ -268,7 +268,7 @@ def claims_beside_each_other() -> None:
 
 def nothing_left_of_a_key_made_by_hand() -> None:
     lab = Lab(targets=(target(key=KeySettings()),))
-    made = lab.account.make(NewKey("made by hand", limit=10.0))
+    made = lab.account.make(NewKeySpec("made by hand", limit=10.0))
     lab.account.change(made.key.hash, limit_remaining=0.0)
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
     lab.live(13 * HOUR)
@@ -281,7 +281,7 @@ def new_keys_lag() -> None:
     lab = Lab()
     make, waiting = lab.account.make, {}
 
-    def made(new: NewKey) -> MintedKey:
+    def made(new: NewKeySpec) -> MintedKey:
         minted = make(new)
         lab.account.refuses.add(minted.key.hash)
         waiting[minted.key.hash] = lab.clock.now() + timedelta(seconds=30)
@@ -326,7 +326,7 @@ def two_rotations_within_one_grace() -> None:
     lab.run()
     for _ in range(2):
         lab.clock.advance(timedelta(minutes=20))
-        lab.run(demand=Demand())
+        lab.run(demand=OperatorRequest())
     lab.live(9 * HOUR)
     lab.check_at_rest()
 
@@ -353,7 +353,7 @@ def rollback_while_a_delete_is_under_way() -> None:
         lab.run()
         lab.clock.advance(timedelta(minutes=1))
     lab.clock.advance(timedelta(minutes=6))
-    lab.run(demand=Demand(rollback=Rollback(old)))
+    lab.run(demand=OperatorRequest(rollback=RollbackSelection(old)))
     lab.live(9 * HOUR)
     lab.come_to_rest()
 
@@ -364,7 +364,7 @@ def somebody_elses_key(name: str) -> Callable[[], None]:
     def scenario() -> None:
         lab = Lab()
         lab.run()
-        made = lab.account.make(NewKey(name))
+        made = lab.account.make(NewKeySpec(name))
         lab.account.use(made.key.hash)
         lab.live(18 * HOUR)
         if not lab.account.accepts(made.key.hash):
@@ -418,7 +418,7 @@ def every_key_is_gone_at_once() -> None:
 
 def another_target_serves_the_key() -> None:
     """The old key is served by a second target, whose secret a person fills with it."""
-    drain = replace(POLICY.drain, then=AfterDeadline.DISABLE)
+    drain = replace(POLICY.drain, then=DeadlineAction.DISABLE)
     policy = replace(POLICY, drain=drain)
     lab = Lab(targets=(target(policy=policy), target("two", path="secret/two")))
     lab.run(full=True)
@@ -436,7 +436,7 @@ def suspended_and_another_process_has_not_heard_of_it() -> None:
     lab = Lab()
     lab.run(full=True)
     before = lab.targets[0]
-    lab.targets = (replace(before, access=Access.SUSPENDED),)
+    lab.targets = (replace(before, access=AccessState.SUSPENDED),)
     lab.run()
     reconcile.reconcile(lab.another().context, before)
     lab.check_at_rest()
@@ -468,10 +468,10 @@ def a_refusal_cut_half_way() -> None:
             FakeClock(),
         )
         try:
-            issuer.create(NewKey("a key"))
-        except OutcomeUnknown:
+            issuer.create(NewKeySpec("a key"))
+        except OutcomeUnknownError:
             return
-        except (Refused, Transient):  # both say that no key was created
+        except (RejectedError, TransientError):  # both say that no key was created
             raise BrokenPromiseError("an answer that was cut is taken for a definite no") from None
         finally:
             issuer.close()
@@ -485,7 +485,7 @@ def nothing(*_: object) -> None:
 
 
 def publish_without_check_and_set(patch: Patch) -> None:
-    def write(self: FakeSecrets, path: str, fields: SecretFields, cas: int) -> Written:
+    def write(self: FakeSecrets, path: str, fields: SecretFields, cas: int) -> WrittenVersion:
         data = fields.reveal()
         return self._faults.call("vault", "write", lambda: self.vault.put(path, data), acts=True)
 
@@ -493,7 +493,7 @@ def publish_without_check_and_set(patch: Patch) -> None:
 
 
 def ledger_without_check_and_set(patch: Patch) -> None:
-    def write(self: FakeLedgers, name: str, document: dict[str, Any], cas: int) -> Written:
+    def write(self: FakeLedgers, name: str, document: dict[str, Any], cas: int) -> WrittenVersion:
         path = self.prefix + name
         return self._faults.call(
             "vault", "write_ledger", lambda: self.vault.put(path, document), acts=True
@@ -503,226 +503,236 @@ def ledger_without_check_and_set(patch: Patch) -> None:
 
 
 def promote_before_publish(patch: Patch) -> None:
-    publish, record = rotate._publish, rotate._record
+    publish, record = rotate._publish_key, rotate._record_promotion
 
-    def as_if_published(attempt: Attempt) -> Snapshot:
+    def as_if_published(attempt: ActionAttempt) -> Snapshot:
         now = attempt.context.clock.now()
-        secret = SecretSeen(attempt.our_claim.base_version + 1, now, live=True)
+        secret = ObservedSecret(attempt.held_claim.base_version + 1, now, live=True)
         return replace(attempt.snapshot, now=now, secret=secret)
 
-    def record_and_publish(attempt: Attempt, edit: edits.Promote) -> None:
+    def record_and_publish(attempt: ActionAttempt, edit: edits.PromoteKey) -> None:
         record(attempt, edit)
         publish(attempt)
 
-    patch.setattr(rotate, "_publish", as_if_published)
-    patch.setattr(rotate, "_record", record_and_publish)
+    patch.setattr(rotate, "_publish_key", as_if_published)
+    patch.setattr(rotate, "_record_promotion", record_and_publish)
 
 
 def delete_without_disable(patch: Patch) -> None:
-    original = planning.plan
+    original = planning.plan_target
 
     def plan(snapshot: Snapshot) -> Plan:
         made = original(snapshot)
-        if not isinstance(made.change, Disable):
+        if not isinstance(made.action, DisableOldKey):
             return made
-        claim = replace(made.change.claim, kind=ClaimKind.DELETE)
-        return replace(made, change=Delete(claim, made.change.secret))
+        claim = replace(made.action.claim, kind=ClaimKind.DELETE)
+        return replace(made, action=DeleteOldKey(claim, made.action.secret))
 
-    patch.setattr(resolve_plan, "plan", plan)
+    patch.setattr(resolve_plan, "plan_target", plan)
 
 
 def create_sent_again(patch: Patch) -> None:
     original = FakeIssuer.create
 
-    def create(self: FakeIssuer, new: NewKey) -> MintedKey:
+    def create(self: FakeIssuer, new: NewKeySpec) -> MintedKey:
         try:
             return original(self, new)
-        except OutcomeUnknown:
+        except OutcomeUnknownError:
             return original(self, new)
 
     patch.setattr(FakeIssuer, "create", create)
 
 
 def grace_from_the_mint(patch: Patch) -> None:
-    original = edits._retire_served
+    original = edits._retire_served_key
 
     def retire_served(ledger: Ledger, **named: Any) -> Ledger:
         if isinstance(ledger.served, ServedKey):
             named["since"] = ledger.served.minted_at
         return original(ledger, **named)
 
-    patch.setattr(edits, "_retire_served", retire_served)
+    patch.setattr(edits, "_retire_served_key", retire_served)
 
 
 def null_for_nothing_left(patch: Patch) -> None:
-    original = rotation.new_key
+    original = rotation.build_new_key_spec
 
-    def new_key(*args: Any) -> NewKey | None:
+    def new_key(*args: Any) -> NewKeySpec | None:
         new = original(*args)
         return replace(new, limit=new.limit or None) if new is not None else None
 
-    patch.setattr(planning, "new_key", new_key)
+    patch.setattr(planning, "build_new_key_spec", new_key)
 
 
 def otherwise_audited(patch: Patch, audited: Callable[..., Any]) -> None:
     for module in (attempts, retire, rotate):
-        patch.setattr(module, "audited", audited)
+        patch.setattr(module, "run_audited", audited)
 
 
 def intent_after_the_act(patch: Patch) -> None:
     def audited(context: Context, intent: Any, call: Callable[[], Any], **named: Any) -> Any:
         done = call()
-        return audit.audited(context, intent, lambda: done, **named)
+        return audit.run_audited(context, intent, lambda: done, **named)
 
     otherwise_audited(patch, audited)
 
 
 def guard_before_the_intent(patch: Patch) -> None:
     def audited(context: Context, intent: Any, call: Callable[[], Any], **named: Any) -> Any:
-        named.pop("guard", nothing)()
-        return audit.audited(context, intent, call, **named)
+        named.pop("precondition", nothing)()
+        return audit.run_audited(context, intent, call, **named)
 
     otherwise_audited(patch, audited)
 
 
 def claim_expired_too_early(patch: Patch) -> None:
-    original = LedgerSeen.claim_expires_at
+    original = ObservedLedger.claim_expires_at
     patch.setattr(
-        LedgerSeen, "claim_expires_at", lambda self: original(self) - timedelta(minutes=4)
+        ObservedLedger, "claim_expires_at", lambda self: original(self) - timedelta(minutes=4)
     )
 
 
 def no_read_before_a_disable(patch: Patch) -> None:
-    patch.setattr(retire, "_assert_unserved", lambda attempt, *_: attempt.context.clock.monotonic())
+    patch.setattr(
+        retire, "_require_not_served", lambda attempt, *_: attempt.context.clock.monotonic()
+    )
 
 
 def no_look_before_a_delete(patch: Patch) -> None:
     """A key that the ledger calls disabled is believed to be so."""
-    original = observe.look
+    original = observe.look_up_key
 
     def look(context: Context, observation: Observation, key: str) -> None:
-        entry = observation.snapshot.ledger.entry(key)
+        entry = observation.snapshot.ledger.find_retiring_key(key)
         if entry is None or entry.disabled_at is None:
             return original(context, observation, key)
         believed = IssuedKey(key, "", disabled=True, created_at=None)
-        observation.looked_at[key] = context.clock.monotonic()
-        looks = {**observation.snapshot.looks, key: Look(believed)}
-        observation.snapshot = replace(observation.snapshot, looks=looks, listing=None)
+        observation.lookup_times[key] = context.clock.monotonic()
+        looks = {**observation.snapshot.lookups, key: KeyLookupResult(believed)}
+        observation.snapshot = replace(observation.snapshot, lookups=looks, listing=None)
         return None
 
-    patch.setattr(observe, "look", look)
-    patch.setattr(retire, "look", look)
+    patch.setattr(observe, "look_up_key", look)
+    patch.setattr(retire, "look_up_key", look)
 
 
 def no_adoption_of_orphans(patch: Patch) -> None:
-    patch.setattr(planning, "_adopt_orphans", nothing)
+    patch.setattr(planning, "_plan_orphaned_keys", nothing)
 
 
 def abandoned_nonce_forgotten(patch: Patch) -> None:
-    original = edits.Abandon.apply
+    original = edits.AbandonAttempt.apply
     patch.setattr(
-        edits.Abandon, "apply", lambda self, ledger: replace(original(self, ledger), abandoned=())
+        edits.AbandonAttempt,
+        "apply",
+        lambda self, ledger: replace(original(self, ledger), abandoned=()),
     )
 
 
 def no_quarantine(patch: Patch) -> None:
-    original = drain.durations
-    patch.setattr(drain, "durations", lambda each: replace(original(each), quarantine=timedelta(0)))
+    original = drain.get_retirement_policy
+    patch.setattr(
+        drain,
+        "get_retirement_policy",
+        lambda each: replace(original(each), quarantine=timedelta(0)),
+    )
 
 
 def fence_before_takeover(patch: Patch) -> None:
     """Fence under the claim of the dead, and only then take it over."""
-    fence, take_over = recover._write_unchanged, Attempt.take_over
+    fence, take_over = recover._rewrite_secret_unchanged, ActionAttempt.take_over_claim
 
-    def fence_and_take_over(attempt: Attempt) -> None:
+    def fence_and_take_over(attempt: ActionAttempt) -> None:
         fence(attempt)
         take_over(attempt)
 
     # The holder's own check would stop it before the promise sees it.
-    patch.setattr(Attempt, "assert_time_left", nothing)
-    patch.setattr(Attempt, "take_over", nothing)
-    patch.setattr(recover, "_write_unchanged", fence_and_take_over)
+    patch.setattr(ActionAttempt, "require_claim_time", nothing)
+    patch.setattr(ActionAttempt, "take_over_claim", nothing)
+    patch.setattr(recover, "_rewrite_secret_unchanged", fence_and_take_over)
 
 
 def orphans_on_the_first_page_only(patch: Patch) -> None:
-    patch.setattr(listing, "gather", lambda page_at: {each.hash: each for each in page_at(0)})
+    patch.setattr(
+        listing, "collect_key_pages", lambda page_at: {each.hash: each for each in page_at(0)}
+    )
 
 
 def cut_answer_is_definite(patch: Patch) -> None:
     def nothing_happened(exchange: Any) -> bool:
         return (exchange.status or 500) // 100 == 4
 
-    patch.setattr(errors, "nothing_happened", nothing_happened)
+    patch.setattr(errors, "is_known_no_op", nothing_happened)
 
 
 def ledger_believed(patch: Patch) -> None:
     """Whatever stands in the secret, what the ledger says is served is served."""
-    patch.setattr(Snapshot, "version_moved", lambda _: False)
+    patch.setattr(Snapshot, "has_version_changed", lambda _: False)
 
 
 def claim_dropped_at_once(patch: Patch) -> None:
     """A create without an answer is forgotten instead of waited for."""
-    original = rotate._create
+    original = rotate._create_new_key
 
-    def create(attempt: Attempt, new: NewKey, *, hurried: bool) -> None:
+    def create(attempt: ActionAttempt, new: NewKeySpec, *, emergency: bool) -> None:
         try:
-            original(attempt, new, hurried=hurried)
-        except ChangeFailed as error:
-            error.ending = edits.DropClaim()
+            original(attempt, new, emergency=emergency)
+        except ActionFailedError as error:
+            error.closing_edit = edits.ReleaseClaim()
             raise
 
-    patch.setattr(rotate, "_create", create)
+    patch.setattr(rotate, "_create_new_key", create)
 
 
 def one_slot(patch: Patch) -> None:
-    patch.setattr(Ledger, "with_entry", lambda self, entry: replace(self, retiring=(entry,)))
+    patch.setattr(Ledger, "with_retiring_key", lambda self, entry: replace(self, retiring=(entry,)))
 
 
 def no_evidence_is_quiet(patch: Patch) -> None:
-    original = drain.is_quiet
+    original = drain.is_drained
 
     def is_quiet(entry: Any, look: IssuedKey, policy: Any, now: datetime) -> bool:
         return look.last_used_at is None or original(entry, look, policy, now)
 
-    patch.setattr(drain, "is_quiet", is_quiet)
+    patch.setattr(drain, "is_drained", is_quiet)
 
 
 def claimed_delete_forgotten(patch: Patch) -> None:
-    original = edits.TakeClaim.apply
+    original = edits.AcquireClaim.apply
 
-    def apply(self: edits.TakeClaim, ledger: Ledger) -> Ledger:
+    def apply(self: edits.AcquireClaim, ledger: Ledger) -> Ledger:
         book = original(self, ledger)
         kept = tuple(replace(each, delete_claimed=False) for each in book.retiring)
         return replace(book, retiring=kept)
 
-    patch.setattr(edits.TakeClaim, "apply", apply)
+    patch.setattr(edits.AcquireClaim, "apply", apply)
 
 
 def quarantine_from_the_claim(patch: Patch) -> None:
-    original = Attempt.write
+    original = ActionAttempt.edit_ledger
 
-    def write(self: Attempt, edit: edits.Edit) -> None:
-        if isinstance(edit, edits.KeyDisabled):
-            edit = replace(edit, at=self.our_claim.started_at)
+    def write(self: ActionAttempt, edit: edits.LedgerEdit) -> None:
+        if isinstance(edit, edits.RecordKeyDisabled):
+            edit = replace(edit, at=self.held_claim.started_at)
         original(self, edit)
 
-    patch.setattr(Attempt, "write", write)
+    patch.setattr(ActionAttempt, "edit_ledger", write)
 
 
 def field_overwritten(patch: Patch) -> None:
     """A field that somebody changed meanwhile is overwritten, on the version that is there now."""
 
-    def check(attempt: Attempt, secret: Any, read: Any) -> None:
-        if not attempt.our_claim.is_based_on(read.version, read.created_time):
-            attempt.write(edits.RenewClaim(read.version, read.created_time))
+    def check(attempt: ActionAttempt, secret: Any, read: Any) -> None:
+        if not attempt.held_claim.is_based_on(read.version, read.created_time):
+            attempt.edit_ledger(edits.RenewClaim(read.version, read.created_time))
 
-    patch.setattr(rotate, "_check_base", check)
+    patch.setattr(rotate, "_rebase_claim_or_abandon", check)
 
 
-def misread(patch: Patch, mistake: Callable[[Marker], Marker]) -> None:
+def misread(patch: Patch, mistake: Callable[[KeyMarker], KeyMarker]) -> None:
     """Read every marker with a mistake."""
 
-    def parse(name: str) -> Marker | None:
+    def parse(name: str) -> KeyMarker | None:
         found = parse_marker(name)
         return mistake(found) if found is not None else None
 
@@ -739,17 +749,19 @@ def any_installation_is_ours(patch: Patch) -> None:
 
 
 def local_clock_alone(patch: Patch) -> None:
-    patch.setattr(Snapshot, "safe_now", property(lambda self: self.now))
+    patch.setattr(Snapshot, "earliest_now", property(lambda self: self.now))
 
 
 def all_dead_believed(patch: Patch) -> None:
-    patch.setattr(drift, "too_many_dead", lambda *_: None)
+    patch.setattr(drift, "check_too_many_invalid_keys", lambda *_: None)
 
 
 def deleted_keys_forgotten(patch: Patch) -> None:
-    original = edits.KeyRemoved.apply
+    original = edits.RecordKeyDeleted.apply
     patch.setattr(
-        edits.KeyRemoved, "apply", lambda self, ledger: replace(original(self, ledger), deleted=())
+        edits.RecordKeyDeleted,
+        "apply",
+        lambda self, ledger: replace(original(self, ledger), deleted=()),
     )
 
 
@@ -758,12 +770,12 @@ def other_targets_ignored(patch: Patch) -> None:
 
 
 def nothing_settled(patch: Patch) -> None:
-    patch.setattr(harness, "settle_interrupted", nothing)
-    patch.setattr(recover, "append", nothing)
+    patch.setattr(harness, "close_interrupted_intents", nothing)
+    patch.setattr(recover, "append_audit_event", nothing)
 
 
 def settings_ignored(patch: Patch) -> None:
-    patch.setattr(reconcile._Pass, "_has_other_settings", lambda _: False)
+    patch.setattr(reconcile._Reconciliation, "_refresh_target_settings", lambda _: False)
 
 
 @dataclass(frozen=True)
@@ -783,7 +795,7 @@ class Bug:
 
 def nobody_asked_whether_a_key_leaked(patch: Patch) -> None:
     for module in (desired_state, retire):
-        patch.setattr(module, "is_leaked", lambda *_: False)
+        patch.setattr(module, "is_compromised", lambda *_: False)
 
 
 def a_leaked_key_is_put_back() -> None:
@@ -792,7 +804,7 @@ def a_leaked_key_is_put_back() -> None:
     lab.run(full=True)
     data = lab.vault.current(PATH) or {}
     lab.excused.add(lab.served_hash() or "")
-    lab.run(demand=Demand(compromised=True))
+    lab.run(demand=OperatorRequest(compromised=True))
     lab.run()
     lab.vault.put(PATH, data)
     lab.run(full=True)
@@ -810,12 +822,12 @@ BUGS = {
     "promote before publish": Bug(promote_before_publish, undisturbed, "without a claim"),
     "delete without disable": Bug(delete_without_disable, undisturbed, "deleted while enabled"),
     "no fence before an orphan is removed": Bug(
-        lambda patch: patch.setattr(recover, "_write_unchanged", nothing),
+        lambda patch: patch.setattr(recover, "_rewrite_secret_unchanged", nothing),
         a_publish_lands_late,
         "serves a",
     ),
     "no fence before an orphan is adopted": Bug(
-        lambda patch: patch.setattr(recover, "_write_unchanged", nothing),
+        lambda patch: patch.setattr(recover, "_rewrite_secret_unchanged", nothing),
         an_orphan_whose_publish_lands_late,
         "serves a",
     ),
@@ -841,7 +853,7 @@ BUGS = {
         no_read_before_a_disable, paste_back_when_a_disable_is_claimed, "disabled while served"
     ),
     "an old read before a disable": Bug(
-        lambda patch: patch.setattr(retire, "_freshness", lambda _: 1e9),
+        lambda patch: patch.setattr(retire, "_freshness_window_seconds", lambda _: 1e9),
         paste_back_while_the_trail_is_slow,
         "disabled while served",
     ),
@@ -858,7 +870,7 @@ BUGS = {
         "did not come to rest",
     ),
     "no proof that a new key works": Bug(
-        lambda patch: patch.setattr(rotate, "_prove", nothing), new_keys_lag, "dead key"
+        lambda patch: patch.setattr(rotate, "_verify_key", nothing), new_keys_lag, "dead key"
     ),
     "fence before the takeover": Bug(
         fence_before_takeover, fault("openrouter.create", 2, Kind.DIE_AFTER), "without a claim"

@@ -9,16 +9,16 @@ from typing import NoReturn
 import pytest
 
 from rotator.core.reasons import Reason
-from rotator.engine.actions.attempt import ChangeFailed
-from rotator.engine.storage.audit import audited
+from rotator.engine.actions.attempt import ActionFailedError
+from rotator.engine.storage.audit import run_audited
 from rotator.errors import (
-    AuditUnavailable,
-    OutcomeUnknown,
-    Refused,
+    AuditUnavailableError,
+    OutcomeUnknownError,
+    RejectedError,
     ServiceError,
-    Stopping,
-    Transient,
-    Unauthorised,
+    ShutdownRequestedError,
+    TransientError,
+    UnauthorizedError,
 )
 from rotator.events import KeyDelete, Phase, Result
 from tests.support.fakes.faults import Kind, nth
@@ -41,7 +41,7 @@ def test_a_process_waits_until_what_was_announced_has_its_outcome() -> None:
     lab = Lab()
     seen: list[bool] = []
 
-    audited(
+    run_audited(
         lab.context, INTENT, lambda: seen.append(lab.context.fleet.shutdown.has_active_changes())
     )
 
@@ -52,16 +52,18 @@ def test_a_process_waits_until_what_was_announced_has_its_outcome() -> None:
 def test_nothing_is_announced_once_the_process_ends() -> None:
     lab = Lab()
     fleet = lab.context.fleet
-    assert audited(lab.context, INTENT, fleet.shutdown.try_close) is False
+    assert run_audited(lab.context, INTENT, fleet.shutdown.try_close) is False
     assert fleet.shutdown.try_close()
-    with pytest.raises(Stopping):
-        audited(lab.context, INTENT, lambda: None)
+    with pytest.raises(ShutdownRequestedError):
+        run_audited(lab.context, INTENT, lambda: None)
     assert len(_results(lab)) == 2, "those of the first call"
 
 
 def test_the_intent_is_on_disk_before_the_call_and_the_outcome_after() -> None:
     lab = Lab()
-    seen = audited(lab.context, INTENT, lambda: _results(lab), tell=lambda _: {"reason": "because"})
+    seen = run_audited(
+        lab.context, INTENT, lambda: _results(lab), outcome_fields=lambda _: {"reason": "because"}
+    )
     assert seen == [(Phase.INTENT, None)]
     assert _results(lab) == [(Phase.INTENT, None), (Phase.OUTCOME, Result.DONE)]
     assert lab.trail.lines[-1][1].reason == "because"
@@ -70,17 +72,17 @@ def test_the_intent_is_on_disk_before_the_call_and_the_outcome_after() -> None:
 @pytest.mark.parametrize(
     ("error", "result"),
     [
-        (Transient("vault", "write", "busy"), Result.FAILED),
-        (Refused("vault", "write", "no"), Result.REFUSED),
-        (Unauthorised("vault", "write", "no"), Result.REFUSED),
-        (OutcomeUnknown("vault", "write", "no answer"), Result.UNKNOWN),
+        (TransientError("vault", "write", "busy"), Result.FAILED),
+        (RejectedError("vault", "write", "no"), Result.REFUSED),
+        (UnauthorizedError("vault", "write", "no"), Result.REFUSED),
+        (OutcomeUnknownError("vault", "write", "no answer"), Result.UNKNOWN),
     ],
     ids=lambda each: type(each).__name__,
 )
 def test_a_failure_is_the_outcome_and_is_raised(error: ServiceError, result: Result) -> None:
     lab = Lab()
     with pytest.raises(type(error)):
-        audited(lab.context, INTENT, lambda: _raises(error))
+        run_audited(lab.context, INTENT, lambda: _raises(error))
     assert _results(lab)[-1] == (Phase.OUTCOME, result)
     assert lab.trail.lines[-1][1].error == str(error)
     assert not lab.trail.unsettled()
@@ -89,20 +91,20 @@ def test_a_failure_is_the_outcome_and_is_raised(error: ServiceError, result: Res
 def test_nothing_is_called_where_the_intent_cannot_be_written() -> None:
     lab = Lab()
     lab.faults.choose = nth("audit.append", 1, Kind.ERROR)
-    with pytest.raises(AuditUnavailable):
-        audited(lab.context, INTENT, lambda: pytest.fail("called without an intent"))
+    with pytest.raises(AuditUnavailableError):
+        run_audited(lab.context, INTENT, lambda: pytest.fail("called without an intent"))
     assert lab.trail.lines == []
 
 
 def test_nothing_is_called_where_the_guard_refuses_and_the_outcome_says_so() -> None:
     lab = Lab()
-    refusal = ChangeFailed(Reason.CLAIM_RUNNING_OUT)
-    with pytest.raises(ChangeFailed) as caught:
-        audited(
+    refusal = ActionFailedError(Reason.CLAIM_RUNNING_OUT)
+    with pytest.raises(ActionFailedError) as caught:
+        run_audited(
             lab.context,
             INTENT,
             lambda: pytest.fail("called though the guard refused"),
-            guard=lambda: _raises(refusal),
+            precondition=lambda: _raises(refusal),
         )
     assert caught.value is refusal
     assert _results(lab) == [(Phase.INTENT, None), (Phase.OUTCOME, Result.FAILED)]
@@ -118,14 +120,14 @@ def test_with_patience_every_outcome_is_waited_for(way: str) -> None:
         asked.append(lab.clock.monotonic())
         lab.faults.choose = lambda *_: Kind.ERROR if lab.clock.monotonic() < 5 else None
         if way == "refused by the guard":
-            _raises(ChangeFailed(Reason.CLAIM_RUNNING_OUT))
+            _raises(ActionFailedError(Reason.CLAIM_RUNNING_OUT))
 
     def call() -> None:
         if way == "failed":
-            _raises(Refused("vault", "write", "no"))
+            _raises(RejectedError("vault", "write", "no"))
 
-    with contextlib.suppress(ChangeFailed, Refused):
-        audited(lab.context, INTENT, call, guard=guard, patience=30.0)
+    with contextlib.suppress(ActionFailedError, RejectedError):
+        run_audited(lab.context, INTENT, call, precondition=guard, retry_seconds=30.0)
     assert asked == [0.0]
     assert lab.clock.monotonic() == 5.0
     assert not lab.trail.unsettled()
@@ -134,38 +136,40 @@ def test_with_patience_every_outcome_is_waited_for(way: str) -> None:
 def test_an_audit_trail_is_tried_again_as_long_as_the_next_try_is_within_the_patience() -> None:
     lab = Lab()
     lab.faults.choose = lambda *_: Kind.ERROR if lab.clock.monotonic() < 2 else None
-    audited(lab.context, INTENT, lambda: None, patience=2.0)
+    run_audited(lab.context, INTENT, lambda: None, retry_seconds=2.0)
     assert lab.clock.monotonic() == 2.0
 
 
 def test_a_429_that_names_no_time_pauses_all_writes_for_a_moment() -> None:
     lab = Lab()
-    with pytest.raises(Transient):
-        audited(
+    with pytest.raises(TransientError):
+        run_audited(
             lab.context,
             INTENT,
-            lambda: _raises(Transient("openrouter", "delete", "busy", pauses_writes=True)),
+            lambda: _raises(TransientError("openrouter", "delete", "busy", pauses_writes=True)),
         )
-    assert lab.context.gate.paused_until() == lab.clock.now() + timedelta(seconds=2)
+    assert lab.context.rate_limiter.throttled_until() == lab.clock.now() + timedelta(seconds=2)
 
 
 def test_what_vault_asks_for_pauses_no_writes_to_openrouter() -> None:
     lab = Lab()
-    busy = Transient("vault", "write", "busy", retry_after=12.0, pauses_writes=True)
-    with pytest.raises(Transient):
-        audited(lab.context, INTENT, lambda: _raises(busy))
-    assert lab.context.gate.paused_until() is None
+    busy = TransientError("vault", "write", "busy", retry_after=12.0, pauses_writes=True)
+    with pytest.raises(TransientError):
+        run_audited(lab.context, INTENT, lambda: _raises(busy))
+    assert lab.context.rate_limiter.throttled_until() is None
 
 
-@pytest.mark.parametrize("error", [Refused("openrouter", "delete", "no", status=404), None])
-def test_only_a_403_of_openrouter_has_the_management_key_asked_about(error: Refused | None) -> None:
+@pytest.mark.parametrize("error", [RejectedError("openrouter", "delete", "no", status=404), None])
+def test_only_a_403_of_openrouter_has_the_management_key_asked_about(
+    error: RejectedError | None,
+) -> None:
     lab = Lab()
-    refused = error or Refused("vault", "write", "no", status=403)
+    refused = error or RejectedError("vault", "write", "no", status=403)
     lab.account.manages = False
-    with pytest.raises(Refused):
-        audited(lab.context, INTENT, lambda: _raises(refused))
+    with pytest.raises(RejectedError):
+        run_audited(lab.context, INTENT, lambda: _raises(refused))
     assert "openrouter.whoami_management" not in lab.faults.calls
-    assert lab.context.gate.refused() is None
+    assert lab.context.rate_limiter.blocked_reason() is None
 
 
 def test_the_guard_is_asked_after_the_intent_took_its_time() -> None:
@@ -173,7 +177,9 @@ def test_the_guard_is_asked_after_the_intent_took_its_time() -> None:
     lab.faults.slow_by = timedelta(minutes=10)
     lab.faults.choose = nth("audit.append", 1, Kind.SLOW)
     asked: list[float] = []
-    audited(lab.context, INTENT, lambda: None, guard=lambda: asked.append(lab.clock.monotonic()))
+    run_audited(
+        lab.context, INTENT, lambda: None, precondition=lambda: asked.append(lab.clock.monotonic())
+    )
     assert asked == [600.0]
 
 
@@ -181,42 +187,44 @@ def test_an_outcome_that_cannot_be_written_is_an_error_though_the_call_is_done()
     lab = Lab()
     lab.faults.choose = nth("audit.append", 2, Kind.ERROR)
     called: list[int] = []
-    with pytest.raises(AuditUnavailable):
-        audited(lab.context, INTENT, lambda: called.append(1))
+    with pytest.raises(AuditUnavailableError):
+        run_audited(lab.context, INTENT, lambda: called.append(1))
     assert called == [1]
     assert [each.op for each in lab.trail.unsettled()] == [INTENT.op]
 
 
 def test_a_429_pauses_all_writes_for_as_long_as_it_says() -> None:
     lab = Lab()
-    busy = Transient("openrouter", "delete key", "busy", retry_after=12.0, pauses_writes=True)
-    with pytest.raises(Transient):
-        audited(lab.context, INTENT, lambda: _raises(busy))
-    assert lab.context.gate.paused_until() == lab.clock.now() + timedelta(seconds=12)
+    busy = TransientError("openrouter", "delete key", "busy", retry_after=12.0, pauses_writes=True)
+    with pytest.raises(TransientError):
+        run_audited(lab.context, INTENT, lambda: _raises(busy))
+    assert lab.context.rate_limiter.throttled_until() == lab.clock.now() + timedelta(seconds=12)
 
 
 def test_a_failure_that_is_no_429_pauses_nothing() -> None:
     lab = Lab()
-    busy = Transient("openrouter", "delete key", "busy", retry_after=12.0)
-    with pytest.raises(Transient):
-        audited(lab.context, INTENT, lambda: _raises(busy))
-    assert lab.context.gate.paused_until() is None
+    busy = TransientError("openrouter", "delete key", "busy", retry_after=12.0)
+    with pytest.raises(TransientError):
+        run_audited(lab.context, INTENT, lambda: _raises(busy))
+    assert lab.context.rate_limiter.throttled_until() is None
 
 
 def test_a_401_of_openrouter_stops_all_changes() -> None:
     lab = Lab()
-    with pytest.raises(Unauthorised):
-        audited(
-            lab.context, INTENT, lambda: _raises(Unauthorised("openrouter", "delete key", "no"))
+    with pytest.raises(UnauthorizedError):
+        run_audited(
+            lab.context,
+            INTENT,
+            lambda: _raises(UnauthorizedError("openrouter", "delete key", "no")),
         )
-    assert lab.context.gate.refused() == "openrouter: delete key: no"
+    assert lab.context.rate_limiter.blocked_reason() == "openrouter: delete key: no"
 
 
 def test_a_401_of_vault_fails_its_own_change_only() -> None:
     lab = Lab()
-    with pytest.raises(Unauthorised):
-        audited(lab.context, INTENT, lambda: _raises(Unauthorised("vault", "write", "no")))
-    assert lab.context.gate.refused() is None
+    with pytest.raises(UnauthorizedError):
+        run_audited(lab.context, INTENT, lambda: _raises(UnauthorizedError("vault", "write", "no")))
+    assert lab.context.rate_limiter.blocked_reason() is None
 
 
 @pytest.mark.parametrize("revoked", [True, False])
@@ -225,20 +233,20 @@ def test_a_403_stops_all_changes_only_where_the_management_key_itself_is_refused
 ) -> None:
     lab = Lab()
     lab.account.manages = not revoked
-    forbidden = Refused("openrouter", "delete key", "forbidden", status=403)
-    with pytest.raises(Refused):
-        audited(lab.context, INTENT, lambda: _raises(forbidden))
+    forbidden = RejectedError("openrouter", "delete key", "forbidden", status=403)
+    with pytest.raises(RejectedError):
+        run_audited(lab.context, INTENT, lambda: _raises(forbidden))
     assert lab.faults.calls.count("openrouter.whoami_management") == 1
-    assert lab.context.gate.refused() == (_REVOKED if revoked else None)
+    assert lab.context.rate_limiter.blocked_reason() == (_REVOKED if revoked else None)
 
 
 def test_a_403_that_cannot_be_confirmed_fails_its_own_change_only() -> None:
     lab = Lab()
     lab.faults.choose = nth("openrouter.whoami_management", 1, Kind.ERROR)
-    forbidden = Refused("openrouter", "delete key", "forbidden", status=403)
-    with pytest.raises(Refused):
-        audited(lab.context, INTENT, lambda: _raises(forbidden))
-    assert lab.context.gate.refused() is None
+    forbidden = RejectedError("openrouter", "delete key", "forbidden", status=403)
+    with pytest.raises(RejectedError):
+        run_audited(lab.context, INTENT, lambda: _raises(forbidden))
+    assert lab.context.rate_limiter.blocked_reason() is None
 
 
 def test_while_the_management_key_is_refused_nothing_is_claimed_and_then_all_goes_on() -> None:
@@ -247,7 +255,7 @@ def test_while_the_management_key_is_refused_nothing_is_claimed_and_then_all_goe
     lab.clock.advance(timedelta(hours=12))
     lab.account.manages = False
     lab.run(full=True)
-    assert lab.context.gate.refused() is not None
+    assert lab.context.rate_limiter.blocked_reason() is not None
     before = lab.faults.calls.count("openrouter.create")
     lab.live(timedelta(hours=2))
     book = lab.ledger()

@@ -9,7 +9,7 @@ import pytest
 
 from rotator.core.target import KeySettings
 from rotator.engine import reconcile
-from rotator.engine.rate_limiter import Gate
+from rotator.engine.rate_limiter import RateLimiter
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, Lab, target
 
@@ -19,11 +19,11 @@ def test_a_target_that_waits_for_a_pause_to_end_has_not_failed() -> None:
     lab.run()
     first = lab.served_hash()
     lab.clock.advance(timedelta(hours=13))
-    lab.context.gate.pause(3600)
+    lab.context.rate_limiter.throttle(3600)
     report = lab.run()
     assert report.failure is None
-    assert report.put_off.startswith("OpenRouter asked for a pause (HTTP 429)")
-    assert report.put_off.endswith("The pause ends at 02:00:00 UTC")
+    assert report.deferral_reason.startswith("OpenRouter asked for a pause (HTTP 429)")
+    assert report.deferral_reason.endswith("The pause ends at 02:00:00 UTC")
     assert lab.served_hash() == first
     book = lab.ledger()
     assert book is not None
@@ -40,10 +40,12 @@ def test_a_pause_until_tomorrow_does_not_outlast_a_served_key() -> None:
     lab.run()
     first = lab.served_hash()
     lab.clock.advance(timedelta(hours=12))
-    lab.context.gate.pause(86_400)
+    lab.context.rate_limiter.throttle(86_400)
     report = lab.run()
-    assert report.put_off
-    assert report.wake_at == report.at + timedelta(minutes=36), "a tenth of what the key has left"
+    assert report.deferral_reason
+    assert report.wake_at == report.finished_at + timedelta(minutes=36), (
+        "a tenth of what the key has left"
+    )
     lab.clock.advance(timedelta(hours=3))
     lab.run()
     assert lab.served_hash() != first, "what is about to expire is tried in a pause, too"
@@ -54,7 +56,7 @@ def test_a_stop_before_the_claim_is_no_failure() -> None:
     lab.run()
     lab.clock.advance(timedelta(hours=13))
     first = lab.served_hash()
-    lab.process.context = replace(lab.context, stopping=lambda: True)
+    lab.process.context = replace(lab.context, is_stopping=lambda: True)
     report = lab.run()
     assert report.failure is None
     assert lab.served_hash() == first
@@ -66,9 +68,9 @@ def test_a_stop_while_a_place_for_a_write_is_waited_for_is_no_failure() -> None:
     lab.run()
     lab.clock.advance(timedelta(hours=13))
     first, stops_at = lab.served_hash(), lab.clock.now() + timedelta(seconds=2)
-    gate = Gate(lab.clock, 6000, stopping=lambda: lab.clock.now() >= stops_at)
-    gate.pause(10)
-    lab.process.context = replace(lab.context, gate=gate)
+    gate = RateLimiter(lab.clock, 6000, stopping=lambda: lab.clock.now() >= stops_at)
+    gate.throttle(10)
+    lab.process.context = replace(lab.context, rate_limiter=gate)
     report = lab.run()
     assert report.failure is None
     assert lab.clock.now() < stops_at + timedelta(seconds=1), "it stops at once"
@@ -85,7 +87,7 @@ def test_a_target_that_needs_more_plans_than_one_pass_makes_goes_on_a_second_lat
     lab.run()
     lab.clock.advance(timedelta(hours=13))
     first = lab.served_hash()
-    monkeypatch.setattr(reconcile, "_ROUNDS", 1)
+    monkeypatch.setattr(reconcile, "_MAX_PLANS_PER_RECONCILE", 1)
     report = lab.run()
     assert lab.served_hash() != first
     assert report.failure is None
@@ -96,8 +98,8 @@ def test_a_claim_says_when_it_was_begun_and_not_when_its_write_began_to_queue() 
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=13))
-    lab.process.context = replace(lab.context, gate=Gate(lab.clock, 6))
-    lab.context.gate.obtain()
+    lab.process.context = replace(lab.context, rate_limiter=RateLimiter(lab.clock, 6))
+    lab.context.rate_limiter.acquire()
     queued = lab.clock.now()
     lab.faults.choose = nth("openrouter.create", 1, Kind.DIE_BEFORE)
     lab.run()
@@ -118,8 +120,8 @@ def test_a_served_key_that_is_disabled_is_enabled_before_all_that_queues() -> No
     assert lab.account.keys[old].disabled
     lab.excused.add(old)
     lab.vault.put(PATH, data)  # a person pastes its value back
-    lab.process.context = replace(lab.context, gate=Gate(lab.clock, 1))
-    lab.context.gate.obtain()
+    lab.process.context = replace(lab.context, rate_limiter=RateLimiter(lab.clock, 1))
+    lab.context.rate_limiter.acquire()
     pasted = lab.clock.now()
     lab.run()
     assert lab.account.accepts(old)

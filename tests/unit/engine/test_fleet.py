@@ -65,7 +65,7 @@ def test_a_listing_replaces_the_set_of_dead_targets() -> None:
     tracker.mark_dead("b")
     tracker.mark_alive("a")
     assert tracker.dead_targets() == {"b"}
-    tracker.record_listing({"c", "d"}, missing_workspaces=())
+    tracker.record_listing({"c", "d"}, unknown_workspaces=())
     assert tracker.dead_targets() == {"c", "d"}
     assert (tracker.count_excluding("c"), tracker.count_excluding("a")) == (1, 2)
 

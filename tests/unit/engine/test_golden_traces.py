@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from rotator.core.keys.model import NewKey
-from rotator.core.model.request import Demand, Rollback
+from rotator.core.keys.model import NewKeySpec
+from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.engine.operations.hold import place_hold, release_hold
 from rotator.engine.operations.retire import retire_keys
-from rotator.engine.resync import settle_interrupted
+from rotator.engine.resync import close_interrupted_intents
 from rotator.events import Event, LedgerChange, Phase
 from rotator.secret import Secret
 from tests.support.fakes.faults import Kind, nth
@@ -127,7 +127,7 @@ def a_rollback(lab: Lab) -> Iterator[str]:
     wait(lab, 1)
     lab.run()
     yield "-"
-    lab.run(demand=Demand(rollback=Rollback(first)))
+    lab.run(demand=OperatorRequest(rollback=RollbackSelection(first)))
     yield "back to a disabled key"
 
 
@@ -216,7 +216,7 @@ def hands_in_quarantine(lab: Lab) -> Iterator[str]:
 
 def adoption(lab: Lab) -> Iterator[str]:
     """A key that was made by hand is served before anything was managed."""
-    minted = lab.account.make(NewKey("made by hand"))
+    minted = lab.account.make(NewKeySpec("made by hand"))
     paste(lab, minted.secret.reveal())
     lab.run()
     yield "a key made by hand"
@@ -262,7 +262,7 @@ def commands(lab: Lab) -> Iterator[str]:
     )
     lab.faults.calls.append("audit.append")
     wait(lab, 1)
-    settle_interrupted(lab.context, lab.targets)
+    close_interrupted_intents(lab.context, lab.targets)
     yield "an intent that nobody settles"
 
 

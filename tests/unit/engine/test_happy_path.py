@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from datetime import timedelta
 
-from rotator.core.model.request import Before, Demand
+from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.events import Phase
 from tests.unit.engine.harness import Lab
 
@@ -61,12 +61,12 @@ def test_a_demanded_rotation_happens_once() -> None:
     lab.run()
     lab.clock.advance(timedelta(minutes=1))
     first = lab.served_hash()
-    report = lab.run(demand=Demand())
+    report = lab.run(demand=OperatorRequest())
     second = lab.served_hash()
     assert second != first
     assert report.snapshot is not None
-    assert report.snapshot.demand == Demand(before=Before(served=first))
-    lab.run(demand=report.snapshot.demand)
+    assert report.snapshot.request == OperatorRequest(baseline=RequestBaseline(served_hash=first))
+    lab.run(demand=report.snapshot.request)
     assert lab.served_hash() == second
 
 
@@ -77,7 +77,7 @@ def test_compromised_keys_are_disabled_as_soon_as_the_new_one_is_served() -> Non
     first = lab.served_hash()
     assert first is not None
     lab.excused.add(first)
-    lab.run(demand=Demand(compromised=True))
+    lab.run(demand=OperatorRequest(compromised=True))
     assert lab.account.keys[first].disabled
     assert lab.account.accepts(lab.served_hash() or "")
 

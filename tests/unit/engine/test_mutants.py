@@ -34,7 +34,7 @@ def test_a_planted_bug_is_seen_by_the_promise_that_it_breaks(
 ) -> None:
     bug = BUGS[name]
     bug.scenario()
-    monkeypatch.setattr(planning, "assert_safe", lambda *_: None)
+    monkeypatch.setattr(planning, "assert_invariants", lambda *_: None)
     bug.plant(monkeypatch)
     with pytest.raises(BrokenPromiseError, match=bug.seen_as) as seen:
         bug.scenario()

@@ -7,39 +7,39 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.engine.rate_limiter import LONGEST_WAIT, Gate, Rank
-from rotator.engine.storage.quota import share_writes
-from rotator.errors import Stopping, Transient
+from rotator.engine.rate_limiter import MAX_WAIT_SECONDS, RateLimiter, WritePriority
+from rotator.engine.storage.write_quota import sync_write_count
+from rotator.errors import ShutdownRequestedError, TransientError
 from tests.support.fakes.clock import START, FakeClock
 from tests.unit.engine.harness import Lab
 
 
 def test_writes_are_spaced_evenly_and_the_first_goes_at_once() -> None:
     clock = FakeClock()
-    gate = Gate(clock, writes_per_minute=30)
+    gate = RateLimiter(clock, writes_per_minute=30)
     times = []
     for _ in range(4):
-        gate.obtain()
+        gate.acquire()
         times.append(clock.monotonic())
     assert times == [0.0, 2.0, 4.0, 6.0]
 
 
 def test_a_place_not_used_is_not_saved_up() -> None:
     clock = FakeClock()
-    gate = Gate(clock, writes_per_minute=30)
+    gate = RateLimiter(clock, writes_per_minute=30)
     clock.advance(timedelta(minutes=10))
-    gate.obtain()
-    gate.obtain()
+    gate.acquire()
+    gate.acquire()
     assert clock.monotonic() == 602.0
 
 
 def test_an_urgent_write_does_not_queue_but_takes_its_place_from_the_others() -> None:
     clock = FakeClock()
-    gate = Gate(clock, writes_per_minute=30)
-    gate.obtain()
-    gate.obtain(Rank.URGENT)
+    gate = RateLimiter(clock, writes_per_minute=30)
+    gate.acquire()
+    gate.acquire(WritePriority.URGENT)
     assert clock.monotonic() == 0.0
-    gate.obtain()
+    gate.acquire()
     assert clock.monotonic() == 4.0
 
 
@@ -48,102 +48,102 @@ def test_a_pause_holds_all_writes_but_urgent_ones_not_for_long(
     urgent: bool, pause: int, waits: int
 ) -> None:
     clock = FakeClock()
-    gate = Gate(clock, writes_per_minute=60)
-    gate.pause(pause)
-    assert gate.paused_until() == START + timedelta(seconds=pause)
-    gate.obtain(Rank.URGENT if urgent else Rank.SCHEDULED)
+    gate = RateLimiter(clock, writes_per_minute=60)
+    gate.throttle(pause)
+    assert gate.throttled_until() == START + timedelta(seconds=pause)
+    gate.acquire(WritePriority.URGENT if urgent else WritePriority.SCHEDULED)
     assert clock.monotonic() == waits
 
 
 def test_the_key_of_a_customer_who_left_queues_but_waits_for_no_long_pause() -> None:
     clock = FakeClock()
-    gate = Gate(clock, writes_per_minute=30)
-    gate.pause(3600.0)
+    gate = RateLimiter(clock, writes_per_minute=30)
+    gate.throttle(3600.0)
     for seconds in (0, 2, 4):
-        gate.obtain(Rank.ENDED)
+        gate.acquire(WritePriority.ACCESS_ENDED)
         assert clock.monotonic() == seconds
 
 
 def test_a_shorter_pause_does_not_end_a_longer_one() -> None:
     clock = FakeClock()
-    gate = Gate(clock, writes_per_minute=60)
-    gate.pause(15.0)
-    gate.pause(1.0)
-    gate.obtain()
+    gate = RateLimiter(clock, writes_per_minute=60)
+    gate.throttle(15.0)
+    gate.throttle(1.0)
+    gate.acquire()
     assert clock.monotonic() == 15.0
 
 
 def test_without_a_time_each_pause_in_a_row_is_twice_as_long() -> None:
     clock, waits = FakeClock(), list[float]()
-    gate = Gate(clock, writes_per_minute=6000)
+    gate = RateLimiter(clock, writes_per_minute=6000)
     for _ in range(8):
-        gate.pause(None)
-        gate.pause(None)  # another write was under way
-        ends = gate.paused_until()
+        gate.throttle(None)
+        gate.throttle(None)  # another write was under way
+        ends = gate.throttled_until()
         assert ends is not None
         waits.append((ends - clock.now()).total_seconds())
         clock.advance(ends - clock.now())
     assert waits == [2, 4, 8, 16, 32, 60, 60, 60]
     clock.advance(timedelta(minutes=2))
-    gate.pause(None)
-    assert gate.paused_until() == clock.now() + timedelta(seconds=2)
+    gate.throttle(None)
+    assert gate.throttled_until() == clock.now() + timedelta(seconds=2)
 
 
 def test_a_wait_that_is_too_long_goes_back_to_the_scheduler_and_keeps_no_place() -> None:
     clock = FakeClock()
-    gate = Gate(clock, writes_per_minute=60)
-    gate.pause(300.0)
+    gate = RateLimiter(clock, writes_per_minute=60)
+    gate.throttle(300.0)
     ends = clock.now() + timedelta(seconds=300)
-    with pytest.raises(Transient) as caught:
-        gate.obtain()
+    with pytest.raises(TransientError) as caught:
+        gate.acquire()
     assert (caught.value.retry_after, clock.monotonic()) == (300.0, 0.0)
     place = f"openrouter: wait for a place: The pause ends at {ends:%H:%M:%S} UTC"
     assert str(caught.value) == place
     clock.advance(timedelta(seconds=300))
-    gate.obtain()
+    gate.acquire()
     assert clock.monotonic() == 300.0
 
 
 def test_a_queue_is_never_longer_than_the_longest_wait() -> None:
     clock, waiting = FakeClock(), list[float]()
-    gate = Gate(clock, writes_per_minute=60)
-    gate.obtain()
+    gate = RateLimiter(clock, writes_per_minute=60)
+    gate.acquire()
 
     def one_more_comes(seconds: float) -> None:
         waiting.append(seconds)
-        gate.obtain()
+        gate.acquire()
 
     clock.sleep = one_more_comes  # type: ignore[method-assign]
-    with pytest.raises(Transient):
-        gate.obtain()
-    assert len(waiting) == round(LONGEST_WAIT)
+    with pytest.raises(TransientError):
+        gate.acquire()
+    assert len(waiting) == round(MAX_WAIT_SECONDS)
 
 
 def test_a_stop_ends_the_wait_within_half_a_second() -> None:
     clock = FakeClock()
-    gate = Gate(clock, writes_per_minute=6, stopping=lambda: clock.monotonic() >= 3.0)
-    gate.obtain()
-    with pytest.raises(Stopping):
-        gate.obtain()
+    gate = RateLimiter(clock, writes_per_minute=6, stopping=lambda: clock.monotonic() >= 3.0)
+    gate.acquire()
+    with pytest.raises(ShutdownRequestedError):
+        gate.acquire()
     assert 3.0 <= clock.monotonic() <= 3.5
 
 
 def test_a_first_key_goes_before_scheduled_work_that_waits() -> None:
     clock, order = FakeClock(), list[str]()
-    gate = Gate(clock, writes_per_minute=60)
-    gate.obtain()
+    gate = RateLimiter(clock, writes_per_minute=60)
+    gate.acquire()
     sleep, asleep = clock.sleep, list[bool]()
 
     def meanwhile(seconds: float) -> None:
         if not asleep:
             asleep.append(True)
-            gate.obtain(Rank.NEW)
+            gate.acquire(WritePriority.LIMIT_CHANGE)
             order.append("new")
         else:
             sleep(seconds)
 
     clock.sleep = meanwhile  # type: ignore[method-assign]
-    gate.obtain()
+    gate.acquire()
     order.append("scheduled")
     assert order == ["new", "scheduled"]
     assert clock.monotonic() == 2.0
@@ -152,85 +152,87 @@ def test_a_first_key_goes_before_scheduled_work_that_waits() -> None:
 def test_new_limits_do_not_pass_a_first_key_that_came_before() -> None:
     """On the first of a month, a thousand customers may change their plans."""
     clock = FakeClock()
-    gate = Gate(clock, writes_per_minute=60, stopping=lambda: clock.monotonic() >= 5)
-    gate.obtain()
+    gate = RateLimiter(clock, writes_per_minute=60, stopping=lambda: clock.monotonic() >= 5)
+    gate.acquire()
     sleep = clock.sleep
 
     def meanwhile(seconds: float) -> None:
         clock.sleep = sleep  # type: ignore[method-assign]
         sleep(seconds)
-        with pytest.raises(Stopping):
-            gate.obtain(Rank.NEW)
+        with pytest.raises(ShutdownRequestedError):
+            gate.acquire(WritePriority.LIMIT_CHANGE)
 
     clock.sleep = meanwhile  # type: ignore[method-assign]
-    gate.obtain(Rank.SIGN_UP)
+    gate.acquire(WritePriority.SIGN_UP)
 
 
 def test_the_last_writes_of_a_day_are_kept_for_what_is_urgent() -> None:
     clock = FakeClock()
-    gate = Gate(clock, writes_per_minute=6000, writes_per_day=100)
-    for rank, count in ((Rank.SCHEDULED, 90), (Rank.NEW, 8)):
+    gate = RateLimiter(clock, writes_per_minute=6000, writes_per_day=100)
+    for rank, count in ((WritePriority.SCHEDULED, 90), (WritePriority.LIMIT_CHANGE, 8)):
         for _ in range(count):
-            gate.obtain(rank)
-        with pytest.raises(Transient, match="of the account's 100 changes a day") as caught:
-            gate.obtain(rank)
+            gate.acquire(rank)
+        with pytest.raises(TransientError, match="of the account's 100 changes a day") as caught:
+            gate.acquire(rank)
         assert clock.now() + timedelta(seconds=caught.value.retry_after or 0) == START.replace(
             hour=0, minute=0, second=0, microsecond=0
         ) + timedelta(days=1)
     for _ in range(5):
-        gate.obtain(Rank.URGENT)
+        gate.acquire(WritePriority.URGENT)
     clock.advance(timedelta(days=1))
-    gate.obtain()
+    gate.acquire()
 
 
 def test_thousands_of_sign_ups_leave_enough_for_rotations() -> None:
-    gate = Gate(FakeClock(), writes_per_minute=6000, writes_per_day=100)
+    gate = RateLimiter(FakeClock(), writes_per_minute=6000, writes_per_day=100)
     for _ in range(80):
-        gate.obtain(Rank.SIGN_UP)
-    with pytest.raises(Transient, match="80 of the account's 100 changes"):
-        gate.obtain(Rank.SIGN_UP)
-    for rank in (Rank.SCHEDULED, Rank.NEW):
+        gate.acquire(WritePriority.SIGN_UP)
+    with pytest.raises(TransientError, match="80 of the account's 100 changes"):
+        gate.acquire(WritePriority.SIGN_UP)
+    for rank in (WritePriority.SCHEDULED, WritePriority.LIMIT_CHANGE):
         for _ in range(5):
-            gate.obtain(rank)
+            gate.acquire(rank)
 
 
 def test_sign_ups_do_not_begin_anew_with_each_run_and_own_rotations_take_none_away() -> None:
     lab = Lab()
     lab.faults.before_each = lambda *_: None  # a count is no change of a key
     first, second = (
-        replace(lab.context, gate=Gate(lab.clock, 6000, writes_per_day=100)) for _ in "ab"
+        replace(lab.context, rate_limiter=RateLimiter(lab.clock, 6000, writes_per_day=100))
+        for _ in "ab"
     )
     for _ in range(60):
-        first.gate.obtain(Rank.SIGN_UP)
-    share_writes(first)
-    share_writes(second)
-    for rank in (*[Rank.SCHEDULED] * 5, *[Rank.SIGN_UP] * 20):
-        second.gate.obtain(rank)
-    with pytest.raises(Transient, match="85 of the account's 100 changes"):
-        second.gate.obtain(Rank.SIGN_UP)
+        first.rate_limiter.acquire(WritePriority.SIGN_UP)
+    sync_write_count(first)
+    sync_write_count(second)
+    for rank in (*[WritePriority.SCHEDULED] * 5, *[WritePriority.SIGN_UP] * 20):
+        second.rate_limiter.acquire(rank)
+    with pytest.raises(TransientError, match="85 of the account's 100 changes"):
+        second.rate_limiter.acquire(WritePriority.SIGN_UP)
 
 
 def test_writes_of_other_processes_count() -> None:
     lab = Lab()
     lab.faults.before_each = lambda *_: None  # a count is no change of a key
     one, other = (
-        replace(lab.context, gate=Gate(lab.clock, 6000, writes_per_day=100)) for _ in "ab"
+        replace(lab.context, rate_limiter=RateLimiter(lab.clock, 6000, writes_per_day=100))
+        for _ in "ab"
     )
     for _ in range(50):
-        one.gate.obtain()
-        other.gate.obtain()
+        one.rate_limiter.acquire()
+        other.rate_limiter.acquire()
     for each in (one, other, one):
-        share_writes(each)
+        sync_write_count(each)
     for each in (one, other):
-        with pytest.raises(Transient, match="100 of the account's 100 changes"):
-            each.gate.obtain()
-        assert each.gate.share_of_day() == 1.0
+        with pytest.raises(TransientError, match="100 of the account's 100 changes"):
+            each.rate_limiter.acquire()
+        assert each.rate_limiter.quota_used_fraction() == 1.0
     lab.clock.advance(timedelta(days=1))
-    one.gate.obtain()
-    assert one.gate.share_of_day() == 0.01
+    one.rate_limiter.acquire()
+    assert one.rate_limiter.quota_used_fraction() == 0.01
     today = lab.clock.now().date().isoformat()
     lab.vault.put("state/writes", {"day": today, "count": "damaged"})
-    share_writes(one)
+    sync_write_count(one)
     assert lab.vault.current("state/writes") == {
         "day": (START + timedelta(days=1)).date().isoformat(),
         "count": 1,

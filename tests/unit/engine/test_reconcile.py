@@ -6,20 +6,20 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.ledger.model import Failure
-from rotator.core.model.actions import Record, Rotate
-from rotator.core.model.backoff import Cause, cause_of
+from rotator.core.ledger.model import FailureRecord
+from rotator.core.model.actions import RotateKey, UpdateLedger
+from rotator.core.model.backoff import FailureCause, to_failure_cause
 from rotator.core.reasons import Reason
-from rotator.engine.observation.observe import ledger_seen
+from rotator.engine.observation.observe import parse_ledger_record
 from rotator.engine.reconcile import reconcile
 from rotator.errors import (
-    AuditUnavailable,
-    InvariantViolation,
-    OutcomeUnknown,
-    Refused,
+    AuditUnavailableError,
+    InvariantViolationError,
+    OutcomeUnknownError,
+    RejectedError,
     ServiceError,
-    Transient,
-    Unauthorised,
+    TransientError,
+    UnauthorizedError,
 )
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import Lab
@@ -28,23 +28,32 @@ from tests.unit.engine.harness import Lab
 @pytest.mark.parametrize(
     ("error", "cause"),
     [
-        (InvariantViolation("broken"), Cause(Reason.DEFECT, "broken")),
-        (AuditUnavailable("disk full"), Cause(Reason.AUDIT_UNAVAILABLE, "disk full")),
-        (Unauthorised("vault", "read", "no"), Cause(Reason.UNAUTHORISED, "vault: read: no")),
-        (Transient("vault", "read", "no"), Cause(Reason.UNAVAILABLE, "vault: read: no")),
+        (InvariantViolationError("broken"), FailureCause(Reason.DEFECT, "broken")),
+        (AuditUnavailableError("disk full"), FailureCause(Reason.AUDIT_UNAVAILABLE, "disk full")),
         (
-            Transient("vault", "read", "no", retry_after=7.0),
-            Cause(Reason.UNAVAILABLE, "vault: read: no", 7.0),
+            UnauthorizedError("vault", "read", "no"),
+            FailureCause(Reason.UNAUTHORISED, "vault: read: no"),
         ),
-        (Refused("vault", "read", "no"), Cause(Reason.REFUSED, "vault: read: no")),
-        (OutcomeUnknown("vault", "write", "no"), Cause(Reason.UNKNOWN_OUTCOME, "vault: write: no")),
+        (
+            TransientError("vault", "read", "no"),
+            FailureCause(Reason.UNAVAILABLE, "vault: read: no"),
+        ),
+        (
+            TransientError("vault", "read", "no", retry_after=7.0),
+            FailureCause(Reason.UNAVAILABLE, "vault: read: no", 7.0),
+        ),
+        (RejectedError("vault", "read", "no"), FailureCause(Reason.REFUSED, "vault: read: no")),
+        (
+            OutcomeUnknownError("vault", "write", "no"),
+            FailureCause(Reason.UNKNOWN_OUTCOME, "vault: write: no"),
+        ),
     ],
     ids=lambda each: type(each).__name__,
 )
 def test_an_error_is_told_by_its_code_its_words_and_the_wait_that_it_asks_for(
-    error: ServiceError | AuditUnavailable | InvariantViolation, cause: Cause
+    error: ServiceError | AuditUnavailableError | InvariantViolationError, cause: FailureCause
 ) -> None:
-    assert cause_of(error) == cause
+    assert to_failure_cause(error) == cause
 
 
 def due_lab() -> Lab:
@@ -67,7 +76,7 @@ def test_only_where_openrouter_refuses_our_credential_all_changes_stop(
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAUTHORISED
     what = f"{call.replace('.', ': ')}: refused"
-    assert lab.context.gate.refused() == (what if refused else None)
+    assert lab.context.rate_limiter.blocked_reason() == (what if refused else None)
 
 
 @pytest.mark.parametrize(("call", "noted"), [("openrouter.get", True), ("vault.read", False)])
@@ -83,10 +92,10 @@ def test_a_failure_to_look_at_openrouter_is_noted_in_the_ledger(call: str, noted
     assert report.failure is not None
     assert report.failure.detail == f"{call.replace('.', ': ')}: not now"
     assert book.failure == (report.failure if noted else None)
-    assert (report.target.name, report.at) == ("app", lab.clock.now())
+    assert (report.target.name, report.finished_at) == ("app", lab.clock.now())
     assert report.snapshot is not None
     assert report.wake_at == report.failure.next_try
-    assert lab.context.gate.refused() is None
+    assert lab.context.rate_limiter.blocked_reason() is None
 
 
 def test_a_plan_that_stopped_half_way_is_reported_with_the_ledger_as_it_stands_then() -> None:
@@ -96,7 +105,9 @@ def test_a_plan_that_stopped_half_way_is_reported_with_the_ledger_as_it_stands_t
     assert report.failure is not None
     assert report.wake_at == report.failure.next_try
     assert report.snapshot is not None
-    assert report.snapshot.stored == ledger_seen(lab.context.ledgers.read("targets/app"))
+    assert report.snapshot.observed_ledger == parse_ledger_record(
+        lab.context.ledgers.read("targets/app")
+    )
 
 
 def test_a_ledger_that_others_change_again_and_again_is_observed_anew_three_times() -> None:
@@ -119,10 +130,10 @@ def test_a_ledger_that_others_change_again_and_again_is_observed_anew_three_time
 def test_a_pass_that_could_not_even_begin_knows_nothing_and_counts_from_the_last_one() -> None:
     lab = due_lab()
     now = lab.clock.now()
-    earlier = Failure(Reason.UNAVAILABLE, "vault was away", now, 3, now)
+    earlier = FailureRecord(Reason.UNAVAILABLE, "vault was away", now, 3, now)
     lab.faults.choose = lambda service, *_: Kind.ERROR if service == "vault" else None
-    report = reconcile(lab.context, lab.targets[0], earlier=earlier)
-    assert (report.plan, report.snapshot, report.changed) == (None, None, ())
+    report = reconcile(lab.context, lab.targets[0], previous_failure=earlier)
+    assert (report.plan, report.snapshot, report.executed_actions) == (None, None, ())
     assert report.failure is not None
     assert report.failure.count == 4
 
@@ -138,8 +149,10 @@ def test_of_two_failures_in_a_row_the_longer_one_counts(
         assert report.failure is not None
         lab.clock.advance(report.failure.next_try - lab.clock.now())
     now = lab.clock.now()
-    before = Failure(Reason.UNAVAILABLE, "", now, earlier, now) if earlier is not None else None
-    report = reconcile(lab.context, lab.targets[0], earlier=before)
+    before = (
+        FailureRecord(Reason.UNAVAILABLE, "", now, earlier, now) if earlier is not None else None
+    )
+    report = reconcile(lab.context, lab.targets[0], previous_failure=before)
     assert report.failure is not None
     assert report.failure.count == count
 
@@ -150,7 +163,7 @@ def test_what_was_done_before_a_pass_broke_off_stands_in_its_report() -> None:
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
-    assert (report.changed[0], report.changed[-1]) == (Record, Rotate)
+    assert (report.executed_actions[0], report.executed_actions[-1]) == (UpdateLedger, RotateKey)
     assert report.plan is not None
     assert report.snapshot is not None
     assert report.snapshot.ledger.served is not None

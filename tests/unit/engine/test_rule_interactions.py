@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.model.request import Demand
-from rotator.core.target import Access, KeySettings, SecretRef
+from rotator.core.model.request import OperatorRequest
+from rotator.core.target import AccessState, KeySettings, SecretRef
 from rotator.engine.operations.customers import resume_customer
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.operations.suspend import suspend_customer
@@ -26,11 +26,11 @@ def test_the_text_around_a_key_outlives_the_end_of_access(text: str) -> None:
     key = (lab.vault.current(PATH) or {})[FIELD]
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: text.format(key)})
     lab.run()
-    turn(lab, Access.ENDED)
+    turn(lab, AccessState.ENDED)
     lab.live(POLICY.quarantine + timedelta(days=2))
     assert not working(lab)
     assert (lab.vault.current(PATH) or {})[FIELD] == text.format(key)
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.run()
     value = (lab.vault.current(PATH) or {})[FIELD]
     assert value == text.format(key_in(value))
@@ -48,7 +48,7 @@ def test_a_customer_whose_key_moved_to_another_path_can_be_suspended() -> None:
     assert ledger is not None
     assert ledger.served is not None
     assert not ledger.served.elsewhere, "earlier releases refuse a ledger with that"
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.run()
     assert not working(lab)
 
@@ -58,7 +58,7 @@ def test_a_customer_who_is_locked_out_stays_so_in_another_group() -> None:
     lab.run(full=True)
     lab.excused.add(lab.served_hash() or "")
     suspend_customer(operation(lab.context, lab.targets[0]), lock=True)
-    lab.targets = (replace(target("new/acme"), beside=("old/acme",)),)
+    lab.targets = (replace(target("new/acme"), sibling_targets=("old/acme",)),)
     lab.live(timedelta(hours=2))
     assert not working(lab)
     resume_customer(operation(lab.context, lab.targets[0]), ["old/acme"])
@@ -69,9 +69,10 @@ def test_a_customer_who_is_locked_out_stays_so_in_another_group() -> None:
     lab.live(timedelta(hours=2))
     assert lab.served_hash() in working(lab), "who is free again is free in each"
     suspend_customer(
-        operation(lab.context, replace(target("new/acme"), beside=("old/acme",))), lock=True
+        operation(lab.context, replace(target("new/acme"), sibling_targets=("old/acme",))),
+        lock=True,
     )
-    lab.targets = (replace(target("old/acme"), beside=("new/acme",)),)
+    lab.targets = (replace(target("old/acme"), sibling_targets=("new/acme",)),)
     lab.live(timedelta(hours=2))
     assert not working(lab), "although it has a ledger there"
 
@@ -81,7 +82,7 @@ def test_a_leaked_key_goes_although_it_stands_beside_another_one_in_a_text() -> 
     lab.run()
     leaked, old = lab.served_hash() or "", (lab.vault.current(PATH) or {})[FIELD]
     lab.excused.add(leaked)
-    lab.run(demand=Demand(compromised=True))
+    lab.run(demand=OperatorRequest(compromised=True))
     new = (lab.vault.current(PATH) or {})[FIELD]
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: f"A={old}\nB={new}"})
     lab.excused.add(lab.served_hash() or "")
@@ -89,7 +90,7 @@ def test_a_leaked_key_goes_although_it_stands_beside_another_one_in_a_text() -> 
     lab.live(timedelta(hours=2))
     assert not lab.account.accepts(leaked)
     assert lab.account.accepts(Secret(new).sha256())
-    told = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
+    told = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
     assert "`rotator leaked`" in told.detail, "nobody knows which of them leaked"
 
 

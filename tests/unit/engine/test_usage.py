@@ -10,18 +10,18 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.core.keys.marker import Marker
-from rotator.core.keys.model import IssuedKey, Spent, window_start
+from rotator.core.keys.marker import KeyMarker
+from rotator.core.keys.model import IssuedKey, SpendCounters, get_limit_period_start
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import ClaimKind, Ledger, Spending
-from rotator.core.spending.usage import Amount, Books, KeySpending, name_of
+from rotator.core.ledger.model import ClaimKind, Ledger, SpendingReading
+from rotator.core.spending.usage import KeyUsage, SpendAmount, UsageSnapshot, format_period_name
 from rotator.core.target import KeySettings
 from rotator.engine.context import Context
-from rotator.engine.observation.key_listing import Account
-from rotator.engine.observation.observe import without_secret
-from rotator.engine.storage.chunking import read_whole
-from rotator.engine.storage.usage_reports import read_period
-from rotator.engine.usage import keep_books
+from rotator.engine.observation.key_listing import AccountListing
+from rotator.engine.observation.observe import build_ledger_only_snapshot
+from rotator.engine.storage.chunking import read_chunked_document
+from rotator.engine.storage.usage_reports import read_period_usage
+from rotator.engine.usage import save_usage
 from tests.support.fakes.faults import Kind, nth
 from tests.support.tiers import FULL
 from tests.unit.core.builders import (
@@ -55,7 +55,7 @@ def keep(
         snapshot(book, target=target(name=name, key=settings), now=now, vault_now=now)
         for name, book in ledgers.items()
     )
-    keep_books(context, seen, Account.of(now, keys, frozenset(), "0" * 16))
+    save_usage(context, seen, AccountListing.from_keys(now, keys, frozenset(), "0" * 16))
 
 
 class Life:
@@ -89,7 +89,7 @@ class Life:
         key = self.draw.choice([each.hash for each in keys if each is not None])
         self.spent[key][now] += usd
         for length in ("weekly", "monthly"):
-            self.truth[name_of(length, now)][name] += usd
+            self.truth[format_period_name(length, now)][name] += usd
 
     def rotate(self, name: str) -> None:
         """Serve a new key; the old one is disabled, and deleted later."""
@@ -105,10 +105,10 @@ class Life:
         """Delete the oldest key of a target, as the engine does."""
         for entry in self.ledgers[name].retiring[:1]:
             seen = self.shown(entry.hash)
-            spending = Spending(self.clock.now(), seen.credits, seen.byok)
-            taken = edits.TakeClaim(claim(ClaimKind.DELETE, key=entry.hash), spending)
+            spending = SpendingReading(self.clock.now(), seen.credits, seen.byok)
+            taken = edits.AcquireClaim(claim(ClaimKind.DELETE, key=entry.hash), spending)
             book = taken.apply(self.ledgers[name])
-            self.ledgers[name] = edits.KeyRemoved(entry.hash).apply(book)
+            self.ledgers[name] = edits.RecordKeyDeleted(entry.hash).apply(book)
             del self.spent[entry.hash]
 
     def shown(self, key: str) -> IssuedKey:
@@ -123,12 +123,13 @@ class Life:
             return sum(usd for at, usd in self.spent[key].items() if at >= began)
 
         daily, weekly, monthly = (
-            since(window_start(each, now - lag)) for each in ("daily", "weekly", "monthly")
+            since(get_limit_period_start(each, now - lag))
+            for each in ("daily", "weekly", "monthly")
         )
         target = self.made_for.get(key)
-        marker = str(Marker("test", "0" * 16, target, key[:16])) if target else "by hand"
+        marker = str(KeyMarker("test", "0" * 16, target, key[:16])) if target else "by hand"
         total = sum(self.spent[key].values())
-        return issued(key, name=marker, credits=Spent(total, daily, weekly, monthly))
+        return issued(key, name=marker, credits=SpendCounters(total, daily, weekly, monthly))
 
     def look(self, *, whole: bool = False) -> None:
         """Let one of the processes keep its books, which may have started anew."""
@@ -172,11 +173,15 @@ def test_every_week_and_month_is_right_to_the_cent(seed: int) -> None:
     ended = {
         name: dict(spent)
         for name, spent in life.truth.items()
-        if name not in (name_of("weekly", life.clock.now()), name_of("monthly", life.clock.now()))
+        if name
+        not in (
+            format_period_name("weekly", life.clock.now()),
+            format_period_name("monthly", life.clock.now()),
+        )
     }
     assert len(ended) >= 2 + 6
     for name, truth in ended.items():
-        period = read_period(context.ledgers, name)
+        period = read_period_usage(context.ledgers, name)
         assert period is not None, name
         found = {target: amount.credits for target, amount in period.targets.items()}
         assert found == pytest.approx(truth, abs=0.001), name
@@ -192,7 +197,7 @@ def test_the_engine_itself_tells_a_week_to_the_cent() -> None:
         year.configure()  # else it goes by what the last process has seen
         year.configure(*TARGETS)
     year.live(year.now + timedelta(hours=2))
-    week = read_period(year.daemon.context.ledgers, "2026-W10")
+    week = read_period_usage(year.daemon.context.ledgers, "2026-W10")
     assert week is not None
     assert any(event.name == "key.delete" for _, event in year.lab.trail.lines)
     for each in TARGETS:
@@ -204,17 +209,19 @@ def test_the_engine_itself_tells_a_week_to_the_cent() -> None:
 def test_what_a_deleted_key_had_spent_is_known_without_the_books_if_its_value_is_put_back() -> None:
     lab = Lab()
     now, back = lab.clock.now(), h("B")
-    spent = Spending(now, Spent(8.0), Spent(0.0))
+    spent = SpendingReading(now, SpendCounters(8.0), SpendCounters(0.0))
     gone = quarantined(back, delete_claimed=True, spending=spent)
     book = ledger(retiring=(quarantined(back),), deleted=(gone,))
 
-    def last_spent() -> Mapping[str, Spending]:
-        return without_secret(lab.context, target(), snapshot(book).stored, now).last_spent
+    def last_spent() -> Mapping[str, SpendingReading]:
+        return build_ledger_only_snapshot(
+            lab.context, target(), snapshot(book).observed_ledger, now
+        ).last_spending
 
     assert last_spent() == {back: spent}
     for listed_at, latest in ((now - DAY, spent), (now + DAY, replace(spent, seen_at=now + DAY))):
-        listed = KeySpending("app", replace(spent, seen_at=listed_at))
-        lab.context.fleet.usage.store(Books(listed_at, {}, keys={back[:16]: listed}))
+        listed = KeyUsage("app", replace(spent, seen_at=listed_at))
+        lab.context.fleet.usage.store(UsageSnapshot(listed_at, {}, keys={back[:16]: listed}))
         assert last_spent() == {back: latest}
 
 
@@ -229,7 +236,7 @@ def test_a_month_in_which_nobody_looked_is_not_reported_with_another_ones_spendi
             life.look(whole=True)
     life.clock.advance(datetime.fromisoformat("2026-05-04T12:00Z") - life.clock.now())
     life.look(whole=True)
-    assert read_period(life.lab.context.ledgers, "2026-04") is None
+    assert read_period_usage(life.lab.context.ledgers, "2026-04") is None
 
 
 def test_what_a_newer_rotator_wrote_into_the_books_stays() -> None:
@@ -254,7 +261,7 @@ def test_what_a_newer_rotator_wrote_into_the_books_stays() -> None:
 
 def test_the_document_says_what_a_customer_may_see_of_a_limit() -> None:
     lab = Lab()
-    key = issued(h("key"), credits=Spent(9.0, 0.5, 1.0, 3.25))
+    key = issued(h("key"), credits=SpendCounters(9.0, 0.5, 1.0, 3.25))
     books = {"customers/acme": ledger(served=served(key.hash))}
     path = "state/spend/so-far"
     keep(lab.context, books, {key.hash: key}, limit=20.0)
@@ -274,7 +281,7 @@ def test_the_document_says_what_a_customer_may_see_of_a_limit() -> None:
     assert "allowances" not in (lab.vault.current(path) or {}), "it has no limit any more"
 
 
-def _many(count: int, spent: Spent) -> tuple[dict[str, Ledger], dict[str, IssuedKey]]:
+def _many(count: int, spent: SpendCounters) -> tuple[dict[str, Ledger], dict[str, IssuedKey]]:
     """Return customers, and a key for each that has spent the same."""
     names = {f"customers/{h(str(number))[:36]}": h(f"key {number}") for number in range(count)}
     keys = {key: issued(key, credits=spent) for key in names.values()}
@@ -285,7 +292,7 @@ def _many(count: int, spent: Spent) -> tuple[dict[str, Ledger], dict[str, Issued
 def test_five_thousand_customers_with_limits_take_three_writes() -> None:
     """One for the public figures, and two for the books, whose six decimals do not fit into 1 MiB."""
     lab = Lab()
-    books, keys = _many(5000, Spent(1234.123456, 1.123456, 12.123456, 123.123456))
+    books, keys = _many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456))
     keep(lab.context, books, keys, limit=250.0)
     assert lab.faults.calls.count("vault.write_ledger") == 3
     lab.clock.advance(timedelta(hours=1))
@@ -299,9 +306,9 @@ def test_five_thousand_customers_with_limits_take_three_writes() -> None:
 def test_on_consul_a_long_list_is_in_parts() -> None:
     lab, written = Lab(), list[str]()
     lab.vault.largest, lab.vault.on_write = 384 * 1024, written.append
-    keep(lab.context, *_many(5000, Spent(1234.123456, 1.123456, 12.123456, 123.123456)))
+    keep(lab.context, *_many(5000, SpendCounters(1234.123456, 1.123456, 12.123456, 123.123456)))
     first = lab.vault.current("state/spend/so-far") or {}
-    whole = read_whole(lab.context.ledgers, "spend/so-far").document or {}
+    whole = read_chunked_document(lab.context.ledgers, "spend/so-far").document or {}
     assert len(first["targets"]) < len(whole["targets"]) == 5000
     refused = lab.faults.calls.count("vault.write_ledger") - len(written)
     assert refused == 1, "the size is remembered after one refusal"
@@ -311,14 +318,14 @@ def test_a_report_into_which_a_newer_rotator_writes_more_can_be_read() -> None:
     lab = Lab()
     month = {"from": "2026-01-01T00:00:00Z", "to": "2026-02-01T00:00:00Z", "currency": "USD"}
     lab.vault.put("state/spend/2026-01", {**month, "targets": {"svc": [1.5, 0.5, 7]}})
-    found = read_period(lab.context.ledgers, "2026-01")
+    found = read_period_usage(lab.context.ledgers, "2026-01")
     assert found is not None
-    assert found.targets == {"svc": Amount(1.5, 0.5)}
+    assert found.targets == {"svc": SpendAmount(1.5, 0.5)}
 
 
 def _books_of_many(lab: Lab, spent: float, month: float, limit: float | None = None) -> None:
     """Keep the books of 10,001 customers, each of which has spent the same."""
-    books, keys = _many(10_001, Spent(spent, 0.0, 0.0, month))
+    books, keys = _many(10_001, SpendCounters(spent, 0.0, 0.0, month))
     keep(lab.context, books, keys, limit=limit)
 
 
@@ -331,12 +338,12 @@ def test_more_targets_than_vault_takes_at_once_are_reported_whatever_write_fails
     lab.faults.choose = nth("vault.write_ledger", 2, Kind.ERROR)  # after one part of the month
     _books_of_many(lab, 3.0, 0.5)
     assert lab.faults.hit
-    assert read_period(lab.context.ledgers, "2026-03") is None
+    assert read_period_usage(lab.context.ledgers, "2026-03") is None
     _books_of_many(lab, 3.0, 0.5)
-    month = read_period(lab.context.ledgers, "2026-03")
+    month = read_period_usage(lab.context.ledgers, "2026-03")
     assert month is not None
     assert len(month.targets) == 10_001
-    assert set(month.targets.values()) == {Amount(2.5)}
+    assert set(month.targets.values()) == {SpendAmount(2.5)}
     first = lab.vault.current("state/spend/2026-03") or {}
     assert len(first["targets"]) == 10_000, "release 2 can read these"
 
@@ -351,5 +358,5 @@ def test_of_a_long_list_each_customers_limit_is_in_one_of_the_parts() -> None:
     others = [lab.vault.current(f"{path}.{2 + n}") or {} for n in range(len(first["parts"]))]
     found = [name for part in (first, *others) for name in part["allowances"]]
     assert len(found) == len(set(found)) == 10_001
-    whole = read_whole(lab.context.ledgers, "spend/so-far").document or {}
+    whole = read_chunked_document(lab.context.ledgers, "spend/so-far").document or {}
     assert len(whole["allowances"]) == len(whole["targets"]) == 10_001

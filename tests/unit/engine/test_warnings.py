@@ -7,8 +7,8 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.core.keys.model import window_start
-from rotator.core.spending.thresholds import SHARES
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.spending.thresholds import WARNING_THRESHOLDS_PERCENT
 from rotator.events import Event, TargetSpending
 from tests.unit.engine.actions.test_limits import TARGETS, WANTS
 from tests.unit.engine.year import Year
@@ -18,12 +18,12 @@ from tests.unit.engine.year import Year
 def test_each_share_of_a_limit_is_told_once_in_each_window() -> None:
     year = Year(TARGETS, WANTS, seed=2)
     told: dict[tuple[str, datetime], list[int]] = defaultdict(list)
-    resets = {each.name: each.key.reset(None) for each in TARGETS}
+    resets = {each.name: each.key.resolve_limit_reset(None) for each in TARGETS}
 
     def heard(event: Event) -> None:
         if isinstance(event, TargetSpending):
             assert event.target is not None
-            began = window_start(resets[event.target], year.now)
+            began = get_limit_period_start(resets[event.target], year.now)
             told[event.target, began].append(event.share)
 
     year.lab.trail.on_append = heard
@@ -34,6 +34,10 @@ def test_each_share_of_a_limit_is_told_once_in_each_window() -> None:
         for began, spent in year.windows(target).items():
             shares = told.pop((target.name, began), [])
             assert shares == sorted(set(shares))
-            passed = [each for each in SHARES if spent >= (target.key.limit or 0) * each / 100]
+            passed = [
+                each
+                for each in WARNING_THRESHOLDS_PERCENT
+                if spent >= (target.key.limit or 0) * each / 100
+            ]
             assert shares[-1:] == passed[-1:], (target.name, began)
     assert not told

@@ -9,13 +9,13 @@ from dataclasses import replace
 from datetime import date, datetime, time, timedelta
 from typing import Any
 
-from rotator.core.keys.model import window_start
-from rotator.core.model.request import Demand
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.model.request import OperatorRequest
 from rotator.core.target import Target
-from rotator.engine.observation.key_watch import observe_with, watch
-from rotator.engine.reconcile import Report, reconcile
+from rotator.engine.observation.key_watch import observe_with_listing, poll_key_listing
+from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import resync
-from rotator.engine.usage import keep_books
+from rotator.engine.usage import save_usage
 from sandbox.openrouter import OpenRouterAccount
 from tests.support.fakes.faults import Kind, ProcessDeath
 from tests.support.fakes.sandbox import SandboxIssuer
@@ -89,7 +89,7 @@ class Year:
         self.account = OpenRouterAccount(now=self.lab.clock.now, rng=self.rng)
         self.management_key = self.account.add_management_key()
         self._figures: dict[str, dict[str, Any]] = {}
-        self._reports: dict[str, Report] = {}
+        self._reports: dict[str, ReconcileReport] = {}
         self._used: dict[str, list[str]] = defaultdict(list)
         Daemon.world = self
         self.daemon = Daemon(self.lab, "daemon")
@@ -115,7 +115,7 @@ class Year:
 
     def shown(self, entry: dict[str, Any]) -> dict[str, Any]:
         """Just after midnight the account still shows yesterday's figures."""
-        if self.now < window_start("daily", self.now) + _LATE:
+        if self.now < get_limit_period_start("daily", self.now) + _LATE:
             return entry | self._figures.get(entry["hash"], {})
         self._figures[entry["hash"]] = {name: entry[name] for name in _FIGURES}
         return entry
@@ -129,7 +129,10 @@ class Year:
         """
         looked_at = self.now
         while self.now < until:
-            (before, after), since_midnight = self.near, self.now - window_start("daily", self.now)
+            (before, after), since_midnight = (
+                self.near,
+                self.now - get_limit_period_start("daily", self.now),
+            )
             to_night = 24 * _HOUR - before - since_midnight
             is_near = to_night <= timedelta() or since_midnight < after
             gap = 5 * _MINUTE if is_near else min(self.gap, to_night)
@@ -142,7 +145,7 @@ class Year:
                 self.looked()
                 for target in self.lab.targets:
                     if self.rng.random() < rotate:
-                        self._reconcile(target, demand=Demand())
+                        self._reconcile(target, demand=OperatorRequest())
             except ProcessDeath:
                 self.daemon.boot()
                 self._reports = {}
@@ -154,22 +157,24 @@ class Year:
             self._reports = {each.target.name: each for each in reports}
             return
         seen = [each.snapshot for each in self._reports.values() if each.snapshot is not None]
-        account, news = watch(context, seen)
+        account, news = poll_key_listing(context, seen)
         books = context.fleet.usage.latest
-        if self.keeps_books and (books is None or books.at < window_start("daily", self.now)):
-            keep_books(context, seen, account)
+        if self.keeps_books and (
+            books is None or books.observed_at < get_limit_period_start("daily", self.now)
+        ):
+            save_usage(context, seen, account)
         for target in self.lab.targets:
             report = self._reports.get(target.name)
             wake_at = report.wake_at if report is not None else self.now
             if target.name in news:
-                observation = observe_with(context, target, None, account)
+                observation = observe_with_listing(context, target, None, account)
                 report = reconcile(context, target, observation=observation)
                 self._reports[target.name] = report
             elif wake_at is not None and wake_at <= self.now:
                 self._reconcile(target)
 
-    def _reconcile(self, target: Target, demand: Demand | None = None) -> None:
-        self._reports[target.name] = reconcile(self.daemon.context, target, demand=demand)
+    def _reconcile(self, target: Target, demand: OperatorRequest | None = None) -> None:
+        self._reports[target.name] = reconcile(self.daemon.context, target, request=demand)
 
     def _spend(self, target: Target, hours: float) -> None:
         """Use the served key, and for a while the one before it, as far as they let calls in."""
@@ -199,7 +204,7 @@ class Year:
         found: dict[datetime, float] = defaultdict(float)
         for day, amount in self.spent[target.name].items():
             noon = datetime.combine(day, time(12), self.now.tzinfo)
-            found[window_start(target.key.reset(None), noon)] += amount
+            found[get_limit_period_start(target.key.resolve_limit_reset(None), noon)] += amount
         return found
 
     def limits_set(self) -> int:

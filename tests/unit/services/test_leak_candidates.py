@@ -11,12 +11,12 @@ from collections.abc import Callable
 
 import pytest
 
-from rotator.cli.commands.leaked.input_reader import edit_lines
+from rotator.cli.commands.leaked.input_reader import apply_line_editing
 from rotator.services.errors import InvalidRequestError
 from rotator.services.leak_response import candidates
 from rotator.services.leak_response.candidates import (
-    FoundKey,
     HexDigits,
+    KeyCandidate,
     MaskedKey,
     find_candidates,
 )
@@ -40,7 +40,7 @@ def wrapped(text: str, width: int, separator: str) -> str:
 def reported(data: str | bytes) -> list[str]:
     candidates = find_candidates(data.encode() if isinstance(data, str) else data)
     assert candidates.incidental == ()
-    return [key.hash if isinstance(key, FoundKey) else key.label for key in candidates.reported]
+    return [key.hash if isinstance(key, KeyCandidate) else key.label for key in candidates.reported]
 
 
 ENCODINGS: dict[str, Callable[[str], str | bytes]] = {
@@ -110,8 +110,8 @@ def test_a_damaged_key_is_a_candidate_that_an_unknown_key_response_does_not_clea
     damaged: str,
 ) -> None:
     first, second = find_candidates(f"{PLAIN}\n{damaged}".encode()).reported
-    assert (first.hash, first.if_unknown) == (sha256(PLAIN), "")
-    assert "a part was missing" in second.if_unknown
+    assert (first.hash, first.error_if_unknown) == (sha256(PLAIN), "")
+    assert "a part was missing" in second.error_if_unknown
 
 
 def test_hashes_are_incidental_only_beside_a_key() -> None:
@@ -138,4 +138,4 @@ def test_too_many_keys_are_refused(monkeypatch: pytest.MonkeyPatch, prefix: str)
 
 
 def test_typing_can_be_corrected() -> None:
-    assert edit_lines(b"wrong\x15abx\x7fc\n\x7f\x1b[200~d\x1b[201~\x04") == b"abc\nd"
+    assert apply_line_editing(b"wrong\x15abx\x7fc\n\x7f\x1b[200~d\x1b[201~\x04") == b"abc\nd"

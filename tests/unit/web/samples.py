@@ -11,24 +11,24 @@ from typing import Any, cast
 from rotator.config import Config
 from rotator.core.ledger.model import (
     AuditHead,
-    Failure,
+    FailureRecord,
     ForeignValue,
     Hold,
-    PolicyDurations,
+    RetirementPolicy,
     RetiringKey,
     ServedKey,
 )
 from rotator.core.model.actions import Finding, Plan
-from rotator.core.model.snapshot import LedgerSeen, Snapshot
+from rotator.core.model.snapshot import ObservedLedger, Snapshot
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef, Target
-from rotator.daemon.controller.state import State
-from rotator.daemon.controller.target_registry import Table
-from rotator.daemon.controller.watchdog import Activity, Progress
+from rotator.daemon.controller.state import DaemonState
+from rotator.daemon.controller.target_registry import TargetRegistry
+from rotator.daemon.controller.watchdog import ActivityTracker, ThreadActivity
 from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
-from rotator.engine.rate_limiter import Gate
-from rotator.engine.reconcile import Report
+from rotator.engine.rate_limiter import RateLimiter
+from rotator.engine.reconcile import ReconcileReport
 from rotator.events import (
     KeyCreate,
     KeyDisable,
@@ -40,7 +40,7 @@ from rotator.events import (
     SecretPublish,
     TargetAttention,
 )
-from rotator.web.app import App
+from rotator.web.app import WebApp
 from rotator.web.audit_recorder import AuditRecorder
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core import builders
@@ -66,7 +66,7 @@ class Sample:
     """Targets, and how the last look at each went."""
 
     made: dict[str, Target] = field(default_factory=dict)
-    told: dict[str, Report] = field(default_factory=dict)
+    told: dict[str, ReconcileReport] = field(default_factory=dict)
 
     def state(
         self,
@@ -78,29 +78,35 @@ class Sample:
         paused: float = 0.0,
         instance: str = "prod",
         **more: Any,
-    ) -> State:
+    ) -> DaemonState:
         """The state of a daemon that has been running for nine days."""
         daemon = SimpleNamespace(workers=8, heartbeat=timedelta(seconds=15))
         sha256, targets = digest("configuration"), tuple(self.made.values())
         config = SimpleNamespace(instance=instance, sha256=sha256, targets=targets, daemon=daemon)
-        table, progress, gate = Table(targets), Progress(clock), Gate(clock, 60)
+        table, progress, gate = (
+            TargetRegistry(targets),
+            ActivityTracker(clock),
+            RateLimiter(clock, 60),
+        )
         for name, report in self.told.items():
-            table.note(self.made[name], report, HOUR)
+            table.record_report(self.made[name], report, HOUR)
         if key_refused is not None:
-            gate.refuse(key_refused)
-        gate.pause(paused)
+            gate.block_writes(key_refused)
+        gate.throttle(paused)
         if hanging:
-            late = Activity("worker-1", "billing-api", "openrouter.create", 0.0, -1.0)
+            late = ThreadActivity("worker-1", "billing-api", "openrouter.create", 0.0, -1.0)
             progress._activities[0] = late
-        state = State(
+        state = DaemonState(
             config=cast("Config", config),
             holder="rotator-7f9c-1-5d2a0c9e",
             clock=clock,
-            table=table,
-            progress=progress,
+            registry=table,
+            watchdog=progress,
             started_at=NOW - 9 * DAY,
             config_at=NOW - 9 * DAY,
-            context=cast("Context", SimpleNamespace(fleet=Fleet(), gate=gate)) if ready else None,
+            context=cast("Context", SimpleNamespace(fleet=Fleet(), rate_limiter=gate))
+            if ready
+            else None,
             heartbeat_at=clock.monotonic() - 4.0,
             resynced_at=NOW - 21 * MINUTE,
         )
@@ -115,17 +121,19 @@ class Sample:
 
     def note(self, snapshot: Snapshot, chosen: Plan, at: datetime = NOW) -> None:
         """Add a target by what was observed of it and what was planned."""
-        book = snapshot.stored.ledger
+        book = snapshot.observed_ledger.ledger
         name = snapshot.target.name
         self.made[name] = snapshot.target
         failure = book.failure if book is not None else None
-        self.told[name] = Report(snapshot.target, at, chosen, snapshot, (), failure, chosen.wake_at)
+        self.told[name] = ReconcileReport(
+            snapshot.target, at, chosen, snapshot, (), failure, chosen.wake_at
+        )
 
     def unreachable(self, target: Target, detail: str, at: datetime = NOW) -> None:
         """Add a target that could not be observed."""
-        failure = Failure(Reason.UNAVAILABLE, detail, at - 25 * MINUTE, 5, at + 3 * MINUTE)
+        failure = FailureRecord(Reason.UNAVAILABLE, detail, at - 25 * MINUTE, 5, at + 3 * MINUTE)
         self.made[target.name] = target
-        self.told[target.name] = Report(target, at, None, None, (), failure, at)
+        self.told[target.name] = ReconcileReport(target, at, None, None, (), failure, at)
 
 
 def of(number: int, *, age: timedelta | None = None) -> Snapshot:
@@ -156,14 +164,14 @@ def of(number: int, *, age: timedelta | None = None) -> Snapshot:
         secret=target.secret,
         served=served,
         retiring=retiring,
-        policy=PolicyDurations.of(target.policy),
+        policy=RetirementPolicy.from_policy(target.policy),
     )
     return builders.snapshot(book, target=target, secret=builders.seen())
 
 
 def _book(snapshot: Snapshot, **changes: object) -> Snapshot:
     book = replace(snapshot.ledger, **changes)  # type: ignore[arg-type]
-    return replace(snapshot, stored=replace(snapshot.stored, ledger=book))
+    return replace(snapshot, observed_ledger=replace(snapshot.observed_ledger, ledger=book))
 
 
 def wrong(sample: Sample, number: int) -> None:
@@ -176,7 +184,9 @@ def wrong(sample: Sample, number: int) -> None:
             sample.add(_book(snapshot, foreign=foreign, served=None))
         case 1:
             detail = "openrouter create a key: 503 from https://openrouter.ai/api/v1/keys"
-            failure = Failure(Reason.UNAVAILABLE, detail, NOW - 2 * HOUR, 14, NOW + 9 * MINUTE)
+            failure = FailureRecord(
+                Reason.UNAVAILABLE, detail, NOW - 2 * HOUR, 14, NOW + 9 * MINUTE
+            )
             sample.add(_book(snapshot, failure=failure))
         case 2:
             old = builders.retiring(
@@ -192,7 +202,7 @@ def wrong(sample: Sample, number: int) -> None:
             )
         case 4:
             late = of(number, age=47 * DAY)
-            failure = Failure(
+            failure = FailureRecord(
                 Reason.MINT_REFUSED,
                 "402 Insufficient credits for this workspace",
                 NOW - 2 * DAY,
@@ -205,10 +215,10 @@ def wrong(sample: Sample, number: int) -> None:
             found = Finding(Reason.WRONG_ACCOUNT, "", snapshot.ledger.served.hash)  # type: ignore[union-attr]
             sample.note(snapshot, replace(chosen, findings=(*chosen.findings, found)))
         case _:
-            trouble = LedgerSeen(
+            trouble = ObservedLedger(
                 9, NOW - HOUR, None, Reason.LEDGER_UNREADABLE, "line 1: not a JSON document"
             )
-            sample.add(replace(snapshot, stored=trouble))
+            sample.add(replace(snapshot, observed_ledger=trouble))
 
 
 def fleet(count: int, *, bad: int = 0, busy: bool = False) -> Sample:
@@ -282,6 +292,6 @@ def heard(clock: FakeClock, sink: Sink | None = None) -> AuditRecorder:
 
 def app(
     sample: Sample, clock: FakeClock, *, host: str = "127.0.0.1", page: bool = True, **state: Any
-) -> App:
+) -> WebApp:
     """What serves a sample, with some values of the state set."""
-    return App(sample.state(clock, **state), heard(clock), host=host, page=page)
+    return WebApp(sample.state(clock, **state), heard(clock), host=host, page=page)

@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 
 from docs.tables import rules
-from rotator.config.schema import LONGEST_HEARTBEAT
-from rotator.web.metrics import DESCRIBED
+from rotator.config.schema import MAX_HEARTBEAT_INTERVAL
+from rotator.web.metrics import METRIC_DEFINITIONS
 from tests.support.paths import ROOT
 
 RUNBOOK = (ROOT / "docs" / "runbook.md").read_text(encoding="utf-8")
 DASHBOARDS = sorted((ROOT / "deploy" / "grafana").glob("*.json"))
 METRIC = re.compile(r"\b(?:rotator|process)_\w+")
-THERE = {each.name for each in DESCRIBED} | {
+THERE = {each.name for each in METRIC_DEFINITIONS} | {
     "process_resident_memory_bytes",
     "process_cpu_seconds_total",
 }
@@ -46,13 +46,13 @@ def test_an_alert_uses_metrics_that_there_are_and_leads_to_its_entry(rule: dict[
     assert set(rule["annotations"]) == {"summary", "description", "runbook_url"}
     assert rule["annotations"]["runbook_url"] == f"docs/runbook.md#{rule['alert'].lower()}"
     assert rule["labels"]["severity"] in {"critical", "warning", "info"}
-    labels = {label for each in DESCRIBED for label in each.labels} | {"job", "instance"}
+    labels = {label for each in METRIC_DEFINITIONS for label in each.labels} | {"job", "instance"}
     assert set(re.findall(r"\$labels\.(\w+)", str(rule["annotations"]))) <= labels
 
 
 def test_the_alert_on_a_dead_loop_waits_for_three_of_the_longest_heartbeats() -> None:
     (rule,) = [rule for rule in rules() if rule["alert"] == "RotatorDeadLoop"]
-    assert f"timestamp_seconds > {3 * LONGEST_HEARTBEAT.total_seconds():.0f})" in rule["expr"]
+    assert f"timestamp_seconds > {3 * MAX_HEARTBEAT_INTERVAL.total_seconds():.0f})" in rule["expr"]
 
 
 def test_there_is_a_dashboard() -> None:

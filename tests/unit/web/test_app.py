@@ -6,15 +6,15 @@ import json
 
 import pytest
 
-from rotator.core.spending.thresholds import Use
+from rotator.core.spending.thresholds import BudgetUsage
 from rotator.secret import Secret
-from rotator.web.app import App, Request, Response
+from rotator.web.app import WebApp, WebRequest, WebResponse
 from tests.support.fakes.clock import FakeClock
 from tests.unit.web.samples import app, fleet, heard
 
 
-def get(whole: App, path: str, host: str = "localhost") -> Response:
-    return whole.respond(Request("GET", path, "", host))
+def get(whole: WebApp, path: str, host: str = "localhost") -> WebResponse:
+    return whole.respond(WebRequest("GET", path, "", host))
 
 
 def test_health_follows_the_daemon_and_nothing_else(clock: FakeClock) -> None:
@@ -80,7 +80,7 @@ def test_another_path_is_not_found(path: str, clock: FakeClock) -> None:
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "TRACE"])
 def test_nothing_can_be_sent(method: str, clock: FakeClock) -> None:
-    refused = app(fleet(1), clock).respond(Request(method, "/", "", "localhost"))
+    refused = app(fleet(1), clock).respond(WebRequest(method, "/", "", "localhost"))
     assert refused.status == 405
     assert refused.headers == {"Allow": "GET, HEAD"}
 
@@ -101,22 +101,25 @@ def test_the_page_forbids_all_that_it_does_not_need(clock: FakeClock) -> None:
 def test_a_defect_in_one_response_is_told_without_its_cause_and_the_next_is_sent(
     clock: FakeClock,
 ) -> None:
-    whole = app(fleet(1), clock, table=None)
+    whole = app(fleet(1), clock, registry=None)
     failed = get(whole, "/metrics")
     assert (failed.status, failed.body) == (500, b"internal error\n")
     assert get(whole, "/healthz").status == 200
 
 
 def test_a_web_application_asks_what_a_customer_has_spent(clock: FakeClock) -> None:
-    uses = {"customers/acme": Use(9.5, 9.0, 20.0, "monthly", 11.0, clock.now()), "b": Use(3.5)}
-    state = fleet(1).state(clock, uses=uses)
-    whole = App(state, heard(clock), host="127.0.0.1", page=False, token=lambda: Secret("right"))
+    uses = {
+        "customers/acme": BudgetUsage(9.5, 9.0, 20.0, "monthly", 11.0, clock.now()),
+        "b": BudgetUsage(3.5),
+    }
+    state = fleet(1).state(clock, budget_usage=uses)
+    whole = WebApp(state, heard(clock), host="127.0.0.1", page=False, token=lambda: Secret("right"))
 
-    def ask(path: str, token: str = "Bearer right") -> Response:
-        return whole.respond(Request("GET", f"/allowances/{path}", authorization=token))
+    def ask(path: str, token: str = "Bearer right") -> WebResponse:
+        return whole.respond(WebRequest("GET", f"/allowances/{path}", authorization=token))
 
     assert ask("customers/acme").status == 503, "nothing was listed yet"
-    state.used_at = clock.now()
+    state.budget_usage_at = clock.now()
     found = json.loads(ask("customers/acme").body)
     assert (found["spent"], found["limit"]) == (9.0, 20.0)
     assert found["at"] == found["until"]
@@ -124,5 +127,7 @@ def test_a_web_application_asks_what_a_customer_has_spent(clock: FakeClock) -> N
     assert ask("customers/beta").status == 404
     for wrong in ("", "Bearer ", "Bearer wrong", "right\u00e9", "Basic right"):
         assert ask("customers/acme", wrong).status == 401
-    without = App(state, heard(clock), host="127.0.0.1", page=False)
-    assert without.respond(Request("GET", "/allowances/b", authorization="Bearer ")).status == 404
+    without = WebApp(state, heard(clock), host="127.0.0.1", page=False)
+    assert (
+        without.respond(WebRequest("GET", "/allowances/b", authorization="Bearer ")).status == 404
+    )

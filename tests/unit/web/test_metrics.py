@@ -14,11 +14,18 @@ from prometheus_client import ProcessCollector
 
 from rotator import __version__
 from rotator.core.model.actions import Finding
-from rotator.core.reasons import Reason, State
-from rotator.errors import AuditUnavailable
+from rotator.core.reasons import Reason, TargetState
+from rotator.errors import AuditUnavailableError
 from rotator.web.audit_recorder import AuditRecorder
-from rotator.web.metrics import DESCRIBED, FORMER, MOST_TARGETS, STEPS, TYPE, Metrics
-from rotator.web.overview import Overviews
+from rotator.web.metrics import (
+    CONTENT_TYPE,
+    DEPRECATED_METRICS,
+    MAX_TARGETS_WITH_SERIES,
+    METRIC_DEFINITIONS,
+    STEP_LABELS,
+    MetricsCollector,
+)
+from rotator.web.overview import OverviewCache
 from tests.support.fakes.clock import FakeClock
 from tests.support.paths import ROOT
 from tests.unit.core.builders import DAY, NOW, plan
@@ -47,8 +54,8 @@ def scrape(
     sample: Sample, clock: FakeClock, recorder: AuditRecorder | None = None, **state: Any
 ) -> list[Line]:
     of_daemon = sample.state(clock, **state)
-    metrics = Metrics(of_daemon, recorder or heard(clock), Overviews(of_daemon))
-    return list(lines(metrics.text().decode()))
+    metrics = MetricsCollector(of_daemon, recorder or heard(clock), OverviewCache(of_daemon))
+    return list(lines(metrics.render().decode()))
 
 
 def value(found: list[Line], name: str, **labels: str) -> float:
@@ -61,17 +68,17 @@ def test_every_metric_of_ours_is_there_from_the_first_scrape(clock: FakeClock) -
     sample.told.clear()
     found = scrape(sample, clock, AuditRecorder(Sink(), clock))
     there = {line.name for line in found}
-    missing = {each.name for each in DESCRIBED} - there
+    missing = {each.name for each in METRIC_DEFINITIONS} - there
     assert missing == {
         "rotator_target_attention",
         "rotator_target_rejected",
         "rotator_group_members",
     }
     assert value(found, "rotator_target_next_due_timestamp_seconds", target=name_of(0)) == 0
-    for step in STEPS:
+    for step in STEP_LABELS:
         assert value(found, "rotator_steps_total", step=step, result="done") == 0
     assert value(found, "rotator_targets", state="unseen") == 2
-    for state in set(State) - {State.UNSEEN}:
+    for state in set(TargetState) - {TargetState.UNSEEN}:
         assert value(found, "rotator_targets", state=state) == 0
     assert value(found, "rotator_audit_failures_total") == 0
 
@@ -85,7 +92,7 @@ def test_a_pause_that_openrouter_asked_for_is_there_with_its_end(clock: FakeCloc
 
 def test_no_metric_of_ours_is_undescribed_and_labels_are_as_described(clock: FakeClock) -> None:
     sample = fleet(40, bad=14, busy=True)
-    described = {each.name: set(each.labels) for each in (*DESCRIBED, *FORMER)}
+    described = {each.name: set(each.labels) for each in (*METRIC_DEFINITIONS, *DEPRECATED_METRICS)}
     for line in scrape(sample, clock):
         if line.name.startswith("process_"):
             continue
@@ -139,11 +146,11 @@ def test_what_needs_a_person_is_named_with_its_reason_and_counted(clock: FakeClo
 def test_more_targets_than_the_cap_are_counted_and_the_worst_keep_their_series(
     clock: FakeClock,
 ) -> None:
-    sample = fleet(MOST_TARGETS + 200)
+    sample = fleet(MAX_TARGETS_WITH_SERIES + 200)
     sample.unreachable(of(1199).target, "vault: no route")
     found = scrape(sample, clock)
     named = {line.labels["target"] for line in found if "target" in line.labels}
-    assert len(named) == MOST_TARGETS
+    assert len(named) == MAX_TARGETS_WITH_SERIES
     assert name_of(1199) in named
     assert value(found, "rotator_targets_without_series") == 200
     assert sum(line.value for line in found if line.name == "rotator_targets") == 1200
@@ -199,8 +206,8 @@ def test_steps_and_failures_of_the_audit_trail_are_counted(clock: FakeClock) -> 
     }
     assert kinds == {"served": 30, "retiring": 25, "orphan": 0, "foreign": 2}  # each key once
     assert value(found, "rotator_audit_failing") == 0
-    sink.broken = AuditUnavailable("no space left")
-    with pytest.raises(AuditUnavailable):
+    sink.broken = AuditUnavailableError("no space left")
+    with pytest.raises(AuditUnavailableError):
         recorder.append(None)  # type: ignore[arg-type]
     found = scrape(fleet(1), clock, recorder)
     assert value(found, "rotator_audit_failing") == 1
@@ -214,7 +221,7 @@ def test_odd_names_do_not_break_the_format(clock: FakeClock) -> None:
     found = Finding(Reason.WRONG_ACCOUNT)
     sample.note(replace(snapshot, target=odd), replace(plan(snapshot, NOW), findings=(found,)))
     state = sample.state(clock)
-    text = Metrics(state, heard(clock), Overviews(state)).text().decode()
+    text = MetricsCollector(state, heard(clock), OverviewCache(state)).render().decode()
     assert 'target="a\\"b\\\\c\\nd"' in text
     list(lines(text))
 
@@ -224,7 +231,7 @@ def test_each_old_name_in_the_changelog_has_a_successor_that_is_measured(clock: 
     page = (ROOT / "CHANGELOG.md").read_text()
     _, old_names = page.split("\n### Names of the first release\n")
     rows = re.findall(r"^\| `(rotator_[^`]+)` \| .*`([^`]*rotator_[^`]+)`", old_names, re.MULTILINE)
-    assert {each.name for each in FORMER} <= {old for old, _ in rows}
+    assert {each.name for each in DEPRECATED_METRICS} <= {old for old, _ in rows}
     for old, successor in rows:
         (selector,) = re.findall(r"rotator_\w+(?:\{.*\})?", successor)
         assert selector != old
@@ -235,4 +242,4 @@ def test_each_old_name_in_the_changelog_has_a_successor_that_is_measured(clock: 
 
 
 def test_the_answer_is_of_the_type_that_prometheus_expects() -> None:
-    assert TYPE.startswith("text/plain; version=0.0.4")
+    assert CONTENT_TYPE.startswith("text/plain; version=0.0.4")

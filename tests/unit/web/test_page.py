@@ -12,10 +12,10 @@ import pytest
 
 from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason
-from rotator.core.spending.thresholds import Use
+from rotator.core.spending.thresholds import BudgetUsage
 from rotator.core.target import SecretRef
-from rotator.web.app import App, Request
-from rotator.web.page import PER_PAGE, style, style_name
+from rotator.web.app import WebApp, WebRequest
+from rotator.web.page import TARGETS_PER_PAGE, read_stylesheet, stylesheet_filename
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, plan
 from tests.unit.web.html import Page
@@ -26,9 +26,9 @@ def shown(sample: Sample, clock: FakeClock, query: str = "", **state: Any) -> Pa
     return asked(app(sample, clock, **state), query)
 
 
-def asked(whole: App, query: str) -> Page:
+def asked(whole: WebApp, query: str) -> Page:
     """The page for a query, which must be well-formed."""
-    response = whole.respond(Request("GET", "/", query, "localhost:9464"))
+    response = whole.respond(WebRequest("GET", "/", query, "localhost:9464"))
     assert response.status == 200
     page = Page(response.body.decode())
     assert page.mistakes == []
@@ -150,7 +150,7 @@ def test_only_a_page_of_a_thousand_targets_is_shown_and_the_rest_is_linked(
 ) -> None:
     sample = fleet(1000)
     first = shown(sample, clock)
-    assert len(names(first)) == PER_PAGE
+    assert len(names(first)) == TARGETS_PER_PAGE
     assert "1 to 50 of 1,000" in first.one("nav", "pager").text
     (link,) = [a for a in first.all("a") if a.attributes.get("rel") == "next"]
     assert link.attributes["href"] == "/?page=2"
@@ -159,7 +159,7 @@ def test_only_a_page_of_a_thousand_targets_is_shown_and_the_rest_is_linked(
     for number in range(1, 21):
         seen += names(asked(whole, f"page={number}"))
     assert sorted(seen) == sorted(NAMES)
-    assert names(shown(sample, clock, "page=99999")) == seen[-PER_PAGE:]
+    assert names(shown(sample, clock, "page=99999")) == seen[-TARGETS_PER_PAGE:]
 
 
 def test_every_target_that_needs_a_person_can_be_reached_and_causes_are_counted(
@@ -202,7 +202,7 @@ def test_what_makes_no_sense_in_a_query_is_left_out(query: str, clock: FakeClock
 
 def test_a_query_with_too_many_parameters_is_refused(clock: FakeClock) -> None:
     query = "&".join(f"a{number}=1" for number in range(11))
-    answer = app(fleet(1), clock).respond(Request("GET", "/", query, "localhost"))
+    answer = app(fleet(1), clock).respond(WebRequest("GET", "/", query, "localhost"))
     assert answer.status == 400
 
 
@@ -217,7 +217,7 @@ def test_what_stops_the_whole_process_is_said_first(clock: FakeClock) -> None:
         hanging=True,
         key_expires_at=NOW + 5 * DAY,
     )
-    page = asked(App(state, recorder, host="127.0.0.1", page=True), "")
+    page = asked(WebApp(state, recorder, host="127.0.0.1", page=True), "")
     titles = [each.text.split(".")[0] for each in page.all("section", "notice")]
     assert [title[:30] for title in titles] == [
         "OpenRouter refuses the managem",
@@ -277,7 +277,7 @@ def test_no_element_carries_a_script_or_a_style_of_its_own(clock: FakeClock) -> 
 
 def test_every_link_of_the_page_leads_to_something_that_is_served(clock: FakeClock) -> None:
     whole = app(fleet(200, bad=60), clock)
-    page = Page(whole.respond(Request("GET", "/", "", "localhost")).body.decode())
+    page = Page(whole.respond(WebRequest("GET", "/", "", "localhost")).body.decode())
     links = {
         each.attributes[name]
         for each in page.elements
@@ -287,12 +287,14 @@ def test_every_link_of_the_page_leads_to_something_that_is_served(clock: FakeClo
     assert len(links) > 5
     for link in links:
         path, _, query = link.partition("?")
-        assert whole.respond(Request("GET", path, query, "localhost")).status == 200, link
+        assert whole.respond(WebRequest("GET", path, query, "localhost")).status == 200, link
 
 
 def test_hashes_are_shortened_and_no_plaintext_is_there(clock: FakeClock) -> None:
     page = shown(fleet(30, bad=7), clock)
-    assert not re.search(r"[0-9a-f]{16}", page.source.replace(style_name(style()), ""))
+    assert not re.search(
+        r"[0-9a-f]{16}", page.source.replace(stylesheet_filename(read_stylesheet()), "")
+    )
     assert "sk-or-" not in page.source
 
 
@@ -319,14 +321,14 @@ def test_what_looks_like_a_credential_in_an_event_is_masked(clock: FakeClock) ->
             detail="got sk-or-v1-0123456789abcdef0123456789abcdef",
         )
     )  # fmt: skip
-    assert recorder.events[0].text == "got sk-or-***"
+    assert recorder.events[0].details == "got sk-or-***"
 
 
 def test_the_style_sheet_knows_both_schemes_and_its_name_follows_its_content() -> None:
-    sheet = style().decode()
+    sheet = read_stylesheet().decode()
     assert "prefers-color-scheme: dark" in sheet
     assert "url(" not in sheet
-    assert style_name(b"a") != style_name(b"b")
+    assert stylesheet_filename(b"a") != stylesheet_filename(b"b")
 
 
 def luminance(colour: str) -> float:
@@ -346,7 +348,7 @@ def contrast(one: str, other: str) -> float:
 
 @pytest.mark.parametrize("scheme", [0, 1], ids=["light", "dark"])
 def test_all_text_stands_out_from_what_is_behind_it(scheme: int) -> None:
-    roots = re.findall(r":root \{(.*?)\}", style().decode(), re.DOTALL)
+    roots = re.findall(r":root \{(.*?)\}", read_stylesheet().decode(), re.DOTALL)
     colours = dict(re.findall(r"--([\w-]+): (#[0-9a-f]{3,6})", roots[scheme]))
     pairs = [(text, back) for text in ("text", "mute") for back in ("back", "card")]
     pairs += [(tone, f"{tone}-back") for tone in ("bad", "wait", "busy", "fine")]
@@ -360,11 +362,11 @@ def test_all_text_stands_out_from_what_is_behind_it(scheme: int) -> None:
 def test_the_page_follows_a_new_report(clock: FakeClock) -> None:
     sample = fleet(2)
     state = sample.state(clock)
-    whole = App(state, heard(clock), host="127.0.0.1", page=True)
+    whole = WebApp(state, heard(clock), host="127.0.0.1", page=True)
     assert asked(whole, "").one("h1").text == "All 2 targets are fine"
     target = sample.made[name_of(1)]
     sample.unreachable(target, "vault: no route", NOW + MINUTE)
-    state.table.note(target, sample.told[target.name], HOUR)
+    state.registry.record_report(target, sample.told[target.name], HOUR)
     clock.advance(timedelta(seconds=1))
     assert asked(whole, "").one("h1").text == "1 of 2 targets needs attention"
 
@@ -386,13 +388,15 @@ def test_the_top_spenders_are_shown_with_their_limits_however_many_there_are(
     clock: FakeClock,
 ) -> None:
     assert not shown(fleet(3), clock).all("ul", "spenders")
-    uses = {f"customers/{number}": Use(0.01, 0.01, 20.0, "monthly") for number in range(10_000)}
-    uses |= {
-        "spent": Use(50.0, 20.0, 20.0, "daily"),
-        "near": Use(40.0, 36.4, 40.0, "weekly"),
-        "free": Use(30.5),
+    uses = {
+        f"customers/{number}": BudgetUsage(0.01, 0.01, 20.0, "monthly") for number in range(10_000)
     }
-    page = shown(fleet(3), clock, uses=uses)
+    uses |= {
+        "spent": BudgetUsage(50.0, 20.0, 20.0, "daily"),
+        "near": BudgetUsage(40.0, 36.4, 40.0, "weekly"),
+        "free": BudgetUsage(30.5),
+    }
+    page = shown(fleet(3), clock, budget_usage=uses)
     assert [each.text for each in page.all("a", "name")][:3] == ["spent", "near", "free"]
     amounts = [each.text for each in page.all("span", "spent")]
     assert len(amounts) == 8

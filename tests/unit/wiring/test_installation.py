@@ -10,18 +10,22 @@ from typing import Any
 
 import pytest
 
-from rotator.core.keys.installation import Installation, Wanted, id_of_copy
-from rotator.core.keys.marker import Marker
+from rotator.core.keys.installation import Installation, InstallationConfig, derive_copy_id
+from rotator.core.keys.marker import KeyMarker
 from rotator.engine.context import Context
-from rotator.engine.observation.installation import adopt_all, open_installation, read_installation
-from rotator.errors import OutcomeUnknown, Refused, Undecided
-from rotator.ports import LedgerStore, Written
-from rotator.wiring import connect
+from rotator.engine.installation import (
+    adopt_all_keys,
+    open_installation,
+    read_installation,
+)
+from rotator.errors import OperatorActionRequiredError, OutcomeUnknownError, RejectedError
+from rotator.ports import LedgerStore, WrittenVersion
+from rotator.wiring import create_runtime
 from tests.support.stand import Stand
 
 ID = "0123456789abcdef"
 OTHER = "f" * 16
-PROD = Wanted("prod", None, "secret/rotator", frozenset())
+PROD = InstallationConfig("prod", None, "secret/rotator", frozenset())
 STAGING = replace(PROD, instance="staging")
 COPY = replace(STAGING, copy_of="prod")
 TEST = replace(PROD, instance="test")  # as the configuration says
@@ -29,8 +33,8 @@ TEST = replace(PROD, instance="test")  # as the configuration says
 
 @pytest.fixture
 def context(stand: Stand) -> Iterator[Context]:
-    with closing(connect(stand.config(), mode="status")) as services:
-        yield replace(services.context(), draw=lambda: ID)
+    with closing(create_runtime(stand.config(), mode="status")) as services:
+        yield replace(services.context(), new_id=lambda: ID)
 
 
 def stored(stand: Stand) -> dict[str, Any]:
@@ -41,7 +45,7 @@ def stored(stand: Stand) -> dict[str, Any]:
 def test_it_is_made_once_and_read_from_then_on(stand: Stand, context: Context) -> None:
     assert read_installation(context.ledgers) is None
     assert open_installation(context, PROD) == Installation(ID, "prod")
-    assert open_installation(replace(context, draw=lambda: OTHER), PROD).id == ID
+    assert open_installation(replace(context, new_id=lambda: OTHER), PROD).id == ID
     assert read_installation(context.ledgers) == Installation(ID, "prod")
     assert stored(stand) == {"id": ID, "schema": 1, "instance": "prod"}
     assert stand.sandbox.vault.read("rotator/installation")["metadata"]["version"] == 1
@@ -57,7 +61,7 @@ class Overtaken:
     def read(self, name: str, version: int | None = None) -> Any:
         return self._inner.read(name, version)
 
-    def write(self, name: str, document: Mapping[str, Any], cas: int) -> Written:
+    def write(self, name: str, document: Mapping[str, Any], cas: int) -> WrittenVersion:
         self._before()
         return self._inner.write(name, document, cas)
 
@@ -73,16 +77,16 @@ def test_two_processes_that_start_at_once_agree(context: Context) -> None:
     def other() -> None:
         open_installation(context, PROD)
 
-    ours = replace(context, ledgers=overtaken, draw=lambda: OTHER)
+    ours = replace(context, ledgers=overtaken, new_id=lambda: OTHER)
     assert open_installation(ours, PROD).id == ID
 
 
 def test_a_write_whose_answer_is_lost_is_settled_by_reading_again(context: Context) -> None:
     def lost() -> None:
         context.ledgers.write("installation", {"id": ID, "schema": 1, "instance": "prod"}, 0)
-        raise OutcomeUnknown("vault", "write", "the answer was lost")
+        raise OutcomeUnknownError("vault", "write", "the answer was lost")
 
-    ours = replace(context, ledgers=Overtaken(context.ledgers, lost), draw=lambda: OTHER)
+    ours = replace(context, ledgers=Overtaken(context.ledgers, lost), new_id=lambda: OTHER)
     assert open_installation(ours, PROD).id == ID
 
 
@@ -101,8 +105,8 @@ def test_what_cannot_be_used_is_refused_and_left_as_it_is(
     stand: Stand, context: Context, document: dict[str, Any], why: str
 ) -> None:
     stand.sandbox.vault.write("rotator/installation", document)
-    for opens in (open_installation, adopt_all):
-        with pytest.raises(Refused, match=why):
+    for opens in (open_installation, adopt_all_keys):
+        with pytest.raises(RejectedError, match=why):
             opens(context, PROD)
     assert stored(stand) == document
 
@@ -111,7 +115,7 @@ def test_one_of_an_earlier_release_gets_its_name_without_a_question(
     stand: Stand, context: Context
 ) -> None:
     stand.sandbox.vault.write("rotator/installation", {"id": ID, "schema": 1})
-    assert open_installation(context, STAGING, may_name=False) == Installation(ID)
+    assert open_installation(context, STAGING, may_write_name=False) == Installation(ID)
     assert open_installation(context, PROD) == Installation(ID, "prod")
     assert stored(stand)["instance"] == "prod"
 
@@ -122,11 +126,11 @@ def test_where_the_policy_of_an_earlier_release_forbids_that_it_goes_on_without_
     stand.sandbox.vault.write("rotator/installation", {"id": ID, "schema": 1})
 
     def denied() -> None:
-        raise Refused("vault", "write", "permission denied", status=403)
+        raise RejectedError("vault", "write", "permission denied", status=403)
 
     ours = replace(context, ledgers=Overtaken(context.ledgers, denied))
     assert open_installation(ours, PROD) == Installation(ID)
-    with pytest.raises(Refused, match="permission denied"):
+    with pytest.raises(RejectedError, match="permission denied"):
         open_installation(ours, COPY)
 
 
@@ -134,11 +138,11 @@ def test_a_deleted_one_is_made_again_only_by_a_person_and_from_the_keys(
     stand: Stand, context: Context
 ) -> None:
     open_installation(context, PROD)
-    stand.make_key(str(Marker("prod", ID, "billing-api", "a" * 16)))
+    stand.make_key(str(KeyMarker("prod", ID, "billing-api", "a" * 16)))
     stand.sandbox.vault.delete("rotator/installation")
-    with pytest.raises(Refused, match=r"deleted; .* `rotator adopt --all`"):
+    with pytest.raises(RejectedError, match=r"deleted; .* `rotator adopt --all`"):
         open_installation(context, PROD)
-    assert adopt_all(replace(context, draw=lambda: OTHER), PROD).id == ID
+    assert adopt_all_keys(replace(context, new_id=lambda: OTHER), PROD).id == ID
     assert open_installation(context, PROD).id == ID
 
 
@@ -149,9 +153,9 @@ def aged(stand: Stand, context: Context) -> Context:
     open_installation(context, TEST)
     assert stand.call("run", "--once").exit_code == 0
     stand.times.shift = timedelta(minutes=6)
-    with pytest.raises(Refused, match="`rotator run --once` makes it again"):
+    with pytest.raises(RejectedError, match="`rotator run --once` makes it again"):
         read_installation(context.ledgers)
-    return replace(context, draw=lambda: OTHER)
+    return replace(context, new_id=lambda: OTHER)
 
 
 def test_one_that_vault_deleted_for_its_age_is_made_again_from_the_keys(aged: Context) -> None:
@@ -161,24 +165,30 @@ def test_one_that_vault_deleted_for_its_age_is_made_again_from_the_keys(aged: Co
 def test_in_a_copy_of_vault_that_needs_a_person_who_makes_it_a_copy_again(aged: Context) -> None:
     of_this = replace(COPY, copy_of="test")
     for wanted in (STAGING, of_this):
-        with pytest.raises(Refused, match="`rotator adopt --all`"):
+        with pytest.raises(RejectedError, match="`rotator adopt --all`"):
             open_installation(aged, wanted)
-    copy = adopt_all(aged, of_this)
-    assert (copy.id, copy.copied_from) == (id_of_copy(ID, "staging"), ID)
+    copy = adopt_all_keys(aged, of_this)
+    assert (copy.id, copy.copied_from) == (derive_copy_id(ID, "staging"), ID)
 
 
 def test_another_name_in_the_configuration_needs_a_person(context: Context) -> None:
     open_installation(context, PROD)
-    with pytest.raises(Undecided, match=r'"prod".*"staging".*copy_of = "prod".*adopt --all'):
+    with pytest.raises(
+        OperatorActionRequiredError, match=r'"prod".*"staging".*copy_of = "prod".*adopt --all'
+    ):
         open_installation(context, STAGING)
-    assert adopt_all(context, STAGING).id == ID, "it was only renamed"
+    assert adopt_all_keys(context, STAGING).id == ID, "it was only renamed"
     assert open_installation(context, STAGING).instance == "staging"
 
 
 def test_a_copy_gets_an_id_of_its_own_by_which_the_original_knows_it(context: Context) -> None:
     open_installation(context, PROD)
     copy = open_installation(context, COPY)
-    assert (copy.id, copy.instance, copy.copied_from) == (id_of_copy(ID, "staging"), "staging", ID)
+    assert (copy.id, copy.instance, copy.copied_from) == (
+        derive_copy_id(ID, "staging"),
+        "staging",
+        ID,
+    )
     assert copy.adopted_until is not None
     assert open_installation(context, COPY) == copy
     assert open_installation(context, STAGING) == copy
@@ -187,14 +197,16 @@ def test_a_copy_gets_an_id_of_its_own_by_which_the_original_knows_it(context: Co
 def test_without_a_document_working_keys_of_that_name_need_a_person(
     stand: Stand, context: Context
 ) -> None:
-    stand.make_key(str(Marker("prod", OTHER, "billing-api", "a" * 16)))
-    with pytest.raises(Undecided, match=r"1 working key of .*adopt --all.*`instance` of its own"):
+    stand.make_key(str(KeyMarker("prod", OTHER, "billing-api", "a" * 16)))
+    with pytest.raises(
+        OperatorActionRequiredError, match=r"1 working key of .*adopt --all.*`instance` of its own"
+    ):
         open_installation(context, PROD)
     assert open_installation(context, STAGING).id == ID, "another name is another installation"
 
 
 def test_keys_that_no_longer_work_ask_nothing(stand: Stand, context: Context) -> None:
-    stand.make_key(str(Marker("prod", OTHER, "billing-api", "a" * 16)))
+    stand.make_key(str(KeyMarker("prod", OTHER, "billing-api", "a" * 16)))
     (key,) = stand.issued()
     stand.sandbox.account.set_disabled(key, disabled=True)
     assert open_installation(context, PROD).id == ID
@@ -204,9 +216,9 @@ def test_nobody_can_tell_which_of_two_lost_installations_it_was(
     stand: Stand, context: Context
 ) -> None:
     for installation in (ID, OTHER):
-        stand.make_key(str(Marker("prod", installation, "billing-api", "a" * 16)))
-    with pytest.raises(Undecided, match="2 installations have keys"):
-        adopt_all(context, PROD)
+        stand.make_key(str(KeyMarker("prod", installation, "billing-api", "a" * 16)))
+    with pytest.raises(OperatorActionRequiredError, match="2 installations have keys"):
+        adopt_all_keys(context, PROD)
 
 
 def test_what_is_adopted_are_all_keys_until_now_by_openrouter_s_clock(
@@ -215,5 +227,5 @@ def test_what_is_adopted_are_all_keys_until_now_by_openrouter_s_clock(
     open_installation(context, PROD)
     ahead = datetime.fromisoformat("2040-01-01T00:00:00+00:00")
     stand.sandbox.account.now = lambda: ahead
-    stand.make_key(str(Marker("prod", ID, "billing-api", "a" * 16)))
-    assert adopt_all(context, PROD).adopted_until == ahead
+    stand.make_key(str(KeyMarker("prod", ID, "billing-api", "a" * 16)))
+    assert adopt_all_keys(context, PROD).adopted_until == ahead

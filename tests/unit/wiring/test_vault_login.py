@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, TokenLogin
-from rotator.config import Config, References, parse
-from rotator.wiring import own_secrets
-from rotator.wiring.credentials import vault_login as login
+from rotator.config import Config, SecretResolver, parse
+from rotator.wiring import credential_sources
+from rotator.wiring.credentials import build_vault_login as login
 
 TEXT = """
 instance = "prod"
@@ -35,7 +35,7 @@ def config(auth: str) -> Config:
 
 
 def secrets_of(auth: str) -> list[str]:
-    return [f"{setting}: {source}" for setting, source in own_secrets(config(auth))[1:]]
+    return [f"{setting}: {source}" for setting, source in credential_sources(config(auth))[1:]]
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def test_each_method_becomes_its_login(folder: Path) -> None:
-    references = References({"JWT": "from-the-environment"})
+    references = SecretResolver({"JWT": "from-the-environment"})
 
     token = login(config(f'method = "token", token = {{ file = "{folder}/token" }}'), references)
     assert isinstance(token, TokenLogin)
@@ -59,10 +59,10 @@ def test_each_method_becomes_its_login(folder: Path) -> None:
     assert isinstance(approle, AppRoleLogin)
     assert approle.role_id().reveal() == "role-id"
     assert approle.secret_id().reveal() == "secret-id"
-    assert (approle.mount, approle.wrapping) == ("x/y", None)
+    assert (approle.mount, approle.unwrapper) == ("x/y", None)
     wrapped = login(config(f'method = "approle", wrapped = true, {both}'), references)
     assert isinstance(wrapped, AppRoleLogin)
-    assert wrapped.wrapping is not None
+    assert wrapped.unwrapper is not None
 
     pod = login(
         config(f'method = "kubernetes", role = "r", jwt = {{ file = "{folder}/jwt" }}'), references
@@ -101,7 +101,7 @@ def test_a_file_that_takes_the_place_of_another_is_seen_and_one_that_is_read_is_
     folder: Path,
 ) -> None:
     auth = config(f'method = "token", token = {{ file = "{folder}/token" }}')
-    token = login(auth, References({}))
+    token = login(auth, SecretResolver({}))
     assert isinstance(token, TokenLogin)
     before = token.stamp()
     token.token()
@@ -118,7 +118,7 @@ def test_a_file_that_takes_the_place_of_another_is_seen_and_one_that_is_read_is_
 
 
 def test_a_credential_of_systemd_is_a_file_and_a_variable_never_changes(folder: Path) -> None:
-    references = References({"CREDENTIALS_DIRECTORY": str(folder), "T": "x"})
+    references = SecretResolver({"CREDENTIALS_DIRECTORY": str(folder), "T": "x"})
     passed_on = login(config('method = "token", token = { credential = "token" }'), references)
     assert isinstance(passed_on, TokenLogin)
     before = passed_on.stamp()

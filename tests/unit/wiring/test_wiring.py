@@ -9,16 +9,21 @@ import pytest
 
 from rotator.adapters.audit import FileAuditTrail, StreamAuditTrail
 from rotator.engine.context import Context
-from rotator.engine.observation.installation import NONE_YET
-from rotator.errors import AuditUnavailable, ConfigurationError, Transient, Unauthorised
-from rotator.wiring import READ_ONLY, Services, connect
-from rotator.wiring.runtime import NoAudit
+from rotator.engine.installation import PLACEHOLDER_INSTALLATION
+from rotator.errors import (
+    AuditUnavailableError,
+    ConfigurationError,
+    TransientError,
+    UnauthorizedError,
+)
+from rotator.wiring import READ_ONLY_COMMANDS, Runtime, create_runtime
+from rotator.wiring.runtime import ReadOnlyAuditSink
 from tests.integration.adapters.openrouter.raw_server import RawServer, answer
 from tests.support.stand import Stand
 
 
-def opened(stand: Stand, mode: str) -> tuple[Context, Services]:
-    services = connect(stand.config(), mode=mode)
+def opened(stand: Stand, mode: str) -> tuple[Context, Runtime]:
+    services = create_runtime(stand.config(), mode=mode)
     return services.context(), services
 
 
@@ -41,24 +46,24 @@ def test_the_settings_are_those_of_the_configuration(stand: Stand) -> None:
     assert context.identity.instance == "test"
 
 
-@pytest.mark.parametrize("mode", sorted(READ_ONLY))
+@pytest.mark.parametrize("mode", sorted(READ_ONLY_COMMANDS))
 def test_a_command_that_changes_nothing_writes_nothing_and_gets_no_audit_trail(
     stand: Stand, mode: str
 ) -> None:
     before = stand.state()
     context, services = opened(stand, mode)
     services.close()
-    assert context.identity.installation == NONE_YET.id
-    assert isinstance(context.audit, NoAudit)
+    assert context.identity.installation == PLACEHOLDER_INSTALLATION.id
+    assert isinstance(context.audit, ReadOnlyAuditSink)
     assert not stand.audit.exists()
     assert stand.state() == before
     assert context.audit.head().digest == "0" * 64
-    with pytest.raises(AuditUnavailable):
+    with pytest.raises(AuditUnavailableError):
         services.audit_start(context)
 
 
 def test_the_audit_trail_is_a_file_or_standard_output(stand: Stand) -> None:
-    services = connect(stand.config(), mode="run")
+    services = create_runtime(stand.config(), mode="run")
     services.close()
     assert isinstance(services.audit, FileAuditTrail)
     stand.write(audit="-")
@@ -70,8 +75,8 @@ def test_the_audit_trail_is_a_file_or_standard_output(stand: Stand) -> None:
 
 def test_an_audit_file_that_cannot_be_opened_stops_a_command_that_acts(stand: Stand) -> None:
     stand.write(audit="/nowhere/at/all/audit.jsonl")
-    with pytest.raises(AuditUnavailable):
-        connect(stand.config(), mode="rotate")
+    with pytest.raises(AuditUnavailableError):
+        create_runtime(stand.config(), mode="rotate")
 
 
 def test_every_missing_reference_is_told_at_once(
@@ -80,10 +85,10 @@ def test_every_missing_reference_is_told_at_once(
     for name in stand.environment:
         monkeypatch.delenv(name)
     with pytest.raises(ConfigurationError) as caught:
-        connect(stand.config(), mode="rotate")
+        create_runtime(stand.config(), mode="rotate")
     assert len(caught.value.problems) == 2
     with pytest.raises(ConfigurationError):
-        connect(stand.config(), mode="run")
+        create_runtime(stand.config(), mode="run")
 
 
 def test_a_management_key_that_cannot_be_read_is_no_key_that_was_refused_by_chance(
@@ -92,10 +97,10 @@ def test_a_management_key_that_cannot_be_read_is_no_key_that_was_refused_by_chan
     stand.install()
     stand.write(management_key='{ vault = "secret/nowhere#key" }')
     context, services = opened(stand, "rotate")
-    with pytest.raises(Unauthorised, match="there is no secret"):
+    with pytest.raises(UnauthorizedError, match="there is no secret"):
         context.issuer.whoami_management()
     stand.sandbox.vault.sealed = True
-    with pytest.raises(Transient, match="sealed"):
+    with pytest.raises(TransientError, match="sealed"):
         context.issuer.whoami_management()
     services.close()
 
@@ -111,7 +116,7 @@ def test_a_key_in_vault_is_remembered_and_read_again_once_it_was_refused(stand: 
     for _ in range(3):
         context.issuer.list_keys(None)
     assert reads() == 1
-    context.gate.refuse("HTTP 401")
+    context.rate_limiter.block_writes("HTTP 401")
     context.issuer.list_keys(None)
     assert reads() == 2
     services.close()
@@ -123,12 +128,12 @@ def test_a_management_key_in_a_file_is_the_one_that_stands_there_now(stand: Stan
     stand.install()
     stand.write(management_key=f'{{ file = "{file}" }}')
     context, services = opened(stand, "rotate")
-    with pytest.raises(Unauthorised):
+    with pytest.raises(UnauthorizedError):
         context.issuer.whoami_management()
     file.write_text(stand.sandbox.management_key)
     assert context.issuer.whoami_management().is_management_key
     file.unlink()
-    with pytest.raises(Unauthorised, match="cannot be read"):
+    with pytest.raises(UnauthorizedError, match="cannot be read"):
         context.issuer.whoami_management()
     services.close()
 
@@ -139,15 +144,15 @@ def test_the_password_of_a_proxy_comes_by_reference(
     stand.install()
     stand.write(management_key='{ env = "STAND_MANAGEMENT_KEY" }\nproxy = { env = "WAY" }')
     with pytest.raises(ConfigurationError, match=r"openrouter\.proxy: env WAY: is not set"):
-        connect(stand.config(), mode="check")
+        create_runtime(stand.config(), mode="check")
     monkeypatch.setenv("WAY", "me:word@proxy")
     with pytest.raises(ConfigurationError, match=r"openrouter\.proxy: must be http") as caught:
-        connect(stand.config(), mode="check")
+        create_runtime(stand.config(), mode="check")
     assert "word" not in str(caught.value)
     with RawServer() as proxy:
         proxy.will(answer(200, {"data": {"total_credits": 5, "total_usage": 2}}))
         monkeypatch.setenv("WAY", f"http://me:word@{proxy.host_and_port}")
-        services = connect(stand.config(), mode="check")
+        services = create_runtime(stand.config(), mode="check")
         assert services.issuer.credit() == 3
         services.close()
         assert proxy.asked[0].headers["proxy-authorization"] == "Basic bWU6d29yZA=="
@@ -162,4 +167,4 @@ def test_an_approle_logs_in(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> No
     stand.path.write_text(text.replace(line, auth))
     context, services = opened(stand, "rotate")
     services.close()
-    assert context.identity.installation != NONE_YET.id
+    assert context.identity.installation != PLACEHOLDER_INSTALLATION.id

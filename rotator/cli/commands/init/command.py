@@ -10,13 +10,17 @@ import click
 from click.core import ParameterSource
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session, tell
+from rotator.cli.app import CliSession, report_error
 from rotator.cli.commands.init.console import TerminalConsole
 from rotator.cli.commands.init.prompts import TerminalPrompts
 from rotator.cli.commands.init.summary import print_next_steps, print_summary
 from rotator.cli.common.session import pass_session
-from rotator.cli.common.standalone import VARIABLE, base_url_option, explained
-from rotator.cli.output import say, warn
+from rotator.cli.common.standalone import (
+    MANAGEMENT_KEY_ENV_VAR,
+    base_url_option,
+    exit_on_service_error,
+)
+from rotator.cli.output import echo, warn
 from rotator.errors import ServiceError
 from rotator.services.init.access import fetch_account_keys, resolve_access
 from rotator.services.init.files import ConfigWriteError, validate_config_path
@@ -35,7 +39,7 @@ from rotator.services.init.workflow import InitRequest, create_configuration
 @click.pass_context
 def init(
     ctx: click.Context,
-    session: Session,
+    session: CliSession,
     *,
     paths: tuple[str, ...],
     start: str | None,
@@ -58,14 +62,20 @@ def init(
       rotator --config ./config.toml init --yes secret/apps/billing
     """
     source = ctx.find_root().get_parameter_source("path")
-    file = (Path("config.toml") if source is ParameterSource.DEFAULT else session.path).absolute()
+    file = (
+        Path("config.toml") if source is ParameterSource.DEFAULT else session.config_path
+    ).absolute()
     validate_config_path(file)  # before any prompt, and before a search that may take minutes
     prompts = TerminalPrompts() if not yes and sys.stdin.isatty() else None
     access = resolve_access(
-        os.environ, base_url=base_url, key_variable=VARIABLE, prompts=prompts, warn=warn
+        os.environ,
+        base_url=base_url,
+        key_variable=MANAGEMENT_KEY_ENV_VAR,
+        prompts=prompts,
+        warn=warn,
     )
     session.set_up_standalone_logs()
-    with explained():
+    with exit_on_service_error():
         keys = fetch_account_keys(access, warn)
     request = InitRequest(file, paths, resume_from=start, accept_defaults=yes)
     console = TerminalConsole(file, base_url)
@@ -76,12 +86,12 @@ def init(
         return exit_codes.FAILURE
     except ConfigWriteError as error:
         for line in error.text.splitlines():
-            say(line, fold=False)
+            echo(line, wrap=False)
         warn(f"{error}; the configuration is above")
         return exit_codes.USAGE
     except ServiceError as error:
-        if not error.to_do:
-            return tell(error)
+        if not error.advice:
+            return report_error(error)
         warn(access.reword_error(str(error)))
         return exit_codes.FAILURE
     print_summary(file, result)

@@ -12,9 +12,9 @@ from typing import TypeVar
 
 import click
 
-from rotator.cli.common.session import Interrupt
-from rotator.cli.common.standalone import USUAL_URL
-from rotator.cli.output import say, warn
+from rotator.cli.common.session import InterruptFlag
+from rotator.cli.common.standalone import DEFAULT_BASE_URL
+from rotator.cli.output import echo, warn
 from rotator.core.formatting import pluralize
 
 T = TypeVar("T")
@@ -33,7 +33,7 @@ class TerminalConsole:
     base_url: str
 
     def report(self, message: str) -> None:
-        say(message)
+        echo(message)
 
     def warn(self, message: str) -> None:
         warn(message)
@@ -46,12 +46,12 @@ class TerminalConsole:
             yield from bar
 
     def catch_interrupts(self) -> AbstractContextManager[Callable[[], bool]]:
-        return Interrupt().listening()
+        return InterruptFlag().catch_signals()
 
     def format_resume_hint(
         self, paths: Sequence[str], remaining: Sequence[str], error: str | None
     ) -> str:
-        options = ("--base-url", self.base_url) if self.base_url != USUAL_URL else ()
+        options = ("--base-url", self.base_url) if self.base_url != DEFAULT_BASE_URL else ()
         other_file = str(self.file.with_name("rest.toml"))
         command = shlex.join(
             ("rotator", "--config", other_file, "init", "--from", remaining[0], *options, *paths)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from rotator.cli.output import safe
+from rotator.cli.output import escape_controls
 
 
 class TerminalPrompts:
@@ -23,7 +23,7 @@ class TerminalPrompts:
 
     def ask_first_secret(self, default: str) -> str:
         question = "Which secret should get a first key?"
-        return str(click.prompt(question, default=safe(default), err=True))
+        return str(click.prompt(question, default=escape_controls(default), err=True))
 
 
 def _ask_hidden(question: str) -> str:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import shlex
 from pathlib import Path
 
-from rotator.cli.output import say, warn
-from rotator.core.formatting import few, pluralize
+from rotator.cli.output import echo, warn
+from rotator.core.formatting import format_names, pluralize
 from rotator.services.init.access import InitAccess
 from rotator.services.init.workflow import InitResult
 
@@ -14,13 +14,13 @@ from rotator.services.init.workflow import InitResult
 def print_summary(file: Path, result: InitResult) -> None:
     """Print where rotator's state will be, and which targets and groups the file has."""
     _print_state_notes(result)
-    say()
+    echo()
     groups = [target for target in result.targets if target.members]
     contents = pluralize(len(result.targets) - len(groups), "target")
     contents += f" and {pluralize(len(groups), 'group')} of customers" if groups else ""
-    say(f"Wrote {file} with {contents}. Nothing was changed in Vault or at OpenRouter.")
+    echo(f"Wrote {file} with {contents}. Nothing was changed in Vault or at OpenRouter.")
     for group in groups:
-        if not group.unlimited and group.key and group.key.limit_reset is None:
+        if not group.is_unlimited and group.key and group.key.limit_reset is None:
             warn(
                 f"new customers of the group {group.name} get no spending limit until you set `key` in its "
                 "[[group]] table: do that before `rotator run`"
@@ -30,21 +30,21 @@ def print_summary(file: Path, result: InitResult) -> None:
 def _print_state_notes(result: InitResult) -> None:
     state, mount = result.state, result.dedicated_mount
     if state.installation is not None:
-        say(
+        echo(
             f"{state.prefix} has the data of a rotator, {state.instance}: the configuration continues with it. "
             "If it had policies or hooks of its own, add them."
         )
-    if state.others:
-        say(
-            f"There is another one at {few(state.others)}; `state` and `instance` say which one is meant."
+    if state.other_prefixes:
+        echo(
+            f"There is another one at {format_names(state.other_prefixes)}; `state` and `instance` say which one is meant."
         )
     if state.installation is None and state.writable and not state.prefix.startswith(f"{mount}/"):
-        say(
+        echo(
             f"rotator's own data will be in {state.prefix}. If applications can write there, first create an engine "
             f'for it, with `{_format_mount_command(mount)}`, and set `state` to "{mount}/{state.instance}".'
         )
     if not state.writable and result.has_dedicated_mount:
-        say(
+        echo(
             f"Your token cannot write {state.prefix}: before `rotator run`, give it the policy that "
             "`rotator vault-policy` prints."
         )
@@ -58,26 +58,26 @@ def print_next_steps(
     Args:
         config_is_exported: whether ``ROTATOR_CONFIG`` names the file already.
     """
-    say("Next, type:")
-    say()
+    echo("Next, type:")
+    echo()
     if not result.state.writable and not result.has_dedicated_mount:
-        say(f"  {_format_mount_command(result.dedicated_mount)}", fold=False)
+        echo(f"  {_format_mount_command(result.dedicated_mount)}", wrap=False)
     if access.token_was_prompted:
         variable = access.token_source.env
-        say(f"  read -rs {variable} && export {variable}    # then paste your token", fold=False)
+        echo(f"  read -rs {variable} && export {variable}    # then paste your token", wrap=False)
     if not config_is_exported:
-        say(f"  export ROTATOR_CONFIG={shlex.quote(str(file))}", fold=False)
-    say("  rotator plan          # what will happen, and why", fold=False)
-    say("  rotator run --once    # does what is due now, such as a first key", fold=False)
-    say()
-    say(
+        echo(f"  export ROTATOR_CONFIG={shlex.quote(str(file))}", wrap=False)
+    echo("  rotator plan          # what will happen, and why", wrap=False)
+    echo("  rotator run --once    # does what is due now, such as a first key", wrap=False)
+    echo()
+    echo(
         "To keep rotator running, continue with this file. It belongs to the keys that rotator makes."
     )
-    say()
-    say("  with systemd     docs/install-systemd.md", fold=False)
-    say("  in a container   docs/install-container.md", fold=False)
-    say("  on Kubernetes    docs/install-kubernetes.md", fold=False)
-    say("  in a terminal    rotator run", fold=False)
+    echo()
+    echo("  with systemd     docs/install-systemd.md", wrap=False)
+    echo("  in a container   docs/install-container.md", wrap=False)
+    echo("  on Kubernetes    docs/install-kubernetes.md", wrap=False)
+    echo("  in a terminal    rotator run", wrap=False)
 
 
 def _format_mount_command(mount: str) -> str:

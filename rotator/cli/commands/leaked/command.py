@@ -8,27 +8,32 @@ from pathlib import Path
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.commands.leaked.console import LeakConsole
 from rotator.cli.commands.leaked.input_reader import discard_late_input, read_input
 from rotator.cli.commands.leaked.report import (
+    build_json_document,
     choose_exit_code,
-    json_document,
     print_after_wait,
     print_summary,
 )
 from rotator.cli.common.options import json_option
-from rotator.cli.common.session import Interrupt, pass_session, say_where, terminal_caller
+from rotator.cli.common.session import (
+    InterruptFlag,
+    pass_session,
+    print_installation,
+    terminal_caller,
+)
 from rotator.cli.common.standalone import (
     base_url_option,
-    explained,
-    has_configuration,
+    exit_on_service_error,
     key_file_option,
     read_standalone_access,
+    should_use_configuration,
 )
-from rotator.cli.output import document, leave_standard_output, warn
+from rotator.cli.output import print_json, reserve_stdout_for_audit, warn
 from rotator.config import Config
-from rotator.core.keys.leak_response import UNHEARD
+from rotator.core.keys.leak_response import PEER_SCAN_INCOMPLETE_WARNING
 from rotator.errors import ConfigurationError
 from rotator.services.leak_response.candidates import MaskedKey, find_candidates
 from rotator.services.leak_response.interaction import LeakCallbacks
@@ -41,7 +46,7 @@ from rotator.services.leak_response.results import (
 from rotator.services.leak_response.workflow import respond_to_leak
 from rotator.services.standalone import StandaloneAccess
 
-_LATE_INPUT = "more text arrived after the paste had ended, and was not searched for keys: save the text, and run `rotator leaked < FILE`"
+_LATE_INPUT_WARNING = "more text arrived after the paste had ended, and was not searched for keys: save the text, and run `rotator leaked < FILE`"
 
 
 @click.command(context_settings={"allow_extra_args": True})
@@ -58,7 +63,7 @@ _LATE_INPUT = "more text arrived after the paste had ended, and was not searched
 @click.pass_context
 def leaked(
     ctx: click.Context,
-    session: Session,
+    session: CliSession,
     *,
     yes: bool,
     include_hashes: bool,
@@ -107,14 +112,14 @@ def leaked(
         headings=not only_candidate or isinstance(candidates.reported[0], MaskedKey),
         only_candidate=only_candidate,
     )
-    interrupt = Interrupt()
+    interrupt = InterruptFlag()
     callbacks = LeakCallbacks(
-        on_connected=say_where,
+        on_connected=print_installation,
         on_identified=console.print_owner,
         on_result=console.print_result,
-        defer_interrupts=interrupt.listening,
+        defer_interrupts=interrupt.catch_signals,
     )
-    with nullcontext() if isinstance(access, Config) else explained():
+    with nullcontext() if isinstance(access, Config) else exit_on_service_error():
         report = respond_to_leak(
             access, candidates, terminal_caller(interrupt), console.confirm, callbacks
         )
@@ -125,21 +130,21 @@ def leaked(
     _print_report(report, as_json=as_json, single_key=single_key)
     codes = [*map(choose_exit_code, report.results)]
     if discard_late_input() or console.missed_input:
-        warn(_LATE_INPUT)
+        warn(_LATE_INPUT_WARNING)
         codes.append(exit_codes.ATTENTION)
-    return exit_codes.worst(*codes)
+    return exit_codes.most_severe(*codes)
 
 
 def _load_access(
-    session: Session, key_file: Path | None, base_url: str
+    session: CliSession, key_file: Path | None, base_url: str
 ) -> Config | StandaloneAccess:
     """Return the configuration, or only a management key if there is no configuration to use."""
-    if key_file is not None or not has_configuration(session):
+    if key_file is not None or not should_use_configuration(session):
         access = read_standalone_access(session, base_url, key_file)
-        leave_standard_output(True)  # without a configuration, audit events go there
+        reserve_stdout_for_audit(True)  # without a configuration, audit events go there
         return access
     try:
-        return session.config(forgiving=True)
+        return session.load_config(lenient=True)
     except ConfigurationError as error:
         hint = "`rotator leaked --key-file FILE` needs no configuration, only a management key"
         raise ConfigurationError((*error.problems, hint)) from None
@@ -147,11 +152,14 @@ def _load_access(
 
 def _print_report(report: LeakReport, *, as_json: bool, single_key: bool) -> None:
     if as_json:
-        document(json_document(report.results, single=single_key))
+        print_json(build_json_document(report.results, single_key=single_key))
     else:
         for result in report.rechecked:
             print_after_wait(result)
         if len(report.results) > 1:
             print_summary(report.results)
-    if any(isinstance(result, KeyResult) and result.leak.unheard for result in report.results):
-        warn(UNHEARD)
+    if any(
+        isinstance(result, KeyResult) and result.leak.peer_scan_incomplete
+        for result in report.results
+    ):
+        warn(PEER_SCAN_INCOMPLETE_WARNING)

@@ -9,8 +9,8 @@ import click
 
 from rotator.cli.commands.leaked.input_reader import discard_late_input
 from rotator.cli.commands.leaked.report import print_stop_result
-from rotator.cli.output import safe, say, short, warn
-from rotator.core.keys.leak_response import Leak, whose
+from rotator.cli.output import echo, escape_controls, short_hash, warn
+from rotator.core.keys.leak_response import LeakAssessment, describe_leak
 from rotator.services.errors import CancelledError
 from rotator.services.leak_response.interaction import (
     ConfirmForcedStop,
@@ -51,7 +51,7 @@ class LeakConsole:
         try:
             match confirmation:
                 case ConfirmStop(strategy):
-                    return self._ask(f"{strategy.sentence} Go on?", yes=self.yes)
+                    return self._ask(f"{strategy.description} Go on?", yes=self.yes)
                 case ConfirmForcedStop(cause, deletes):
                     verb = "Delete" if deletes else "Disable"
                     return self._ask(f"{cause} {verb} the key all the same?", yes=self.yes)
@@ -79,14 +79,14 @@ class LeakConsole:
             raise click.UsageError("answer y or n")
         return answer
 
-    def print_owner(self, label: str, key_hash: str, leak: Leak) -> None:
+    def print_owner(self, label: str, key_hash: str, leak: LeakAssessment) -> None:
         if self.as_json and not os.isatty(0):
             return
-        write = warn if self.as_json else say  # with --json, a question still needs its subject
+        write = warn if self.as_json else echo  # with --json, a question still needs its subject
         if self.headings:
-            names = (label, short(key_hash), leak.name or "without a name")
+            names = (label, short_hash(key_hash), leak.name or "without a name")
             write(f"Key {', '.join(dict.fromkeys(names))}:")
-        write(whose(leak))
+        write(describe_leak(leak))
 
     def print_result(self, result: CandidateResult) -> None:
         previous, self._previous_result = self._previous_result, result
@@ -108,5 +108,7 @@ def _ask_for_target_name(target: str) -> bool:
     """Have the operator type the target's name. ``--yes`` does not answer this prompt."""
     if not os.isatty(0):
         return False
-    prompt = f"To delete it here all the same, type the name of that target ({safe(target)})"
+    prompt = (
+        f"To delete it here all the same, type the name of that target ({escape_controls(target)})"
+    )
     return bool(click.prompt(prompt, "", show_default=False, err=True) == target)

@@ -13,16 +13,16 @@ import click
 
 from rotator.cli.output import warn
 
-MAX_BYTES = 16 * 1024 * 1024
+MAX_INPUT_BYTES = 16 * 1024 * 1024
 
-_NOTICE_AFTER, _GIVE_UP_AFTER = 1.0, 60.0
+_STDIN_NOTICE_SECONDS, _STDIN_TIMEOUT_SECONDS = 1.0, 60.0
 """Seconds without input on a pipe."""
 
-_PASTE_PAUSE = 1.0
+_PASTE_IDLE_SECONDS = 1.0
 """Seconds of silence after Enter that end the input. Enter alone cannot: a paste has many lines."""
 
 # With bracketed paste, a terminal marks both ends of a paste, however slow the connection is.
-_BRACKETS_ON, _BRACKETS_OFF = "\x1b[?2004h", "\x1b[?2004l"
+_ENABLE_BRACKETED_PASTE, _DISABLE_BRACKETED_PASTE = "\x1b[?2004h", "\x1b[?2004l"
 _PASTE_START, _PASTE_END = b"\x1b[200~", b"\x1b[201~"
 
 _END_OF_FILE, _KILL_LINE, _ERASE = b"\x04", b"\x15", b"\x7f\x08"
@@ -35,8 +35,8 @@ def read_input() -> bytes:
         click.UsageError: no input arrives, or too much.
     """
     data = _read_paste() if os.isatty(0) else _read_stream()
-    if len(data) > MAX_BYTES:
-        cause = f"the input is larger than {MAX_BYTES // 2**20} MiB"
+    if len(data) > MAX_INPUT_BYTES:
+        cause = f"the input is larger than {MAX_INPUT_BYTES // 2**20} MiB"
         raise click.UsageError(f"nothing was changed: {cause}. Split the input between lines")
     return data
 
@@ -47,18 +47,20 @@ def discard_late_input() -> bool:
         return False
     late = False
     with _hidden_input():
-        while _readable(0) and (chunk := os.read(0, 65536)):
+        while _is_stdin_readable(0) and (chunk := os.read(0, 65536)):
             late |= len(chunk.strip()) > len(b"yes")  # not a repeated answer to a question
     return late
 
 
 def _read_stream() -> bytes:
-    if not _readable(_NOTICE_AFTER):
+    if not _is_stdin_readable(_STDIN_NOTICE_SECONDS):
         warn("waiting for the key on standard input")
-        if not _readable(_GIVE_UP_AFTER):
-            raise click.UsageError(f"no key came on standard input within {_GIVE_UP_AFTER:.0f} s")
+        if not _is_stdin_readable(_STDIN_TIMEOUT_SECONDS):
+            raise click.UsageError(
+                f"no key came on standard input within {_STDIN_TIMEOUT_SECONDS:.0f} s"
+            )
     with open(0, "rb", closefd=False) as stream:
-        return stream.read(MAX_BYTES + 1)
+        return stream.read(MAX_INPUT_BYTES + 1)
 
 
 def _read_paste() -> bytes:
@@ -66,19 +68,21 @@ def _read_paste() -> bytes:
     data, tail, in_paste = bytearray(), b"", False
     with _hidden_input(), _bracketed_paste():
         click.echo("Paste the leaked key or text (hidden), then press Enter: ", nl=False, err=True)
-        while _readable(_PASTE_PAUSE if tail.endswith(b"\n") and not in_paste else None):
+        while _is_stdin_readable(
+            _PASTE_IDLE_SECONDS if tail.endswith(b"\n") and not in_paste else None
+        ):
             chunk = os.read(0, 65536)
-            if len(data) <= MAX_BYTES:
+            if len(data) <= MAX_INPUT_BYTES:
                 data += chunk
             tail = tail[-len(_PASTE_START) :] + chunk  # a marker may arrive in two parts
             if _PASTE_START in tail or _PASTE_END in tail:
                 in_paste = tail.rfind(_PASTE_START) > tail.rfind(_PASTE_END)
             if not chunk or chunk.endswith(_END_OF_FILE):
                 break
-    return bytes(data) if len(data) > MAX_BYTES else edit_lines(bytes(data))
+    return bytes(data) if len(data) > MAX_INPUT_BYTES else apply_line_editing(bytes(data))
 
 
-def edit_lines(typed: bytes) -> bytes:
+def apply_line_editing(typed: bytes) -> bytes:
     """Apply Backspace and Ctrl-U, and remove the terminal's control sequences."""
     for control in (_PASTE_START, _PASTE_END, _END_OF_FILE):
         typed = typed.replace(control, b"")
@@ -94,7 +98,7 @@ def edit_lines(typed: bytes) -> bytes:
     return b"\n".join(lines)
 
 
-def _readable(seconds: float | None) -> bool:
+def _is_stdin_readable(seconds: float | None) -> bool:
     return bool(select.select([0], [], [], seconds)[0])
 
 
@@ -114,8 +118,8 @@ def _hidden_input() -> Iterator[None]:
 @contextmanager
 def _bracketed_paste() -> Iterator[None]:
     supported = sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
-    click.echo(_BRACKETS_ON if supported else "", nl=False, err=True)
+    click.echo(_ENABLE_BRACKETED_PASTE if supported else "", nl=False, err=True)
     try:
         yield
     finally:
-        click.echo(_BRACKETS_OFF if supported else "", err=True)
+        click.echo(_DISABLE_BRACKETED_PASTE if supported else "", err=True)

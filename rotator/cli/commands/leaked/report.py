@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from rotator.cli import exit_codes
-from rotator.cli.common.runner import replaced, say_what_follows
-from rotator.cli.output import is_terminal, say, warn
-from rotator.core.keys.leak_response import Leak, replace_later
-from rotator.core.keys.owner import Role
+from rotator.cli.common.outcome_output import format_replacement, print_next_steps
+from rotator.cli.output import echo, is_terminal, warn
+from rotator.core.keys.leak_response import LeakAssessment, format_missing_key_advice
+from rotator.core.keys.owner import KeyRole
 from rotator.services.leak_response.results import (
     CandidateResult,
     KeyResult,
@@ -36,26 +36,26 @@ def choose_exit_code(result: CandidateResult) -> int:
     return exit_codes.ATTENTION if result.unauthorized else exit_codes.FAILURE
 
 
-def print_stop_result(leak: Leak, stop: StopResult) -> None:
+def print_stop_result(leak: LeakAssessment, stop: StopResult) -> None:
     for outcome in stop.replaced:
-        say(f"{outcome.name}: {replaced(outcome)}")
-    say_what_follows(stop.replaced)
+        echo(f"{outcome.name}: {format_replacement(outcome)}")
+    print_next_steps(stop.replaced)
     if stop.propagation_seconds:
-        say(f"The key is stopped. {describe_propagation(stop.propagation_seconds)}")
+        echo(f"The key is stopped. {describe_propagation(stop.propagation_seconds)}")
     elif stop.stopped:
-        say("OpenRouter refuses the key now." if leak.works else "There is nothing left to stop.")
+        echo("OpenRouter refuses the key now." if leak.works else "There is nothing left to stop.")
     if stop.detail:
         warn(stop.detail)
     if stop.targets_without_key:
-        elsewhere = leak.outside is not None or leak.owner.role is Role.OF_ANOTHER
-        warn(replace_later(stop.targets_without_key, elsewhere=elsewhere))
+        elsewhere = leak.unconfigured_target is not None or leak.owner.role is KeyRole.OF_ANOTHER
+        warn(format_missing_key_advice(stop.targets_without_key, in_other_configuration=elsewhere))
 
 
 def print_after_wait(result: KeyResult) -> None:
     """Say how a key is after the wait for its propagation."""
     stop = result.stop
     if stop.is_rejected:
-        say(f"OpenRouter rejects {result.label} now.")
+        echo(f"OpenRouter rejects {result.label} now.")
     elif stop.propagation_seconds:
         warn(
             f"{result.label} is not rejected yet. {describe_propagation(stop.propagation_seconds)}"
@@ -68,7 +68,7 @@ def print_summary(results: Sequence[CandidateResult]) -> None:
     """List every candidate with its verdict. On a terminal, many unrelated checksums are only counted."""
     unmatched = [result for result in results if result.verdict is KeyVerdict.NO_MATCH]
     collapse = is_terminal() and len(unmatched) > _MAX_UNMATCHED_ON_TERMINAL
-    say(f"{len(results)} candidates:")
+    echo(f"{len(results)} candidates:")
     for result in results:
         if isinstance(result, KeyResult):
             note = result.leak.owner.target or result.leak.name
@@ -78,12 +78,12 @@ def print_summary(results: Sequence[CandidateResult]) -> None:
             continue
         else:
             note = result.detail
-        say(f"  {result.label:<19}  {result.verdict.replace('_', ' '):<12}  {note}".rstrip())
+        echo(f"  {result.label:<19}  {result.verdict.replace('_', ' '):<12}  {note}".rstrip())
     if collapse:
-        say(f"  {len(unmatched)} other strings of 64 hex digits match no key; --json lists them")
+        echo(f"  {len(unmatched)} other strings of 64 hex digits match no key; --json lists them")
 
 
-def json_document(results: Sequence[CandidateResult], *, single: bool) -> dict[str, Any]:
+def build_json_document(results: Sequence[CandidateResult], *, single_key: bool) -> dict[str, Any]:
     """Return the document for ``--json``. If the input reports a `single` key, it is that key's.
 
     Fields of leaked:
@@ -107,16 +107,16 @@ def json_document(results: Sequence[CandidateResult], *, single: bool) -> dict[s
         else:
             fields = {"key": None, "detail": result.detail, "verdict": str(result.verdict)}
             others.append({"candidate": result.label, **fields})
-    head = keys[0] if single and len(keys) == 1 else {"keys": keys}
+    head = keys[0] if single_key and len(keys) == 1 else {"keys": keys}
     return {**head, "other_candidates": others}
 
 
 def _key_fields(result: KeyResult) -> dict[str, Any]:
     leak, stop = result.leak, result.stop
-    whose_key = "management" if leak.manages else str(leak.owner.role)
+    whose_key = "management" if leak.is_management_key else str(leak.owner.role)
     return {
         "key": result.key.hash,
-        "role": "other_account" if leak.is_of_another_account else whose_key,
+        "role": "other_account" if leak.is_in_another_account else whose_key,
         "target": leak.owner.target,
         "worked": leak.works,
         "refused": stop.is_rejected,

@@ -9,22 +9,38 @@ from typing import Any, TypeVar
 
 import click
 
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.commands.member.importing import import_
 from rotator.cli.commands.member.listing import list_
 from rotator.cli.commands.member.update import run_suspension, run_update
-from rotator.cli.common.options import day, group_option, json_option, reason, timeout_option
-from rotator.cli.common.session import pass_session, say_where
-from rotator.core.customers.scheduled_settings import changing
-from rotator.core.customers.settings import DEFAULT, SETTINGS, change_meant, read_setting
-from rotator.core.target import NEVER
+from rotator.cli.common.options import (
+    group_option,
+    json_option,
+    parse_future_day,
+    parse_reason_option,
+    timeout_option,
+)
+from rotator.cli.common.session import pass_session, print_installation
+from rotator.core.customers.scheduled_settings import append_schedule_step
+from rotator.core.customers.settings import (
+    DEFAULT,
+    SETTING_PARSERS,
+    parse_relative_limit,
+    parse_setting,
+)
+from rotator.core.target import NEVER_RESETS
 from rotator.services.customer_changes import select_customers
 from rotator.services.customer_update import CustomerUpdateRequest
 from rotator.services.suspension import SuspensionRequest
 
 C = TypeVar("C", bound=Callable[..., Any])
 
-_LIMIT_RESET_BY_PERIOD = {"day": "daily", "week": "weekly", "month": "monthly", NEVER: NEVER}
+_LIMIT_RESET_BY_PERIOD = {
+    "day": "daily",
+    "week": "weekly",
+    "month": "monthly",
+    NEVER_RESETS: NEVER_RESETS,
+}
 
 
 @click.group()
@@ -47,11 +63,11 @@ def _parse_limit(value: str) -> dict[str, Any]:
         return {"limit": value, "limit_reset": value}
     amount, slash, period = value.partition("/")
     limit: dict[str, Any] = {}
-    if change_meant(amount) is not None:  # refused where the present limit is known
+    if parse_relative_limit(amount) is not None:  # refused where the present limit is known
         limit = {"limit": amount}
     elif "+" not in amount:
         with suppress(ValueError):
-            limit = {"limit": read_setting("limit", float(amount))}
+            limit = {"limit": parse_setting("limit", float(amount))}
     if not limit or (slash and period not in _LIMIT_RESET_BY_PERIOD):
         raise click.BadParameter(
             "must be as in 20, 20/day, 20/week, 20/month, 20/never, unlimited, default"
@@ -60,7 +76,10 @@ def _parse_limit(value: str) -> dict[str, Any]:
 
 
 _why_option = click.option(
-    "--why", type=reason, metavar="TEXT", help="The reason, which `rotator history` shows."
+    "--why",
+    type=parse_reason_option,
+    metavar="TEXT",
+    help="The reason, which `rotator history` shows.",
 )
 
 
@@ -97,7 +116,7 @@ def _setting_options(command: C) -> C:
 def _pop_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Take the settings out of a command's options, and return those that were given."""
     limit = options.pop("limit") or {}
-    others = {name: options.pop(name) for name in SETTINGS if name in options}
+    others = {name: options.pop(name) for name in SETTING_PARSERS if name in options}
     return limit | {name: each for name, each in others.items() if each is not None}
 
 
@@ -108,7 +127,9 @@ _yes_option = click.option(
 
 def _day_option(name: str, text: str) -> Callable[[C], C]:
     told = f"{text}: a weekday or a date, which begins at midnight UTC."
-    return click.option(name, type=lambda value: day(value, UTC), metavar="DAY", help=told)
+    return click.option(
+        name, type=lambda value: parse_future_day(value, UTC), metavar="DAY", help=told
+    )
 
 
 @member.command()
@@ -117,7 +138,7 @@ def _day_option(name: str, text: str) -> Callable[[C], C]:
 @_common_options
 @pass_session
 def add(
-    session: Session, /, *, names: tuple[str, ...], until: datetime | None, **options: Any
+    session: CliSession, /, *, names: tuple[str, ...], until: datetime | None, **options: Any
 ) -> int:
     """Add customers. Returns when their keys are served.
 
@@ -128,7 +149,7 @@ def add(
       rotator member add acme --until 2027-01-15          a trial
       rotator member add acme --limit 20/month --json     in a group without plans
     """
-    state = "active" if until is None else changing("active", until, "ended")
+    state = "active" if until is None else append_schedule_step("active", until, "ended")
     settings = {"state": state, **_pop_settings(options)}
     return _update(session, names, settings, add=True, **options)
 
@@ -141,7 +162,7 @@ def add(
 @_common_options
 @pass_session
 def set_(
-    session: Session, /, *, names: tuple[str, ...], until: datetime | None, **options: Any
+    session: CliSession, /, *, names: tuple[str, ...], until: datetime | None, **options: Any
 ) -> int:
     """Change the plan, limit or policy of customers. What you leave out stays.
 
@@ -173,7 +194,7 @@ def set_(
 @_yes_option
 @_common_options
 @pass_session
-def suspend(session: Session, /, *, names: tuple[str, ...], **options: Any) -> int:
+def suspend(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -> int:
     """Disable all keys of customers, until `resume`.
 
     \b
@@ -194,7 +215,7 @@ def suspend(session: Session, /, *, names: tuple[str, ...], **options: Any) -> i
 @click.option("--stay", is_flag=True, help="Also remove the day on which they would end.")
 @_common_options
 @pass_session
-def resume(session: Session, /, *, names: tuple[str, ...], **options: Any) -> int:
+def resume(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -> int:
     """Switch the keys of suspended or ended customers on again.
 
     Customers who are on a trial, or have cancelled, still end on their day, unless you add
@@ -214,7 +235,7 @@ def resume(session: Session, /, *, names: tuple[str, ...], **options: Any) -> in
 @_yes_option
 @_common_options
 @pass_session
-def end(session: Session, /, *, names: tuple[str, ...], **options: Any) -> int:
+def end(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -> int:
     """Disable all keys of customers who have left, and delete them after the quarantine.
 
     \b
@@ -227,7 +248,7 @@ def end(session: Session, /, *, names: tuple[str, ...], **options: Any) -> int:
 
 
 def _update(
-    session: Session,
+    session: CliSession,
     names: tuple[str, ...],
     settings: Mapping[str, Any],
     *,
@@ -242,16 +263,16 @@ def _update(
     Args:
         fields: further fields of `CustomerUpdateRequest`.
     """
-    config = session.config()
+    config = session.load_config()
     customers = select_customers(config, names, group)
     request = CustomerUpdateRequest(customers, settings, reason=why, confirmed=yes, **fields)
     if settings.get("state") == "ended" and not request.is_scheduled:
-        say_where(config)
+        print_installation(config)
     return run_update(config, request, as_json=as_json)
 
 
 def _suspend_now(
-    session: Session,
+    session: CliSession,
     names: tuple[str, ...],
     *,
     group: str | None,
@@ -261,7 +282,7 @@ def _suspend_now(
     yes: bool,
     lock: bool,
 ) -> int:
-    config = session.config(forgiving=True)  # An error in another target must not block this.
+    config = session.load_config(lenient=True)  # An error in another target must not block this.
     customers = select_customers(config, names, group)
     request = SuspensionRequest(customers, lock=lock, reason=why, timeout=timeout, confirmed=yes)
     return run_suspension(config, request, as_json=as_json)

@@ -9,17 +9,27 @@ from pathlib import Path
 import click
 
 from rotator.cli import exit_codes
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.options import group_option
-from rotator.cli.common.session import ask, pass_session, say_where, terminal_caller
-from rotator.cli.output import say, warn
-from rotator.core.formatting import few, pluralize, quoted
-from rotator.services.csv_import.columns import MAPPABLE
+from rotator.cli.common.session import (
+    confirm_or_abort,
+    pass_session,
+    print_installation,
+    terminal_caller,
+)
+from rotator.cli.output import echo, warn
+from rotator.core.formatting import format_names, pluralize, quote_untrusted
+from rotator.services.csv_import.columns import MAPPABLE_COLUMNS
 from rotator.services.csv_import.preview import ImportPreview, RowChange
-from rotator.services.csv_import.reader import CustomerList, Layout, read_customers
-from rotator.services.csv_import.records import Mistake, WrongList, column_name, read_limited
+from rotator.services.csv_import.reader import CsvLayout, CustomerFile, parse_customer_file
+from rotator.services.csv_import.records import (
+    CsvProblem,
+    InvalidCsvError,
+    normalize_column_title,
+    read_limited,
+)
 from rotator.services.csv_import.workflow import ImportRequest, import_customers
-from rotator.services.selection import chosen_list
+from rotator.services.selection import resolve_linked_groups
 
 _STDIN = Path("-")
 _MAX_PRINTED_LINES = 20
@@ -29,11 +39,13 @@ _MAX_PRINTED_LINES = 20
 def _parse_mappings(_: click.Context, __: click.Parameter, values: Sequence[str]) -> dict[str, str]:
     mappings: dict[str, str] = {}
     for value in values:
-        title, _equals, name = map(column_name, value.rpartition("="))
-        if not title or name not in MAPPABLE:
-            raise click.BadParameter(f"must be TITLE=NAME, with a NAME of {', '.join(MAPPABLE)}")
+        title, _equals, name = map(normalize_column_title, value.rpartition("="))
+        if not title or name not in MAPPABLE_COLUMNS:
+            raise click.BadParameter(
+                f"must be TITLE=NAME, with a NAME of {', '.join(MAPPABLE_COLUMNS)}"
+            )
         if mappings.setdefault(title, name) != name:
-            raise click.BadParameter(f"the column {quoted(title)} is mapped twice")
+            raise click.BadParameter(f"the column {quote_untrusted(title)} is mapped twice")
     return mappings
 
 
@@ -65,7 +77,7 @@ def _parse_mappings(_: click.Context, __: click.Parameter, values: Sequence[str]
 @group_option
 @pass_session
 def import_(
-    session: Session,
+    session: CliSession,
     *,
     file: Path,
     dry_run: bool,
@@ -90,14 +102,16 @@ def import_(
       rotator member import customers.csv --dry-run
       rotator member import customers.csv --map-column budget=limit --ignore-row Total
     """
-    if both := map_column.keys() & set(map(column_name, ignore_column)):
-        raise click.UsageError(f"the column {quoted(min(both))} is both mapped and ignored")
-    config = session.config()
-    groups = chosen_list(config, group)
+    if both := map_column.keys() & set(map(normalize_column_title, ignore_column)):
+        raise click.UsageError(
+            f"the column {quote_untrusted(min(both))} is both mapped and ignored"
+        )
+    config = session.load_config()
+    groups = resolve_linked_groups(config, group)
     try:
-        customer_file = _read_file(file, Layout(map_column, ignore_column, ignore_row))
+        customer_file = _read_file(file, CsvLayout(map_column, ignore_column, ignore_row))
         if not dry_run:
-            say_where(config)
+            print_installation(config)
         result = import_customers(
             config,
             ImportRequest(
@@ -111,37 +125,40 @@ def import_(
             on_preview=partial(_print_preview, group_name=groups[0].name, dry_run=dry_run),
             confirm_typos=_confirm_typos,
         )
-    except WrongList as error:
-        raise click.UsageError(_format_errors(file, error.mistakes)) from None
+    except InvalidCsvError as error:
+        raise click.UsageError(_format_errors(file, error.problems)) from None
     if result.added_count:
         minutes = max(1, result.added_count // config.openrouter.writes_per_minute)
-        say(f"{pluralize(result.added_count, 'first key')} to come, in about {minutes} min")
-        say("`rotator run` makes them, and `rotator status` shows how far it is")
+        echo(f"{pluralize(result.added_count, 'first key')} to come, in about {minutes} min")
+        echo("`rotator run` makes them, and `rotator status` shows how far it is")
     elif result.written_count:
-        say("`rotator run` does what has changed, and `rotator status` shows how far it is")
+        echo("`rotator run` does what has changed, and `rotator status` shows how far it is")
     if result.deferred_stops_warning is not None:
         warn(result.deferred_stops_warning)
         return exit_codes.ATTENTION
     return exit_codes.DONE
 
 
-def _read_file(file: Path, layout: Layout) -> CustomerList:
+def _read_file(file: Path, layout: CsvLayout) -> CustomerFile:
     with click.open_file(file, "rb") as stream:
         data = read_limited(stream, 0 if file == _STDIN else file.stat().st_size)
-    return read_customers(data, layout)
+    return parse_customer_file(data, layout)
 
 
 def _confirm_typos(typos: Mapping[str, str]) -> bool:
     """Ask on a terminal, and abort if the operator declines. A script is not asked."""
-    ask(f"Add {few([f'{new} beside {existing}' for new, existing in typos.items()])}?", yes=False)
+    confirm_or_abort(
+        f"Add {format_names([f'{new} beside {existing}' for new, existing in typos.items()])}?",
+        yes=False,
+    )
     return True
 
 
-def _format_errors(file: Path, errors: Iterable[Mistake]) -> str:
+def _format_errors(file: Path, errors: Iterable[CsvProblem]) -> str:
     """List validation errors by line. An error that occurs in several rows is listed once."""
     lines_by_message: dict[str, list[int]] = {}
     for error in sorted(errors):
-        lines_by_message.setdefault(error.told, []).append(error.line)
+        lines_by_message.setdefault(error.message, []).append(error.line)
     source = "standard input" if file == _STDIN else file
     messages = [
         f"{source}{f':{first_line}' if first_line else ''}: {message}"
@@ -156,7 +173,7 @@ def _format_errors(file: Path, errors: Iterable[Mistake]) -> str:
 def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) -> None:
     """Print what the import changes. Only a dry run lists every change."""
     if preview.unchecked_limit_count:
-        say(
+        echo(
             f"{preview.unchecked_limit_count} get a lower limit, too many to ask who has spent it "
             f"already: `rotator spend {group_name}` shows what each has spent"
         )
@@ -165,21 +182,25 @@ def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) ->
     for change in printed:
         similar_id = preview.possible_typos.get(change.customer)
         hint = f"is it {similar_id}?" if similar_id else change.limit_reached
-        say(f"{change.customer}: {_format_change(change)}{f'; {hint}' if hint else ''}")
+        echo(f"{change.customer}: {_format_change(change)}{f'; {hint}' if hint else ''}")
     if len(changes) > len(printed):
-        say(f"and {len(changes) - len(printed)} more")
+        echo(f"and {len(changes) - len(printed)} more")
     added = sum(change.before is None for change in changes)
-    say(f"{added} new, {len(changes) - added} changed, {preview.unchanged_count} unchanged")
+    echo(f"{added} new, {len(changes) - added} changed, {preview.unchanged_count} unchanged")
     if preview.cut_off:
-        say(f"{pluralize(len(preview.cut_off), 'customer')} cut off: {few(preview.cut_off, 5)}")
+        echo(
+            f"{pluralize(len(preview.cut_off), 'customer')} cut off: {format_names(preview.cut_off, 5)}"
+        )
     if dry_run and preview.deferred_stops_warning is not None:
-        say(preview.deferred_stops_warning)
+        echo(preview.deferred_stops_warning)
     if preview.absent:
         _print_absent(preview)
     if preview.ignored_columns:
-        say(f"ignored columns: {', '.join(preview.ignored_columns)}")
+        echo(f"ignored columns: {', '.join(preview.ignored_columns)}")
     if preview.ignored_lines:
-        say(f"ignored lines: {few([*map(str, preview.ignored_lines)], _MAX_PRINTED_LINES)}")
+        echo(
+            f"ignored lines: {format_names([*map(str, preview.ignored_lines)], _MAX_PRINTED_LINES)}"
+        )
 
 
 def _format_change(change: RowChange) -> str:
@@ -203,7 +224,7 @@ def _print_absent(preview: ImportPreview) -> None:
     misspelled = preview.possible_typos.values()
     example = next((customer for customer in preview.absent if customer not in misspelled), None)
     hint = f"; `rotator member end {example}` ends one" if example is not None else ""
-    say(
-        f"{pluralize(len(preview.absent), 'customer')} not in the list: {few(preview.absent, 5)}. "
+    echo(
+        f"{pluralize(len(preview.absent), 'customer')} not in the list: {format_names(preview.absent, 5)}. "
         f"They stay as they are{hint}"
     )

@@ -8,15 +8,30 @@ from typing import Any
 
 import click
 
-from rotator.cli.app import Session
+from rotator.cli.app import CliSession
 from rotator.cli.common.options import csv_option, group_option, json_option, over_option
 from rotator.cli.common.session import pass_session, terminal_caller
-from rotator.cli.output import csv_rows, document, say, table, warn
+from rotator.cli.output import echo, print_csv, print_json, print_table, warn
 from rotator.core.customers.group import Group
-from rotator.core.customers.scheduled_settings import to_come, what_comes
-from rotator.core.customers.settings import AS_GROUP, DEFAULT, OWN, SETTINGS, Member, written
-from rotator.core.formatting import few, in_past, limit_of, moment, money, pluralize, until
-from rotator.core.target import Access
+from rotator.core.customers.scheduled_settings import format_upcoming_changes, upcoming_changes
+from rotator.core.customers.settings import (
+    DEFAULT,
+    INHERIT_RESET,
+    PLAN_CONTROLLED_SETTINGS,
+    SETTING_PARSERS,
+    Customer,
+    encode_setting,
+)
+from rotator.core.formatting import (
+    format_configured_limit,
+    format_money,
+    format_names,
+    format_time_ago,
+    format_timestamp,
+    format_until_reset,
+    pluralize,
+)
+from rotator.core.target import AccessState
 from rotator.services.customer_listing import (
     CustomerListing,
     CustomerListingRequest,
@@ -32,7 +47,7 @@ from rotator.services.customer_listing import (
 @json_option
 @pass_session
 def list_(
-    session: Session, *, group: str | None, over: int | None, as_csv: bool, as_json: bool
+    session: CliSession, *, group: str | None, over: int | None, as_csv: bool, as_json: bool
 ) -> None:
     """List customers with their settings, and what their keys can still spend.
 
@@ -46,14 +61,16 @@ def list_(
     if as_csv and as_json:
         raise click.UsageError("use --csv or --json, not both")
     request = CustomerListingRequest(group_name=group, min_spent_percent=over)
-    listing = list_customers(session.config(), request, terminal_caller())
+    listing = list_customers(session.load_config(), request, terminal_caller())
     if listing.invalid_ids:
-        invalid = few(listing.invalid_ids)
+        invalid = format_names(listing.invalid_ids)
         warn(f"settings with a mistake do not count: {invalid}. See `rotator status`")
     if as_csv:
         _print_csv(listing)
     elif as_json:
-        document({"members": [_customer_json(listing, customer) for customer in listing.customers]})
+        print_json(
+            {"members": [_customer_json(listing, customer) for customer in listing.customers]}
+        )
     else:
         _print_table(listing)
 
@@ -63,37 +80,37 @@ def _print_table(listing: CustomerListing) -> None:
     columns = ["CUSTOMER", "STATE", "SINCE", "PLAN", "LIMIT", "SPENT", "CAN STILL SPEND", "POLICY"]
     if not any(customer.settings.plan for customer in customers):
         columns.remove("PLAN")
-    if any(to_come(customer.settings.dated, listing.now) for customer in customers):
+    if any(upcoming_changes(customer.settings.schedules, listing.now) for customer in customers):
         columns.append("NEXT")
     rows = (_table_cells(listing, customer) for customer in customers)
-    table(columns, [[row[column] for column in columns] for row in rows], flexible=0)
-    say()
-    say(pluralize(len(customers), "customer"))
+    print_table(columns, [[row[column] for column in columns] for row in rows], flexible_column=0)
+    echo()
+    echo(pluralize(len(customers), "customer"))
     if listing.outdated_limit_ids:
-        say(
-            f"Not this limit yet: {few(listing.outdated_limit_ids)}. `rotator run` sets it within a "
+        echo(
+            f"Not this limit yet: {format_names(listing.outdated_limit_ids)}. `rotator run` sets it within a "
             "minute; if you changed the configuration, reload it first (SIGHUP)"
         )
     if listing.is_too_large_for_usage:
-        say(f"Too many to ask what each can still spend: see `rotator spend {listing.group.name}`")
+        echo(f"Too many to ask what each can still spend: see `rotator spend {listing.group.name}`")
 
 
 def _table_cells(listing: CustomerListing, customer: ListedCustomer) -> dict[str, str]:
     """Return a customer's row of the table, by column title."""
     settings, usage = customer.settings, customer.usage
-    limit = limit_of(customer.target.key)
-    if (increase := listing.group.raise_of(settings)) is not None:
+    limit = format_configured_limit(customer.target.key)
+    if (increase := listing.group.effective_increase(settings)) is not None:
         limit += f" until {increase.until:%Y-%m-%d}"
     return {
         "CUSTOMER": customer.id,
         "STATE": str(settings.access),
-        "SINCE": in_past(settings.since, listing.now),
+        "SINCE": format_time_ago(settings.since, listing.now),
         "PLAN": settings.plan or "-",
         "LIMIT": limit,
-        "SPENT": f"{usage.share:.0%}" if usage is not None and usage.limit else "-",
+        "SPENT": f"{usage.spent_fraction:.0%}" if usage is not None and usage.limit else "-",
         "CAN STILL SPEND": _format_remaining(customer),
         "POLICY": settings.policy or "-",
-        "NEXT": what_comes(settings.dated, listing.now),
+        "NEXT": format_upcoming_changes(settings.schedules, listing.now),
     }
 
 
@@ -103,10 +120,10 @@ def _format_remaining(customer: ListedCustomer) -> str:
         return f"see {customer.served_by}"
     if usage is None:
         return "?"
-    if usage.left:
-        return "no limit" if usage.left == inf else money(usage.left)
-    is_exhausted = customer.settings.access is Access.ACTIVE and usage.share >= 1
-    return f"nothing {until(usage.until)}" if is_exhausted else "nothing"
+    if usage.remaining:
+        return "no limit" if usage.remaining == inf else format_money(usage.remaining)
+    is_exhausted = customer.settings.access is AccessState.ACTIVE and usage.spent_fraction >= 1
+    return f"nothing {format_until_reset(usage.resets_at)}" if is_exhausted else "nothing"
 
 
 def _print_csv(listing: CustomerListing) -> None:
@@ -119,9 +136,11 @@ def _print_csv(listing: CustomerListing) -> None:
         else:
             rows.append([customer.id])
             without_settings.append(customer.id)
-    csv_rows(("member", "state", *SETTINGS), rows)
+    print_csv(("member", "state", *SETTING_PARSERS), rows)
     if without_settings:
-        warn(f"without settings, because an import would change them: {few(without_settings)}")
+        warn(
+            f"without settings, because an import would change them: {format_names(without_settings)}"
+        )
 
 
 def _survives_import(group: Group, customer: ListedCustomer) -> bool:
@@ -130,22 +149,28 @@ def _survives_import(group: Group, customer: ListedCustomer) -> bool:
     return not (
         customer.may_differ_from_list
         # Credit for a scheduled prepaid plan is only in the customer list, not in the roster.
-        or group.buys(settings.dated.get("plan"))
-        or group.is_cut(settings)
-        or group.exceeds(settings)
+        or group.includes_prepaid_plan(settings.schedules.get("plan"))
+        or group.is_reduced_by_cap(settings)
+        or group.exceeds_cap(settings)
     )
 
 
-def _csv_cells(group: Group, settings: Member) -> Iterator[object]:
+def _csv_cells(group: Group, settings: Customer) -> Iterator[object]:
     """Yield a customer's state and settings, with their schedules. What a plan decides stays empty."""
     plan = group.plans.get(settings.plan or "")
-    exported = ("plan", "limit") if plan and plan.prepaid else ("plan",) if group.plans else OWN
-    yield settings.dated.get("state", str(settings.access))
-    for name in SETTINGS:
-        value = written(settings.limit) if name == "limit" else getattr(settings, name)
-        if value is None or value == AS_GROUP:
+    exported = (
+        ("plan", "limit")
+        if plan and plan.prepaid
+        else ("plan",)
+        if group.plans
+        else PLAN_CONTROLLED_SETTINGS
+    )
+    yield settings.schedules.get("state", str(settings.access))
+    for name in SETTING_PARSERS:
+        value = encode_setting(settings.limit) if name == "limit" else getattr(settings, name)
+        if value is None or value == INHERIT_RESET:
             value = "" if group.plans else DEFAULT
-        yield settings.dated.get(name, value) if name in exported else ""
+        yield settings.schedules.get(name, value) if name in exported else ""
 
 
 def _customer_json(listing: CustomerListing, customer: ListedCustomer) -> dict[str, Any]:
@@ -159,20 +184,20 @@ def _customer_json(listing: CustomerListing, customer: ListedCustomer) -> dict[s
             if there are more than 200 customers
     """
     settings, target = customer.settings, customer.target
-    increase = listing.group.raise_of(settings)
+    increase = listing.group.effective_increase(settings)
     return {
         "name": customer.id,
         "state": str(settings.access),
         "since": settings.since.isoformat(),
-        "limit": written(target.key.limit),
-        "limit_reset": target.key.reset(None),
+        "limit": encode_setting(target.key.limit),
+        "limit_reset": target.key.resolve_limit_reset(None),
         "policy": settings.policy,
         "plan": settings.plan,
-        "raised_until": moment(increase.until) if increase is not None else None,
+        "raised_until": format_timestamp(increase.until) if increase is not None else None,
         "next": [
-            {"setting": name, "value": value, "from": moment(starts)}
-            for starts, name, value in to_come(settings.dated, listing.now)
+            {"setting": name, "value": value, "from": format_timestamp(starts)}
+            for starts, name, value in upcoming_changes(settings.schedules, listing.now)
         ],
         "secret": str(target.secret),
-        "can_spend": None if customer.usage is None else written(customer.usage.left),
+        "can_spend": None if customer.usage is None else encode_setting(customer.usage.remaining),
     }

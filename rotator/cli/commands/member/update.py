@@ -14,16 +14,21 @@ from typing import Any
 
 import click
 
-from rotator.cli.common.json_output import outcome_document
-from rotator.cli.common.runner import code_of
-from rotator.cli.common.session import Interrupt, agrees, terminal_caller
-from rotator.cli.output import document, explain, say, short, warn
+from rotator.cli.common.json_output import outcome_to_json
+from rotator.cli.common.outcome_output import outcomes_exit_code
+from rotator.cli.common.session import InterruptFlag, is_confirmed, terminal_caller
+from rotator.cli.output import echo, print_json, print_terminal_hint, short_hash, warn
 from rotator.config import Config
 from rotator.core.customers.group import Group
-from rotator.core.customers.scheduled_settings import what_comes
-from rotator.core.customers.settings import DEFAULT, Member
-from rotator.core.formatting import day_of, few, limit_of, limited
-from rotator.core.model.outcome import Outcome, Verdict
+from rotator.core.customers.scheduled_settings import format_upcoming_changes
+from rotator.core.customers.settings import DEFAULT, Customer
+from rotator.core.formatting import (
+    format_configured_limit,
+    format_limit,
+    format_names,
+    format_utc_day,
+)
+from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 from rotator.services.connection import Caller
@@ -52,9 +57,9 @@ def run_update(config: Config, request: CustomerUpdateRequest, *, as_json: bool)
         )
     else:
         for line in islice(_describe_changes(request, result.changes), _MAX_EXPLANATIONS):
-            explain(line)
+            print_terminal_hint(line)
         _explain_resume(outcomes)
-    return code_of(outcomes, refused=result.management_key_rejected)
+    return outcomes_exit_code(outcomes, management_key_rejected=result.management_key_rejected)
 
 
 def run_suspension(config: Config, request: SuspensionRequest, *, as_json: bool) -> int:
@@ -68,37 +73,37 @@ def run_suspension(config: Config, request: SuspensionRequest, *, as_json: bool)
         for outcome in outcomes:
             _print_outcome(outcome, SUSPENDED_SETTINGS, locations[outcome.name])
         _explain_resume(outcomes)
-    return code_of(outcomes)
+    return outcomes_exit_code(outcomes)
 
 
 @contextmanager
 def _terminal_callbacks() -> Iterator[tuple[Caller, ConfirmMassStop]]:
     """Yield a service's callbacks. Ctrl-C stops after the current step, or declines at the prompt."""
-    interrupt = Interrupt()
+    interrupt = InterruptFlag()
     with ExitStack() as signal_handlers:
 
         def confirm(mass_stop: MassStop) -> bool:
             signal_handlers.close()
             confirmed = _confirm_mass_stop(mass_stop)
-            interrupt.asked = False  # The response overrides a Ctrl-C from before the prompt.
-            signal_handlers.enter_context(interrupt.listening())
+            interrupt.is_set = False  # The response overrides a Ctrl-C from before the prompt.
+            signal_handlers.enter_context(interrupt.catch_signals())
             return confirmed
 
-        signal_handlers.enter_context(interrupt.listening())
+        signal_handlers.enter_context(interrupt.catch_signals())
         yield terminal_caller(interrupt), confirm
 
 
 def _confirm_mass_stop(mass_stop: MassStop) -> bool:
     stopped = mass_stop.stopped
-    summary = f"This stops {len(stopped)} of {mass_stop.total} customers: {few(stopped)}"
+    summary = f"This stops {len(stopped)} of {mass_stop.total} customers: {format_names(stopped)}"
     if not os.isatty(0):
         raise click.UsageError(f"nothing was changed. {summary}. To do it all the same, add --yes")
-    return agrees(f"{summary}. Go on?")
+    return is_confirmed(f"{summary}. Go on?")
 
 
 def _print_json(outcomes: Sequence[Outcome], locations: Mapping[str, SecretRef]) -> None:
     entries = [
-        outcome_document(
+        outcome_to_json(
             outcome,
             key=outcome.new,
             secret=locations[outcome.name].path,
@@ -107,7 +112,7 @@ def _print_json(outcomes: Sequence[Outcome], locations: Mapping[str, SecretRef])
         )
         for outcome in outcomes
     ]
-    document(entries[0] if len(entries) == 1 else {"targets": entries})
+    print_json(entries[0] if len(entries) == 1 else {"targets": entries})
 
 
 def _print_update_outcome(group: Group, target: CustomerOutcome) -> None:
@@ -123,7 +128,7 @@ def _print_update_outcome(group: Group, target: CustomerOutcome) -> None:
 def _print_outcome(
     outcome: Outcome, settings: Mapping[str, Any], location: SecretRef, upcoming: Iterable[str] = ()
 ) -> None:
-    if outcome.verdict is not Verdict.DONE:
+    if outcome.verdict is not ResultCode.DONE:
         warn(f"{outcome.name}: {outcome.detail}")
         return
     changed = ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in settings.items())
@@ -132,26 +137,28 @@ def _print_outcome(
         pending = (
             f"; once it is active: {'; '.join(parts)}" if parts and "state" not in settings else ""
         )
-        say(f"{outcome.name} is {outcome.reason}: all its keys are off{pending}")
+        echo(f"{outcome.name} is {outcome.reason}: all its keys are off{pending}")
         return
     if outcome.new is not None:
-        parts.append(f"{short(outcome.new)} is served at {location.path}")
+        parts.append(f"{short_hash(outcome.new)} is served at {location.path}")
     if outcome.detail:
         parts.append(outcome.detail)
-    say(f"{outcome.name}: {'; '.join(parts)}")
+    echo(f"{outcome.name}: {'; '.join(parts)}")
 
 
 def _describe_upcoming(group: Group, change: CustomerChange) -> Iterator[str]:
     """Yield what will change later: a temporary limit increase, and schedules of other settings."""
     customer = change.after
-    if (increase := group.raise_of(customer)) is not None:
+    if (increase := group.effective_increase(customer)) is not None:
         yield (
-            f"limit {limit_of(group.key_of(customer))} until {day_of(increase.until)}; from then on "
-            f"{limit_of(group.key_of(replace(customer, raised=None)))}, "
+            f"limit {format_configured_limit(group.resolve_key_settings(customer))} until {format_utc_day(increase.until)}; from then on "
+            f"{format_configured_limit(group.resolve_key_settings(replace(customer, limit_increase=None)))}, "
             "and refused if more is spent by then"
         )
-    schedules = {name: text for name, text in customer.dated.items() if name not in change.settings}
-    if upcoming := what_comes(schedules, change.at):
+    schedules = {
+        name: text for name, text in customer.schedules.items() if name not in change.settings
+    }
+    if upcoming := format_upcoming_changes(schedules, change.at):
         yield upcoming
 
 
@@ -165,22 +172,22 @@ def _describe_changes(
     for change in changes:
         if change.error is not None:
             continue
-        key = group.key_of(change.after)
+        key = group.resolve_key_settings(change.after)
         # Spell out the amount, because an operator may mean cents by 500, and no limit by 0.
         if "limit" in request.settings and key.limit is not None and key.limit != inf:
             zero = ", so every call is refused; `--limit unlimited` means no limit"
-            amount = limited(key.limit, key.reset(None))
+            amount = format_limit(key.limit, key.resolve_limit_reset(None))
             yield f"{change.customer} may spend {amount}{zero if key.limit == 0 else ''}."
         if change.before and (previous := _format_settings(group, change.before, request.settings)):
             yield f"{change.customer} had {previous} before."
 
 
-def _format_settings(group: Group, customer: Member, names: Collection[str]) -> str:
+def _format_settings(group: Group, customer: Customer, names: Collection[str]) -> str:
     values = {
         "plan": customer.plan or DEFAULT,
-        "limit": limit_of(group.key_of(customer)),
+        "limit": format_configured_limit(group.resolve_key_settings(customer)),
         "policy": customer.policy or DEFAULT,
-        **customer.dated,
+        **customer.schedules,
     }
     return ", ".join(f"{name} {value}" for name, value in values.items() if name in names)
 
@@ -196,5 +203,5 @@ def _explain_resume(outcomes: Iterable[Outcome]) -> None:
         dict.fromkeys(require_customer_ref(outcome.name).customer_id for outcome in stopped)
     )
     deleted_at = min((outcome.until for outcome in stopped if outcome.until), default=None)
-    deadline = f" After {day_of(deleted_at)}, that needs new keys." if deleted_at else ""
-    explain(f"`rotator member resume {ids}` switches the same keys on again.{deadline}")
+    deadline = f" After {format_utc_day(deleted_at)}, that needs new keys." if deleted_at else ""
+    print_terminal_hint(f"`rotator member resume {ids}` switches the same keys on again.{deadline}")

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from rotator.adapters.audit import FileAuditTrail
-from rotator.adapters.audit.findings import Kind
-from rotator.adapters.audit.format import GENESIS, ChainEnd, digest, encode
-from rotator.adapters.audit.verify import Report, verify
+from rotator.adapters.audit.findings import AuditFindingKind
+from rotator.adapters.audit.format import GENESIS_DIGEST, ChainPosition, encode_event, hash_line
+from rotator.adapters.audit.verify import VerificationReport, verify_audit_trail
 from rotator.events import (
     AccountCredit,
     Event,
@@ -99,7 +99,7 @@ def seal(torn: bytes) -> TornLineSealed:
         op="4be1c0de4be1c0de/seal",
         result=Result.DONE,
         torn_bytes=len(torn),
-        torn_sha256=digest(torn),
+        torn_sha256=hash_line(torn),
     )
 
 
@@ -264,9 +264,9 @@ def written(
     events: tuple[Event, ...] = HISTORY, chain: str = "4be1c0de4be1c0de", *, minutes: int = 0
 ) -> bytes:
     """The bytes of a trail with these events, so many minutes apart."""
-    place, at, lines = ChainEnd(chain, 0, GENESIS), START, b""
+    place, at, lines = ChainPosition(chain, 0, GENESIS_DIGEST), START, b""
     for event in events:
-        line, place = encode(event, place, at=at, instance="prod")
+        line, place = encode_event(event, place, at=at, instance="prod")
         at += timedelta(minutes=minutes, seconds=1)
         lines += line + b"\n"
     return lines
@@ -277,13 +277,15 @@ def lines_of(data: bytes) -> list[bytes]:
     return list(io.BytesIO(data))
 
 
-def judge(*contents: bytes, heads: tuple[str, ...] = (), recording: bool = False) -> Report:
+def judge(
+    *contents: bytes, heads: tuple[str, ...] = (), recording: bool = False
+) -> VerificationReport:
     """The verdict on files of these contents, which are called a, b, c ..."""
     files = [(chr(ord("a") + i), lines_of(data)) for i, data in enumerate(contents)]
-    return verify(files, expected_heads=heads, recording=recording)
+    return verify_audit_trail(files, expected_heads=heads, recording=recording)
 
 
-def judge_paths(*paths: Path) -> Report:
+def judge_paths(*paths: Path) -> VerificationReport:
     """The verdict on files by their paths, reported by their names."""
     return judge(*(each.read_bytes() for each in paths))
 
@@ -302,6 +304,6 @@ def append_after(path: Path, data: bytes, event: Event) -> tuple[bytes, str]:
     return path.read_bytes(), head
 
 
-def kinds(report: Report) -> list[tuple[str, Kind]]:
+def kinds(report: VerificationReport) -> list[tuple[str, AuditFindingKind]]:
     """Where something was found, and what."""
     return [(f"{each.file}:{each.line}", each.kind) for each in report.findings]

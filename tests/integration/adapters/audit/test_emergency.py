@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from rotator.adapters.audit import EmergencyAuditTrail, FileAuditTrail
-from rotator.adapters.audit.findings import Kind
+from rotator.adapters.audit.findings import AuditFindingKind
 from rotator.core.ledger.model import AuditHead
-from rotator.errors import AuditUnavailable
-from rotator.wait_budget import EMERGENCY, Patience
+from rotator.errors import AuditUnavailableError
+from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 from tests.integration.adapters.audit.samples import (
     TickingClock,
     intent,
@@ -35,14 +35,14 @@ class Emergency:
 
     def __init__(self, path: Path, clock: TickingClock, lines: io.BytesIO | None = None) -> None:
         self.lines = io.BytesIO() if lines is None else lines
-        self.told: list[AuditUnavailable] = []
+        self.told: list[AuditUnavailableError] = []
         self.trail = EmergencyAuditTrail(
             path,
             instance="prod",
             clock=clock,
             stream=self.lines,
             tell=self.told.append,
-            patience=Patience(clock.monotonic, EMERGENCY),
+            patience=WaitBudget(clock.monotonic, EMERGENCY_WAIT_SECONDS),
         )
 
 
@@ -61,7 +61,11 @@ def test_it_switches_once_and_both_chains_verify(path: Path, clock: TickingClock
         FileAuditTrail(path, instance="", clock=clock).head().trail, head
     )
     saved = judge(b"rotator: save these\n" + it.lines.getvalue(), recording=True)
-    assert (saved.problems, saved.lines, kinds(saved)) == ((), 3, [("a:2", Kind.EARLIER)])
+    assert (saved.problems, saved.lines, kinds(saved)) == (
+        (),
+        3,
+        [("a:2", AuditFindingKind.EARLIER)],
+    )
     file = judge(path.read_bytes(), heads=(head,))
     assert (file.problems, file.lines) == ((), 2)
 
@@ -98,5 +102,5 @@ def test_without_anybody_to_take_the_lines_nothing_may_change(
 ) -> None:
     path.mkdir()
     it = Emergency(path, clock, Unread())
-    with pytest.raises(AuditUnavailable, match="on standard error"):
+    with pytest.raises(AuditUnavailableError, match="on standard error"):
         it.trail.append(intent())

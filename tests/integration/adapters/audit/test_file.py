@@ -20,11 +20,18 @@ from types import NoneType
 import pytest
 
 from rotator.adapters.audit import FileAuditTrail
-from rotator.adapters.audit.findings import Kind
-from rotator.adapters.audit.format import GENESIS, LONGEST, ChainEnd, digest, dump, new_chain
+from rotator.adapters.audit.findings import AuditFindingKind
+from rotator.adapters.audit.format import (
+    GENESIS_DIGEST,
+    MAX_LINE_BYTES,
+    ChainPosition,
+    dump_canonical_json,
+    hash_line,
+    new_chain,
+)
 from rotator.adapters.clock import SystemClock
 from rotator.core.ledger.model import AuditHead
-from rotator.errors import AuditUnavailable
+from rotator.errors import AuditUnavailableError
 from rotator.ports import AuditSink, UnsettledIntent
 from tests.integration.adapters.audit.samples import (
     HISTORY,
@@ -86,7 +93,7 @@ def test_processes_go_on_together_after_a_longer_line_of_the_first_release(
 ) -> None:
     """Its texts had up to 1,000 characters, each of which may need six bytes."""
     line = written((notice("$"),)).replace(b"$", b"\\u6f22" * 1000)
-    assert len(line) > LONGEST
+    assert len(line) > MAX_LINE_BYTES
     path.write_bytes(line)
     daemon, command = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
     daemon.unsettled()
@@ -115,7 +122,7 @@ def test_the_events_of_waiting_threads_go_to_the_disk_together(
         syncs.append(fd)
         if not begun.is_set():
             begun.set()
-            eventually(lambda: len(trail._waiting) == 3, "the others wait")
+            eventually(lambda: len(trail._pending_events) == 3, "the others wait")
         elif trouble:
             raise trouble
 
@@ -126,14 +133,14 @@ def test_the_events_of_waiting_threads_go_to_the_disk_together(
         others = [pool.submit(trail.append, notice()) for _ in range(3)]
     assert len(syncs) == (3 if trouble else 2)  # one more after the lines were taken back
     assert {type(each.exception()) for each in others} == {
-        AuditUnavailable if trouble else NoneType
+        AuditUnavailableError if trouble else NoneType
     }
     assert judge(path.read_bytes(), heads=(first.result(),)).lines == (1 if trouble else 4)
 
 
 def test_the_trail_is_named_by_host_and_path(trail: FileAuditTrail, path: Path) -> None:
     name = f"{socket.gethostname()}:{path}"
-    assert trail.head() == AuditHead(name, GENESIS)
+    assert trail.head() == AuditHead(name, GENESIS_DIGEST)
     head = trail.append(notice())
     assert trail.head() == AuditHead(name, head)
 
@@ -152,7 +159,7 @@ def test_a_renamed_file_is_noticed_and_the_new_one_names_its_head(
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     for order in ((old, path), (path, old)):
         assert judge_paths(*order).findings == ()
-    assert kinds(judge_paths(path)) == [("a:1", Kind.EARLIER)]
+    assert kinds(judge_paths(path)) == [("a:1", AuditFindingKind.EARLIER)]
 
 
 def test_a_process_that_begins_a_file_continues_the_newest_renamed_one(
@@ -167,7 +174,7 @@ def test_a_process_that_begins_a_file_continues_the_newest_renamed_one(
         trail.close()
         files.append(path.rename(path.with_name(f"{path.name}-{number}")))
     assert judge_paths(*files).findings == ()
-    assert kinds(judge_paths(files[0], files[2])) == [("b:1", Kind.GAP)]
+    assert kinds(judge_paths(files[0], files[2])) == [("b:1", AuditFindingKind.GAP)]
 
 
 def test_processes_that_share_a_renamed_file_share_the_new_one(
@@ -236,8 +243,8 @@ def without_line(path: Path, number: int) -> bytes:
     """The file without one of its lines, the others chained anew, as a forger would write it."""
     place, lines = new_chain(), b""
     for record in [each for each in records(path) if each["seq"] != number]:
-        line = dump({**record, "seq": place.seq + 1, "prev": place.head})
-        place = ChainEnd(record["chain"], place.seq + 1, digest(line))
+        line = dump_canonical_json({**record, "seq": place.seq + 1, "prev": place.head})
+        place = ChainPosition(record["chain"], place.seq + 1, hash_line(line))
         lines += line + b"\n"
     return lines
 
@@ -257,7 +264,7 @@ def test_a_file_that_was_forged_is_not_carried_on(
     trail.unsettled()
     trail.append(notice("four"))
     assert records(path)[-1]["prev"] == head, "the line that is no longer there"
-    assert Kind.TAMPERED in {each.kind for each in judge_paths(path).problems}
+    assert AuditFindingKind.TAMPERED in {each.kind for each in judge_paths(path).problems}
 
 
 # --- a sink that cannot write --------------------------------------------------------------------
@@ -278,7 +285,7 @@ def test_what_cannot_be_a_trail_is_refused_at_the_start(
         path = tmp_path / "absent" / "audit.jsonl"
     else:
         path.symlink_to(path)
-    with pytest.raises(AuditUnavailable, match=str(path)) as caught:
+    with pytest.raises(AuditUnavailableError, match=str(path)) as caught:
         FileAuditTrail(path, instance="prod", clock=clock)
     assert caught.value.__cause__ is None
     assert "\n" not in str(caught.value)
@@ -291,7 +298,7 @@ def test_a_directory_that_vanished_stops_changes_until_it_is_back(tmp_path: Path
     trail = FileAuditTrail(path, instance="prod", clock=TickingClock())
     head = trail.append(notice())
     folder.rename(tmp_path / "moved")
-    with pytest.raises(AuditUnavailable, match="No such file"):
+    with pytest.raises(AuditUnavailableError, match="No such file"):
         trail.append(notice())
     folder.mkdir()
     trail.append(notice())
@@ -304,8 +311,8 @@ def test_a_directory_that_vanished_stops_changes_until_it_is_back(tmp_path: Path
         b'instance = "prod"\n',
         b"root",
         b"\0" * 100_000,
-        b"x" * LONGEST * 2,
-        written() + b"x" * LONGEST * 2,
+        b"x" * MAX_LINE_BYTES * 2,
+        written() + b"x" * MAX_LINE_BYTES * 2,
         written() + b"a line that somebody wrote\n" * 200,
     ],
 )
@@ -314,7 +321,7 @@ def test_a_file_of_something_else_is_left_alone(
 ) -> None:
     path.write_bytes(content)
     trail = FileAuditTrail(path, instance="prod", clock=clock)
-    with pytest.raises(AuditUnavailable, match="not an audit trail"):
+    with pytest.raises(AuditUnavailableError, match="not an audit trail"):
         trail.append(notice())
     assert path.read_bytes() == content
 
@@ -328,9 +335,9 @@ def test_a_lock_that_another_process_keeps_stops_changes_and_is_told_once(
         with path.open("rb") as other:
             fcntl.flock(other, fcntl.LOCK_EX)
             for _ in range(2):
-                with pytest.raises(AuditUnavailable, match="held its lock for 10 s") as caught:
+                with pytest.raises(AuditUnavailableError, match="held its lock for 10 s") as caught:
                     trail.append(notice())
-                told.append(caught.value.told)
+                told.append(caught.value.already_logged)
         assert told == [False, True]
         trail.append(notice())
         assert judge_paths(path).lines == number
@@ -359,9 +366,9 @@ def test_threads_wait_for_one_lock_together_and_not_one_after_the_other(
         fcntl.flock(other, fcntl.LOCK_EX)
         first = pool.submit(trail.append, notice())
         assert clock.asleep.wait(60)
-        monkeypatch.setattr(trail, "_patience", 0.01)
+        monkeypatch.setattr(trail, "_timeout_seconds", 0.01)
         for step in (lambda: trail.append(notice()), trail.unsettled):
-            with pytest.raises(AuditUnavailable, match="other threads"):
+            with pytest.raises(AuditUnavailableError, match="other threads"):
                 step()
         trail.close()
         fcntl.flock(other, fcntl.LOCK_UN)
@@ -389,7 +396,7 @@ def test_a_write_that_does_not_fit_is_taken_back_and_stops_the_change(
     for room in (0, 1, 100):
         with (
             file_size_limit(len(before) + room),
-            pytest.raises(AuditUnavailable, match="File too large"),
+            pytest.raises(AuditUnavailableError, match="File too large"),
         ):
             trail.append(notice())
         assert path.read_bytes() == before
@@ -410,10 +417,10 @@ def test_a_write_that_cannot_be_taken_back_is_removed_by_the_next(
 
     with monkeypatch.context() as patched, file_size_limit(size + 50):
         patched.setattr(os, "ftruncate", refuse)
-        with pytest.raises(AuditUnavailable):
+        with pytest.raises(AuditUnavailableError):
             trail.append(notice())
     assert path.stat().st_size == size + 50
-    assert kinds(judge_paths(path)) == [("a:2", Kind.TORN)]
+    assert kinds(judge_paths(path)) == [("a:2", AuditFindingKind.TORN)]
     trail.append(notice())
     assert (judge_paths(path).findings, judge_paths(path).lines) == ((), 2)
 
@@ -429,7 +436,7 @@ def test_a_disk_that_fails_to_sync_stops_the_change_and_the_line_is_taken_back(
 
     with monkeypatch.context() as patched:
         patched.setattr(os, "fsync", fail)
-        with pytest.raises(AuditUnavailable, match="Input/output error"):
+        with pytest.raises(AuditUnavailableError, match="Input/output error"):
             trail.append(notice())
     assert path.read_bytes() == before
     trail.append(notice())
@@ -478,7 +485,7 @@ def test_only_the_end_of_a_very_long_file_is_searched(
     trail.append(intent("new/disable"))
     new = path.stat().st_size - cut
     for limit, found in ((new, ["new/disable"]), (new - 1, []), (new + 1, ["new/disable"])):
-        monkeypatch.setattr("rotator.adapters.audit.writer._SEARCHED", limit)
+        monkeypatch.setattr("rotator.adapters.audit.writer._MAX_INTENT_SCAN_BYTES", limit)
         assert [each.op for each in trail.unsettled()] == found
 
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from rotator.adapters.audit.history import joined, tell
-from rotator.core.ledger.history import Entry
+from rotator.adapters.audit.history import build_history_entries, merge_related_entries
+from rotator.core.ledger.history import HistoryEntry
 from rotator.core.ledger.model import Ledger
 from rotator.events import (
     Event,
@@ -36,9 +36,11 @@ DONE: dict[str, Any] = {"phase": Phase.OUTCOME, "result": Result.DONE}
 NEWER = "b1" * 32
 
 
-def told(*events: Event, books: Ledger | None = None, minutes: int = 0) -> list[Entry]:
+def told(*events: Event, books: Ledger | None = None, minutes: int = 0) -> list[HistoryEntry]:
     records = [json.loads(line) for line in lines_of(written(events, minutes=minutes))]
-    return joined(tell(records), {"billing-api": books} if books is not None else {})
+    return merge_related_entries(
+        build_history_entries(records), {"billing-api": books} if books is not None else {}
+    )
 
 
 def sentences(*events: Event, books: Ledger | None = None) -> list[str]:
@@ -259,7 +261,7 @@ def test_a_gap_is_explained_by_the_daemon() -> None:
 )
 def test_trails_of_earlier_releases_are_told(release: int, name: str, expected: list[str]) -> None:
     lines = (fixtures_of(release) / "audit.jsonl").read_text().splitlines()
-    entries = joined(tell(map(json.loads, lines)), {})
+    entries = merge_related_entries(build_history_entries(map(json.loads, lines)), {})
     assert [each.sentence for each in entries if each.target == name] == expected
     assert all(
         each.at.tzinfo is not None and each.at > datetime(2026, 1, 1, tzinfo=UTC)

@@ -13,20 +13,27 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.adapters.audit import FileAuditTrail
-from rotator.adapters.audit.format import LONGEST, ChainEnd, digest, dump, encode, parse
-from rotator.errors import AuditUnavailable
+from rotator.adapters.audit.format import (
+    MAX_LINE_BYTES,
+    ChainPosition,
+    dump_canonical_json,
+    encode_event,
+    hash_line,
+    parse_event,
+)
+from rotator.errors import AuditUnavailableError
 from rotator.events import Event, TargetAttention
 from tests.integration.adapters.audit.samples import CREATE, START, intent, notice
 
-PLACE = ChainEnd("4be1c0de4be1c0de", 6, "ab" * 32)
+PLACE = ChainPosition("4be1c0de4be1c0de", 6, "ab" * 32)
 
 
 def line(event: Event) -> bytes:
-    return encode(event, PLACE, at=START, instance="prod")[0]
+    return encode_event(event, PLACE, at=START, instance="prod")[0]
 
 
 def test_a_line_has_its_keys_in_a_fixed_order_and_no_spaces() -> None:
-    found, place = encode(CREATE, PLACE, at=START, instance="prod")
+    found, place = encode_event(CREATE, PLACE, at=START, instance="prod")
     assert found.decode() == (
         '{"ts":"2026-08-24T03:00:00.000000Z","chain":"4be1c0de4be1c0de","seq":7,'
         f'"prev":"{"ab" * 32}","event":"key.create","phase":"intent","op":"7c1e/mint",'
@@ -34,7 +41,7 @@ def test_a_line_has_its_keys_in_a_fixed_order_and_no_spaces() -> None:
         '"key_name":"rotator prod 5d0f billing-api 7c1e","limit":12.5,"limit_reset":"monthly",'
         '"expires_at":"2026-10-23T03:00:00.000000Z","workspace_id":null,"result":null,"error":null}'
     )
-    assert place == ChainEnd("4be1c0de4be1c0de", 7, digest(found))
+    assert place == ChainPosition("4be1c0de4be1c0de", 7, hash_line(found))
 
 
 def test_instants_are_written_in_utc() -> None:
@@ -47,17 +54,17 @@ def test_instants_are_written_in_utc() -> None:
 def test_no_text_from_outside_can_end_a_line_or_move_a_cursor(detail: str, error: str) -> None:
     written = line(replace(notice(detail), error=error))
     assert all(0x20 <= byte < 0x7F for byte in written)
-    record = parse(written)
+    record = parse_event(written)
     assert record is not None
-    assert dump(record) == written
+    assert dump_canonical_json(record) == written
 
 
 @given(st.text(max_size=4), st.text(max_size=4), st.integers(1, 5000))
 def test_a_line_always_fits_into_a_pipe_as_a_whole(detail: str, error: str, times: int) -> None:
     event = replace(notice(detail * times), error=error * times, target="\N{GRINNING FACE}" * 128)
     written = line(event)
-    assert len(written) <= LONGEST
-    assert parse(written) is not None
+    assert len(written) <= MAX_LINE_BYTES
+    assert parse_event(written) is not None
 
 
 def test_a_long_text_is_cut_and_the_others_stay_whole() -> None:
@@ -80,7 +87,7 @@ def test_a_plaintext_does_not_get_in_even_by_accident(plaintext: str, before: st
     event = replace(notice(f"{before} {plaintext}"), error=plaintext, op=plaintext)
     written = line(event)
     assert plaintext[9:].encode() not in written
-    assert parse(written) is not None
+    assert parse_event(written) is not None
 
 
 def test_hashes_stay_readable() -> None:
@@ -101,7 +108,7 @@ def test_an_event_that_the_trail_cannot_hold_stops_its_change_and_leaves_the_fil
 ) -> None:
     trail.append(notice())
     before = path.read_bytes()
-    with pytest.raises(AuditUnavailable, match="cannot write"):
+    with pytest.raises(AuditUnavailableError, match="cannot write"):
         trail.append(bad)
     assert path.read_bytes() == before
 
@@ -111,4 +118,4 @@ def test_an_event_that_the_trail_cannot_hold_stops_its_change_and_leaves_the_fil
     [b"", b"{}", b"null", b"[]", b"\x00\x00", b'{"seq":1}', b"\xff", b"[" * 100_000, b"1" * 9999],
 )
 def test_what_is_not_an_event_is_recognised_as_such(junk: bytes) -> None:
-    assert parse(junk) is None
+    assert parse_event(junk) is None

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from rotator.adapters.audit.reader import Past, past
+from rotator.adapters.audit.reader import AuditHistory, open_audit_history
 from rotator.events import Event, KeyDisable
 from tests.integration.adapters.audit.samples import START, outcome, written
 
@@ -22,8 +22,8 @@ def events(count: int = MANY, first: int = 0) -> tuple[Event, ...]:
     return tuple(outcome(f"c{first + number}/disable") for number in range(count))
 
 
-def ops(found: Past, **choice: float) -> list[str]:
-    return [each["op"] for each in found.outcomes(**choice)]  # type: ignore[arg-type]
+def ops(found: AuditHistory, **choice: float) -> list[str]:
+    return [each["op"] for each in found.read_outcomes(**choice)]  # type: ignore[arg-type]
 
 
 def at(number: int) -> datetime:
@@ -34,9 +34,11 @@ def at(number: int) -> datetime:
 def test_it_gives_exactly_the_lines_since_then(path: Path) -> None:
     path.write_bytes(written(events(), minutes=1))
     for number in (0, 1, 700, 1501, MANY - 1):
-        assert ops(past(path, at(number))) == [f"c{each}/disable" for each in range(number, MANY)]
-    assert ops(past(path, at(MANY))) == []
-    assert ops(past(path, START - timedelta(days=1)))[0] == "c0/disable"
+        assert ops(open_audit_history(path, at(number))) == [
+            f"c{each}/disable" for each in range(number, MANY)
+        ]
+    assert ops(open_audit_history(path, at(MANY))) == []
+    assert ops(open_audit_history(path, START - timedelta(days=1)))[0] == "c0/disable"
 
 
 def test_a_file_is_searched_not_read(path: Path) -> None:
@@ -44,7 +46,9 @@ def test_a_file_is_searched_not_read(path: Path) -> None:
     # If the whole file were read, these lines would be found: their time is in the future.
     damaged = data[:300_000].replace(b'"ts":"2026', b'"ts":"2099') + data[300_000:]
     path.write_bytes(damaged)
-    assert ops(past(path, at(MANY - 10))) == [f"c{each}/disable" for each in range(MANY - 10, MANY)]
+    assert ops(open_audit_history(path, at(MANY - 10))) == [
+        f"c{each}/disable" for each in range(MANY - 10, MANY)
+    ]
 
 
 def test_renamed_and_packed_files_are_read_in_their_order(path: Path) -> None:
@@ -55,37 +59,41 @@ def test_renamed_and_packed_files_are_read_in_their_order(path: Path) -> None:
     path.with_name("audit.jsonl.copy").write_bytes(b"".join(older))
     path.with_name("audit.jsonl.notes").write_text("no event\n")
     path.write_bytes(b"".join(newest))
-    found = past(path, at(5))
+    found = open_audit_history(path, at(5))
     assert ops(found) == [f"c{each}/disable" for each in range(5, 30)]
-    assert (found.begins, found.whole, found.unread) == (at(0), True, {})
-    assert len(past(path, at(25)).files) == 1
-    assert ops(found, most=1) == [], "a part of a line is none"
-    assert ops(found, most=len(newest[0]) * 3.5) == [f"c{each}/disable" for each in (27, 28, 29)]
+    assert (found.oldest_event_at, found.is_complete, found.unreadable_files) == (at(0), True, {})
+    assert len(open_audit_history(path, at(25)).files) == 1
+    assert ops(found, max_bytes=1) == [], "a part of a line is none"
+    assert ops(found, max_bytes=len(newest[0]) * 3.5) == [
+        f"c{each}/disable" for each in (27, 28, 29)
+    ]
 
 
 def test_torn_and_strange_lines_are_passed_over(path: Path) -> None:
     lines = written(events(3)).splitlines(keepends=True)
     path.write_bytes(lines[0] + b"a log line\n" + lines[1] + lines[2][:80])
-    assert ops(past(path, START)) == ["c0/disable", "c1/disable"]
+    assert ops(open_audit_history(path, START)) == ["c0/disable", "c1/disable"]
 
 
 def test_only_some_targets_and_no_bookkeeping(path: Path) -> None:
     other = KeyDisable(phase=outcome().phase, op="x/disable", target="x", result=outcome().result)
     path.write_bytes(written((outcome(), other)))
-    assert [each["target"] for each in past(path, START).outcomes({"x"})] == ["x"]
+    assert [each["target"] for each in open_audit_history(path, START).read_outcomes({"x"})] == [
+        "x"
+    ]
 
 
 def test_files_that_cannot_be_read_are_named(path: Path) -> None:
-    assert past(path, START).unread == {}, "there is none"
+    assert open_audit_history(path, START).unreadable_files == {}, "there is none"
     path.mkdir()
-    assert past(path, START).unread == {str(path): "Is a directory"}
+    assert open_audit_history(path, START).unreadable_files == {str(path): "Is a directory"}
     path.rmdir()
     path.write_bytes(written(events(3)))
     packed = path.with_name("audit.jsonl.1.gz")
     packed.write_bytes(b"not packed")
-    found = past(path, START)
+    found = open_audit_history(path, START)
     assert len(ops(found)) == 3
-    assert list(found.unread) == [str(packed)]
+    assert list(found.unreadable_files) == [str(packed)]
 
 
 @pytest.mark.parametrize(
@@ -103,16 +111,16 @@ def test_a_file_of_the_trail_without_readable_events_is_named(
 ) -> None:
     file = path.with_name(name)
     file.write_bytes(convert(written(events(3))))
-    assert cause in past(path, START).unread[str(file)]
+    assert cause in open_audit_history(path, START).unreadable_files[str(file)]
 
 
 @pytest.mark.parametrize("damage", [b"Aug 24 host: %b", b"%b junk", b"%.99b"])
 def test_a_damaged_line_is_named_but_a_torn_last_line_is_not(path: Path, damage: bytes) -> None:
     first, second, third = written(events(3)).splitlines()
     path.write_bytes(b"\r\n".join([first, second, third[:80]]))
-    found = past(path, START)
-    assert (len(ops(found)), found.unread) == (2, {})
+    found = open_audit_history(path, START)
+    assert (len(ops(found)), found.unreadable_files) == (2, {})
     path.write_bytes(b"\n".join([first, damage % second, third, b""]))
-    found = past(path, START)
-    assert list(found.outcomes({"another-target"})) == []
-    assert "not audit events" in found.unread[str(path)]
+    found = open_audit_history(path, START)
+    assert list(found.read_outcomes({"another-target"})) == []
+    assert "not audit events" in found.unreadable_files[str(path)]

@@ -9,9 +9,9 @@ from dataclasses import replace
 import jsonschema
 import pytest
 
-from rotator.adapters.audit.format import ChainEnd, encode, field_names, parse
-from rotator.adapters.audit.schema import complaint
-from rotator.events import CATALOGUE, Event, Phase, Result
+from rotator.adapters.audit.format import ChainPosition, encode_event, field_names, parse_event
+from rotator.adapters.audit.schema import find_schema_violation
+from rotator.events import EVENT_TYPES, Event, Phase, Result
 from tests.integration.adapters.audit.samples import SAMPLES, START, judge
 from tests.support.paths import ROOT
 
@@ -25,7 +25,7 @@ VALIDATOR = jsonschema.Draft202012Validator(
 
 
 def test_the_samples_show_every_event() -> None:
-    assert tuple(type(each) for each in SAMPLES) == CATALOGUE
+    assert tuple(type(each) for each in SAMPLES) == EVENT_TYPES
 
 
 @pytest.mark.parametrize("event", SAMPLES, ids=lambda each: each.name)
@@ -33,11 +33,13 @@ def test_every_event_in_every_phase_and_result_satisfies_schema_and_verification
     event: Event,
 ) -> None:
     for each in (event, *(replace(event, phase=Phase.OUTCOME, result=each) for each in Result)):
-        line, _ = encode(each, ChainEnd("4be1c0de", 0, "0" * 64), at=START, instance="prod")
-        record = parse(line)
+        line, _ = encode_event(
+            each, ChainPosition("4be1c0de", 0, "0" * 64), at=START, instance="prod"
+        )
+        record = parse_event(line)
         assert record is not None
         VALIDATOR.validate(record)
-        assert complaint(line, record) is None
+        assert find_schema_violation(line, record) is None
 
 
 def test_the_page_explains_every_result() -> None:
@@ -49,6 +51,6 @@ def test_the_examples_of_the_page_are_one_trail_that_verifies() -> None:
     """An example that was not renewed after an event has changed is noticed."""
     assert judge(EXAMPLES.encode()).findings == ()
     shown = {each["event"]: each for each in map(json.loads, EXAMPLES.splitlines())}
-    for event in CATALOGUE:
+    for event in EVENT_TYPES:
         if event.name in shown:
             assert tuple(shown[event.name]) == field_names(event)

@@ -11,11 +11,11 @@ import sys
 import pytest
 
 from rotator.adapters.audit import StreamAuditTrail
-from rotator.adapters.audit.findings import Kind
-from rotator.adapters.audit.format import GENESIS
+from rotator.adapters.audit.findings import AuditFindingKind
+from rotator.adapters.audit.format import GENESIS_DIGEST
 from rotator.adapters.clock import SystemClock
-from rotator.errors import AuditUnavailable
-from rotator.pipes import PIECE
+from rotator.errors import AuditUnavailableError
+from rotator.pipes import ATOMIC_WRITE_BYTES
 from rotator.ports import AuditSink
 from tests.integration.adapters.audit.samples import (
     HISTORY,
@@ -56,15 +56,15 @@ def test_each_process_writes_a_chain_of_its_own() -> None:
         if lines[gone] == logged:
             assert rest.findings == ()
         elif gone < 2:  # the log may have been begun in the middle
-            assert kinds(rest)[0][1] is Kind.EARLIER
+            assert kinds(rest)[0][1] is AuditFindingKind.EARLIER
         else:
-            assert kinds(rest)[0][1] is Kind.TAMPERED
+            assert kinds(rest)[0][1] is AuditFindingKind.TAMPERED
 
 
 def test_it_is_an_audit_sink_that_remembers_nothing() -> None:
     trail = StreamAuditTrail(io.BytesIO(), instance="prod", clock=TickingClock())
     sink: AuditSink = trail
-    assert sink.head().digest == GENESIS
+    assert sink.head().digest == GENESIS_DIGEST
     assert sink.append(intent()) == sink.head().digest
     assert sink.unsettled() == ()
 
@@ -82,11 +82,13 @@ def test_a_line_that_went_out_in_part_does_not_spoil_the_next(missing: int) -> N
         if missing == 1:
             trail.append(notice())
         else:
-            with pytest.raises(AuditUnavailable, match="standard output"):
+            with pytest.raises(AuditUnavailableError, match="standard output"):
                 trail.append(notice())
     report = judge(stream.getvalue(), heads=(trail.head().digest,), recording=True)
     assert report.lines == (6 if missing == 1 else 3)
-    assert [kind for _, kind in kinds(report)] == [Kind.TORN] * (3 if 1 < missing < size else 0)
+    assert [kind for _, kind in kinds(report)] == [AuditFindingKind.TORN] * (
+        3 if 1 < missing < size else 0
+    )
 
 
 def test_a_closed_pipe_stops_changes() -> None:
@@ -95,24 +97,24 @@ def test_a_closed_pipe_stops_changes() -> None:
         trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
         trail.append(notice())
         os.close(reader)
-        with pytest.raises(AuditUnavailable, match="Broken pipe"):
+        with pytest.raises(AuditUnavailableError, match="Broken pipe"):
             trail.append(notice())
 
 
 def test_a_reader_who_takes_nothing_stops_changes_until_he_reads_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("rotator.adapters.audit.writer.PATIENCE", 0.05)
+    monkeypatch.setattr("rotator.adapters.audit.writer.WRITE_TIMEOUT_SECONDS", 0.05)
     reader, writer = os.pipe()
-    fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIECE)
+    fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, ATOMIC_WRITE_BYTES)
     with os.fdopen(writer, "wb") as stream:
         trail = StreamAuditTrail(stream, instance="prod", clock=SystemClock())
         trail.append(notice())
-        with pytest.raises(AuditUnavailable, match="its reader takes nothing"):
+        with pytest.raises(AuditUnavailableError, match="its reader takes nothing"):
             trail.append(notice())
-        read = os.read(reader, PIECE)
+        read = os.read(reader, ATOMIC_WRITE_BYTES)
         head = trail.append(notice())
-        read += os.read(reader, PIECE)
+        read += os.read(reader, ATOMIC_WRITE_BYTES)
     os.close(reader)
     report = judge(read, heads=(head,), recording=True)
     assert (report.findings, report.lines) == ((), 2)
@@ -122,7 +124,7 @@ def test_a_closed_stream_stops_changes() -> None:
     stream = io.BytesIO()
     trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
     stream.close()
-    with pytest.raises(AuditUnavailable, match="closed"):
+    with pytest.raises(AuditUnavailableError, match="closed"):
         trail.append(notice())
 
 

@@ -13,10 +13,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rotator.adapters.audit import FileAuditTrail
-from rotator.adapters.audit.findings import Kind
-from rotator.adapters.audit.format import GENESIS, ChainEnd, digest, encode
-from rotator.adapters.audit.verify import read_lines, verify
-from rotator.events import CATALOGUE, Event, Result
+from rotator.adapters.audit.findings import AuditFindingKind
+from rotator.adapters.audit.format import GENESIS_DIGEST, ChainPosition, encode_event, hash_line
+from rotator.adapters.audit.verify import read_lines, verify_audit_trail
+from rotator.events import EVENT_TYPES, Event, Result
 from tests.integration.adapters.audit.samples import (
     HISTORY,
     START,
@@ -36,7 +36,7 @@ from tests.integration.adapters.audit.samples import (
 
 VALID = written()
 LINES = lines_of(VALID)
-HEAD = digest(LINES[-1].rstrip(b"\n"))
+HEAD = hash_line(LINES[-1].rstrip(b"\n"))
 
 
 # --- one file ------------------------------------------------------------------------------------
@@ -55,7 +55,7 @@ def test_a_line_of_any_length_is_one_that_is_no_event(path: Path) -> None:
     lines = list(read_lines(path))
     assert len(lines) == 2 * len(LINES) + 1
     assert max(map(len, lines)) == 64 * 1024
-    found = verify([("a", lines)]).findings[0]
+    found = verify_audit_trail([("a", lines)]).findings[0]
     assert (found.line, found.detail) == (len(LINES) + 1, "this is not an event")
 
 
@@ -69,8 +69,10 @@ def test_a_trail_cut_at_any_byte_is_torn_and_never_tampered_and_the_next_append_
         whole = data.count(b"\n")
         report = judge(data)
         without_events = cut > 0 and report.lines == 0
-        assert [each.kind for each in report.problems] == [Kind.UNREADABLE] * without_events, cut
-        torn = [each.line for each in report.findings if each.kind is Kind.TORN]
+        assert [each.kind for each in report.problems] == [
+            AuditFindingKind.UNREADABLE
+        ] * without_events, cut
+        torn = [each.line for each in report.findings if each.kind is AuditFindingKind.TORN]
         assert torn in ([], [whole + 1]), cut
 
         after, head = append_after(path, data, notice())
@@ -88,7 +90,7 @@ def test_a_changed_byte_is_found_in_its_line_or_the_one_after(offset: int, byte:
         assert problems == ()
         return
     line = VALID.count(b"\n", 0, offset) + 1
-    places = {each.line for each in problems if each.kind is not Kind.CUT}
+    places = {each.line for each in problems if each.kind is not AuditFindingKind.CUT}
     # A change in the last line, or of the newline above it, shows by the head alone.
     at_the_end = offset >= len(VALID) - len(LINES[-1]) - 1
     assert places & {line, line + 1} or (at_the_end and problems)
@@ -98,7 +100,7 @@ def test_a_changed_byte_is_found_in_its_line_or_the_one_after(offset: int, byte:
 def test_a_line_that_was_removed_is_tampering(data: st.DataObject) -> None:
     index = data.draw(st.integers(0, len(LINES) - 2))
     first = judge(b"".join(LINES[:index] + LINES[index + 1 :])).problems[0]
-    assert (first.line, first.kind) == (index + 1, Kind.TAMPERED)
+    assert (first.line, first.kind) == (index + 1, AuditFindingKind.TAMPERED)
 
 
 @given(st.data())
@@ -108,7 +110,7 @@ def test_a_line_that_was_inserted_is_tampering(data: st.DataObject) -> None:
     other = lines_of(written((notice("forged"),) * 9, chain="f" * 16))
     line = data.draw(st.sampled_from([*LINES, *other, b"{}\n", b"\n", b"x\n"]))
     first = judge(b"".join([*LINES[:index], line, *LINES[index:]])).problems[0]
-    assert first.kind is Kind.TAMPERED
+    assert first.kind is AuditFindingKind.TAMPERED
     assert index + 1 <= first.line <= index + 2
 
 
@@ -119,21 +121,21 @@ def test_lines_in_another_order_are_tampering(order: list[int]) -> None:
         assert problems == ()
         return
     moved = next(place for place, index in enumerate(order) if place != index)
-    assert (problems[0].kind, problems[0].line) == (Kind.TAMPERED, moved + 1)
+    assert (problems[0].kind, problems[0].line) == (AuditFindingKind.TAMPERED, moved + 1)
 
 
 @pytest.mark.parametrize("kept", range(len(LINES)))
 def test_lines_cut_off_at_the_end_are_missed_if_the_head_is_known(kept: int) -> None:
     data = b"".join(LINES[:kept])
     assert judge(data).problems == ()
-    assert [each.kind for each in judge(data, heads=(HEAD,)).problems] == [Kind.CUT]
+    assert [each.kind for each in judge(data, heads=(HEAD,)).problems] == [AuditFindingKind.CUT]
 
 
 def test_every_line_is_as_good_a_head_as_the_last_one() -> None:
-    heads = tuple(digest(line.rstrip(b"\n")) for line in LINES)
-    assert judge(VALID, heads=(GENESIS, *heads)).findings == ()
-    assert kinds(judge(VALID, heads=(*heads, "ab" * 32))) == [("a:0", Kind.CUT)]
-    assert kinds(judge(heads=heads[:1])) == [(":0", Kind.CUT)]
+    heads = tuple(hash_line(line.rstrip(b"\n")) for line in LINES)
+    assert judge(VALID, heads=(GENESIS_DIGEST, *heads)).findings == ()
+    assert kinds(judge(VALID, heads=(*heads, "ab" * 32))) == [("a:0", AuditFindingKind.CUT)]
+    assert kinds(judge(heads=heads[:1])) == [(":0", AuditFindingKind.CUT)]
 
 
 # --- a line that a crash cut short and the first release sealed -----------------------------------
@@ -157,7 +159,7 @@ TORN_LINE = len(HISTORY) + 1
 )
 def test_a_line_that_the_first_release_sealed_is_torn_and_not_tampered(torn: bytes) -> None:
     report = judge(sealed(torn))
-    assert kinds(report) == [(f"a:{TORN_LINE}", Kind.TORN)]
+    assert kinds(report) == [(f"a:{TORN_LINE}", AuditFindingKind.TORN)]
     assert report.lines == len(HISTORY) + 2
 
 
@@ -170,7 +172,7 @@ def test_every_byte_of_a_sealed_line_and_its_seal_is_protected() -> None:
     for offset in range(len(b"".join(LINES)), len(SEALED) - len(last)):
         data = bytearray(SEALED)
         data[offset] ^= 1
-        assert judge(bytes(data), heads=(digest(last[:-1]),)).problems, offset
+        assert judge(bytes(data), heads=(hash_line(last[:-1]),)).problems, offset
 
 
 @pytest.mark.parametrize(
@@ -187,7 +189,7 @@ def test_every_byte_of_a_sealed_line_and_its_seal_is_protected() -> None:
 )
 def test_a_seal_covers_only_what_it_sealed(above: bytes) -> None:
     problems = judge(sealed(CUT_SHORT, above)).problems
-    assert {each.kind for each in problems} == {Kind.TAMPERED}
+    assert {each.kind for each in problems} == {AuditFindingKind.TAMPERED}
     assert TORN_LINE <= problems[0].line <= TORN_LINE + 1
 
 
@@ -198,7 +200,9 @@ def test_an_event_that_was_cut_short_under_a_forged_seal_is_missed(line: int) ->
     *before, forged = lines_of(written(events))
     data = b"".join((*before, CUT_SHORT + b"\n", forged, *LINES[line + 1 :]))
     (first, *_) = judge(data, heads=(HEAD,)).problems
-    assert first.kind is (Kind.CUT if line == len(LINES) - 1 else Kind.TAMPERED)
+    assert first.kind is (
+        AuditFindingKind.CUT if line == len(LINES) - 1 else AuditFindingKind.TAMPERED
+    )
 
 
 # --- several files -------------------------------------------------------------------------------
@@ -229,14 +233,14 @@ def test_files_are_linked_in_whatever_order_they_are_given(tmp_path: Path) -> No
 
 def test_a_missing_file_is_a_gap_but_the_oldest_may_be_gone(tmp_path: Path) -> None:
     first, second, third = rotated(tmp_path, (notice(),), (notice(),), (notice(),))
-    assert kinds(judge_paths(third, second)) == [("b:1", Kind.EARLIER)]
-    assert kinds(judge_paths(third, first)) == [("a:1", Kind.GAP)]
+    assert kinds(judge_paths(third, second)) == [("b:1", AuditFindingKind.EARLIER)]
+    assert kinds(judge_paths(third, first)) == [("a:1", AuditFindingKind.GAP)]
 
 
 def test_a_cut_end_of_an_older_file_shows_in_the_next(tmp_path: Path) -> None:
     first, second = rotated(tmp_path, (notice(),) * 3, (notice(),))
     first.write_bytes(b"".join(lines_of(first.read_bytes())[:-1]))
-    assert kinds(judge_paths(first, second)) == [("b:1", Kind.GAP)]
+    assert kinds(judge_paths(first, second)) == [("b:1", AuditFindingKind.GAP)]
 
 
 def test_a_process_that_did_not_see_the_old_file_begins_anew(tmp_path: Path) -> None:
@@ -258,7 +262,7 @@ def test_a_second_file_that_goes_on_from_the_same_line_is_noticed(tmp_path: Path
 
 
 def test_a_copy_of_a_file_is_noticed() -> None:
-    assert kinds(judge(VALID, VALID)) == [("b:1", Kind.TAMPERED)]
+    assert kinds(judge(VALID, VALID)) == [("b:1", AuditFindingKind.TAMPERED)]
 
 
 def test_packed_files_are_read_too(tmp_path: Path) -> None:
@@ -266,7 +270,7 @@ def test_packed_files_are_read_too(tmp_path: Path) -> None:
     packed.write_bytes(gzip.compress(VALID))
     plain = tmp_path / "audit.jsonl"
     plain.write_bytes(written((replace(notice(), op="x"),), "d" * 16))
-    report = verify([(str(path), read_lines(path)) for path in (plain, packed)])
+    report = verify_audit_trail([(str(path), read_lines(path)) for path in (plain, packed)])
     assert (report.findings, report.lines) == ((), len(HISTORY) + 1)
 
 
@@ -276,20 +280,20 @@ def test_packed_files_are_read_too(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("events", "found"),
     [
-        ((intent(),), [("a:1", Kind.OPEN)]),
-        ((intent(), outcome(), intent()), [("a:3", Kind.OPEN)]),
+        ((intent(),), [("a:1", AuditFindingKind.OPEN)]),
+        ((intent(), outcome(), intent()), [("a:3", AuditFindingKind.OPEN)]),
         ((intent(), outcome(), intent(), outcome()), []),
-        ((intent(), notice(), notice()), [("a:1", Kind.OPEN)]),
-        ((intent(), notice(), notice(), notice()), [("a:1", Kind.UNPAIRED)]),
+        ((intent(), notice(), notice()), [("a:1", AuditFindingKind.OPEN)]),
+        ((intent(), notice(), notice(), notice()), [("a:1", AuditFindingKind.UNPAIRED)]),
         ((intent(), notice(), notice(), notice(), settled()), []),
         ((intent(), outcome(result=Result.UNKNOWN), settled(result=Result.FOUND), settled()), []),
-        ((notice(), outcome()), [("a:2", Kind.UNPAIRED)]),
-        ((outcome(), intent(), outcome()), [("a:1", Kind.UNPAIRED)]),
+        ((notice(), outcome()), [("a:2", AuditFindingKind.UNPAIRED)]),
+        ((outcome(), intent(), outcome()), [("a:1", AuditFindingKind.UNPAIRED)]),
         ((notice(), settled("elsewhere/mint")), []),
     ],
 )
 def test_a_change_has_an_intent_and_then_an_outcome(
-    events: tuple[Event, ...], found: list[tuple[str, Kind]]
+    events: tuple[Event, ...], found: list[tuple[str, AuditFindingKind]]
 ) -> None:
     assert kinds(judge(written(events, minutes=20))) == found
 
@@ -298,8 +302,8 @@ def test_the_outcome_may_be_in_another_file(tmp_path: Path) -> None:
     files = rotated(tmp_path, (notice(), intent()), (outcome(), notice()))
     for order in (files, files[::-1]):
         assert judge_paths(*order).findings == ()
-    assert kinds(judge_paths(files[0])) == [("a:2", Kind.OPEN)]
-    assert kinds(judge_paths(files[1])) == [("a:1", Kind.EARLIER)]
+    assert kinds(judge_paths(files[0])) == [("a:2", AuditFindingKind.OPEN)]
+    assert kinds(judge_paths(files[1])) == [("a:1", AuditFindingKind.EARLIER)]
 
 
 def test_another_process_may_settle_a_change_in_a_trail_of_its_own() -> None:
@@ -311,7 +315,7 @@ def test_another_process_may_settle_a_change_in_a_trail_of_its_own() -> None:
 
 def test_what_a_process_left_open_on_standard_output_is_never_a_problem() -> None:
     assert kinds(judge(written((intent(), notice()), minutes=61), recording=True)) == [
-        ("a:1", Kind.OPEN)
+        ("a:1", AuditFindingKind.OPEN)
     ]
 
 
@@ -320,15 +324,19 @@ def test_what_a_process_left_open_on_standard_output_is_never_a_problem() -> Non
 
 def chained(payload: bytes) -> bytes:
     """Three lines whose chain is right, whatever else is wrong with the second one."""
-    first, place = encode(
-        notice(), ChainEnd("4be1c0de4be1c0de", 0, GENESIS), at=START, instance="prod"
+    first, place = encode_event(
+        notice(), ChainPosition("4be1c0de4be1c0de", 0, GENESIS_DIGEST), at=START, instance="prod"
     )
     line = payload.replace(b"$PREV", place.head.encode())
-    last, _ = encode(notice(), ChainEnd(place.chain, 2, digest(line)), at=START, instance="prod")
+    last, _ = encode_event(
+        notice(), ChainPosition(place.chain, 2, hash_line(line)), at=START, instance="prod"
+    )
     return b"\n".join((first, line, last, b""))
 
 
-PAYLOAD, _ = encode(intent(), ChainEnd("4be1c0de4be1c0de", 1, "$PREV"), at=START, instance="prod")
+PAYLOAD, _ = encode_event(
+    intent(), ChainPosition("4be1c0de4be1c0de", 1, "$PREV"), at=START, instance="prod"
+)
 
 
 @pytest.mark.parametrize(
@@ -351,7 +359,7 @@ PAYLOAD, _ = encode(intent(), ChainEnd("4be1c0de4be1c0de", 1, "$PREV"), at=START
 def test_a_line_that_rotator_does_not_write_is_named(old: bytes, new: bytes, said: str) -> None:
     assert judge(chained(PAYLOAD)).problems == ()
     (problem,) = judge(chained(PAYLOAD.replace(old, new))).problems
-    assert (problem.kind, problem.line) == (Kind.INVALID, 2)
+    assert (problem.kind, problem.line) == (AuditFindingKind.INVALID, 2)
     assert said in problem.detail
     assert str(problem).isprintable()
 
@@ -369,8 +377,9 @@ anything: st.SearchStrategy[object] = (
                 "ts": st.text() | st.just("2026-08-24T03:00:00Z"),
                 "chain": st.sampled_from("ab"),
                 "seq": st.integers(-1, 3),
-                "prev": st.sampled_from([GENESIS, "", "x"]),
-                "event": st.sampled_from([event.name for event in CATALOGUE]) | st.text(max_size=5),
+                "prev": st.sampled_from([GENESIS_DIGEST, "", "x"]),
+                "event": st.sampled_from([event.name for event in EVENT_TYPES])
+                | st.text(max_size=5),
             },
             optional=dict.fromkeys(("phase", "op", "result", "target", "detail"), anything),
         ).map(lambda record: json.dumps(record).encode()),
@@ -390,16 +399,20 @@ def test_a_file_that_is_not_a_trail_does_not_pass_for_a_torn_one() -> None:
 
 
 def test_a_new_file_with_only_a_torn_line_passes_beside_the_files_before_it() -> None:
-    assert kinds(judge(VALID, CUT_SHORT)) == [("b:1", Kind.TORN)]
-    assert kinds(judge(VALID, b"junk\n")) == [("b:0", Kind.UNREADABLE)]
-    assert kinds(judge(VALID, b"junk\n", recording=True)) == [("b:0", Kind.UNREADABLE)]
+    assert kinds(judge(VALID, CUT_SHORT)) == [("b:1", AuditFindingKind.TORN)]
+    assert kinds(judge(VALID, b"junk\n")) == [("b:0", AuditFindingKind.UNREADABLE)]
+    assert kinds(judge(VALID, b"junk\n", recording=True)) == [("b:0", AuditFindingKind.UNREADABLE)]
 
 
 def test_findings_are_in_the_order_of_files_and_lines() -> None:
     bad = VALID.replace(b"quiet", b"other", 1)
     other = written((notice(),) * 2, "c" * 16) + b"junk\n"
     report = judge(bad, other, heads=("ab" * 32,))
-    assert kinds(report) == [("a:3", Kind.TAMPERED), ("b:0", Kind.CUT), ("b:3", Kind.TAMPERED)]
+    assert kinds(report) == [
+        ("a:3", AuditFindingKind.TAMPERED),
+        ("b:0", AuditFindingKind.CUT),
+        ("b:3", AuditFindingKind.TAMPERED),
+    ]
     document = report.to_json()
     assert document["problems"][0] == {
         "file": "a",

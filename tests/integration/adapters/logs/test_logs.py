@@ -27,9 +27,9 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rotator.adapters.logs import QUIET, configure_logging
+from rotator.adapters.logs import NOISY_LOGGERS, configure_logging
 from rotator.adapters.logs.format import log_context
-from rotator.pipes import PIECE
+from rotator.pipes import ATOMIC_WRITE_BYTES
 from rotator.secret import Secret
 
 CANARY = "sk-or-v1-" + "c0ffee" * 10 + "beef"
@@ -44,7 +44,7 @@ def logging_as_it_was() -> Iterator[None]:
     """Put the process's logging back after each test."""
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
-    levels = {name: logging.getLogger(name).level for name in QUIET}
+    levels = {name: logging.getLogger(name).level for name in NOISY_LOGGERS}
     yield
     logging.captureWarnings(capture=False)
     root.handlers[:] = handlers
@@ -130,7 +130,7 @@ def test_a_second_call_replaces_the_first() -> None:
     assert [event["event"] for event in events(second)] == ["kept"]
 
 
-@pytest.mark.parametrize("name", QUIET)
+@pytest.mark.parametrize("name", NOISY_LOGGERS)
 def test_libraries_are_heard_from_warning_on(name: str) -> None:
     out = stream()
     configure_logging("debug", "json", out)
@@ -280,7 +280,7 @@ def echo() -> Iterator[str]:
 def test_libraries_at_debug_level_show_no_canary(echo: str) -> None:
     out = stream()
     configure_logging("debug", "json", out)
-    for name in QUIET:
+    for name in NOISY_LOGGERS:
         logging.getLogger(name).setLevel(logging.DEBUG)
     with httpx.Client(headers={"Authorization": f"Bearer {CANARY}"}) as client:
         answer = client.get(echo, params={"token": VAULT_CANARY})
@@ -407,7 +407,7 @@ def unread(room: int = 65_536) -> Iterator[tuple[int, io.TextIOWrapper]]:
 def test_a_reader_who_stops_reading_holds_nobody_up_and_is_told_what_he_missed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("rotator.adapters.logs._PATIENCE", 0.05)
+    monkeypatch.setattr("rotator.adapters.logs._WRITE_TIMEOUT_SECONDS", 0.05)
     with unread() as (reader, out):
         configure_logging("info", "json", out)
         for number in range(200):
@@ -425,15 +425,15 @@ def test_a_reader_who_stops_reading_holds_nobody_up_and_is_told_what_he_missed(
 def test_a_long_line_that_is_cut_short_by_its_reader_does_not_take_the_next_with_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("rotator.adapters.logs._PATIENCE", 0.05)
-    with unread(room=PIECE) as (reader, out):
+    monkeypatch.setattr("rotator.adapters.logs._WRITE_TIMEOUT_SECONDS", 0.05)
+    with unread(room=ATOMIC_WRITE_BYTES) as (reader, out):
         configure_logging("info", "json", out)
-        log.info("x" * 2 * PIECE)
-        read = os.read(reader, PIECE)
+        log.info("x" * 2 * ATOMIC_WRITE_BYTES)
+        read = os.read(reader, ATOMIC_WRITE_BYTES)
         log.info("he reads again")
-        read += os.read(reader, PIECE)
+        read += os.read(reader, ATOMIC_WRITE_BYTES)
     cut, missed, last = read.decode().splitlines()
-    assert len(cut) == PIECE
+    assert len(cut) == ATOMIC_WRITE_BYTES
     assert json.loads(missed)["event"] == "1 log lines dropped: nothing was reading the log"
     assert json.loads(last)["event"] == "he reads again"
 

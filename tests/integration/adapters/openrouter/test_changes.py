@@ -7,7 +7,13 @@ from typing import Any
 import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer
-from rotator.errors import OutcomeUnknown, Refused, ServiceError, Transient, Unauthorised
+from rotator.errors import (
+    OutcomeUnknownError,
+    RejectedError,
+    ServiceError,
+    TransientError,
+    UnauthorizedError,
+)
 from rotator.secret import Secret
 from tests.integration.adapters.openrouter.conftest import HASH, IssuerFor, StillClock, shown
 from tests.integration.adapters.openrouter.raw_server import RawServer, answer, cut, error, page
@@ -88,17 +94,17 @@ def test_a_delete_that_a_read_shows_is_done(
 
 
 NOT_DONE: dict[str, tuple[list[Reply], type[ServiceError]]] = {
-    "the answer is html": ([page(200)], OutcomeUnknown),
-    "a redirect": ([REDIRECT], OutcomeUnknown),
-    "a refusal": ([error(403)], Refused),
-    "a request time-out": ([error(408)], OutcomeUnknown),
-    "three 500 of the API itself": ([error(500)] * 3, Transient),
-    "three 502": ([error(502)] * 3, OutcomeUnknown),
-    "three 503 of a proxy": ([page(503)] * 3, OutcomeUnknown),
-    "three hang-ups": ([hang_up()] * 3, OutcomeUnknown),
-    "a lost answer, then 500": ([hang_up(), error(500), error(500)], OutcomeUnknown),
-    "a lost answer, then a rate limit": ([hang_up(), error(429)], OutcomeUnknown),
-    "a lost answer, then a refusal": ([hang_up(), error(403)], OutcomeUnknown),
+    "the answer is html": ([page(200)], OutcomeUnknownError),
+    "a redirect": ([REDIRECT], OutcomeUnknownError),
+    "a refusal": ([error(403)], RejectedError),
+    "a request time-out": ([error(408)], OutcomeUnknownError),
+    "three 500 of the API itself": ([error(500)] * 3, TransientError),
+    "three 502": ([error(502)] * 3, OutcomeUnknownError),
+    "three 503 of a proxy": ([page(503)] * 3, OutcomeUnknownError),
+    "three hang-ups": ([hang_up()] * 3, OutcomeUnknownError),
+    "a lost answer, then 500": ([hang_up(), error(500), error(500)], OutcomeUnknownError),
+    "a lost answer, then a rate limit": ([hang_up(), error(429)], OutcomeUnknownError),
+    "a lost answer, then a refusal": ([hang_up(), error(403)], OutcomeUnknownError),
 }
 
 
@@ -118,13 +124,13 @@ def test_an_answer_that_contradicts_what_was_asked_leaves_the_outcome_unknown(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(ON)
-    assert outcome(issuer.set_disabled, HASH, True) is OutcomeUnknown
+    assert outcome(issuer.set_disabled, HASH, True) is OutcomeUnknownError
     server.will(answer(200, {"deleted": False}), OFF)
-    assert outcome(issuer.delete, HASH) is OutcomeUnknown
+    assert outcome(issuer.delete, HASH) is OutcomeUnknownError
     server.will(hang_up(), ON, ON)
-    assert outcome(issuer.set_disabled, HASH, True) is OutcomeUnknown
+    assert outcome(issuer.set_disabled, HASH, True) is OutcomeUnknownError
     server.will(hang_up(), answer(200, {"deleted": False}), OFF)
-    assert outcome(issuer.delete, HASH) is OutcomeUnknown
+    assert outcome(issuer.delete, HASH) is OutcomeUnknownError
 
 
 def test_the_read_that_settles_is_repeated_too(server: RawServer, issuer: OpenRouterIssuer) -> None:
@@ -134,12 +140,12 @@ def test_the_read_that_settles_is_repeated_too(server: RawServer, issuer: OpenRo
 
 
 UNREADABLE: dict[str, tuple[Reply, object, object]] = {
-    "an odd success": (page(200), OutcomeUnknown, OutcomeUnknown),
-    "a hang-up": (hang_up(), OutcomeUnknown, OutcomeUnknown),
-    "a 500": (error(500), OutcomeUnknown, OutcomeUnknown),
-    "a refusal": (error(400), Refused, Refused),
-    "a 404": (GONE, Transient, Transient),
-    "a 404 of a proxy": (page(404), Transient, Transient),
+    "an odd success": (page(200), OutcomeUnknownError, OutcomeUnknownError),
+    "a hang-up": (hang_up(), OutcomeUnknownError, OutcomeUnknownError),
+    "a 500": (error(500), OutcomeUnknownError, OutcomeUnknownError),
+    "a refusal": (error(400), RejectedError, RejectedError),
+    "a 404": (GONE, TransientError, TransientError),
+    "a 404 of a proxy": (page(404), TransientError, TransientError),
 }
 
 
@@ -160,7 +166,7 @@ def test_a_key_that_is_not_there_cannot_be_disabled(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(GONE)
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(RejectedError) as caught:
         issuer.set_disabled(HASH, True)
     assert caught.value.status == 404
     assert server.calls == [PATCH, GET]
@@ -170,9 +176,9 @@ def test_a_page_that_says_404_does_not_prove_a_delete(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(page(404))
-    assert outcome(issuer.delete, HASH) is Transient
+    assert outcome(issuer.delete, HASH) is TransientError
     server.will(hang_up(), hang_up(), hang_up(), page(404))
-    assert outcome(issuer.delete, HASH) is OutcomeUnknown
+    assert outcome(issuer.delete, HASH) is OutcomeUnknownError
 
 
 def test_a_rate_limit_goes_back_at_once_with_its_delay(
@@ -181,7 +187,7 @@ def test_a_rate_limit_goes_back_at_once_with_its_delay(
     server.will(error(429, headers={"retry-after": "30"}))
     for call, arguments in ((issuer.set_disabled, (HASH, True)), (issuer.delete, (HASH,))):
         server.asked.clear()
-        with pytest.raises(Transient) as caught:
+        with pytest.raises(TransientError) as caught:
             call(*arguments)
         assert (caught.value.retry_after, caught.value.pauses_writes) == (30.0, True)
         assert len(server.calls) == 1
@@ -191,8 +197,8 @@ def test_a_refused_management_key_is_told_at_once(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(error(401))
-    assert outcome(issuer.set_disabled, HASH, True) is Unauthorised
-    assert outcome(issuer.delete, HASH) is Unauthorised
+    assert outcome(issuer.set_disabled, HASH, True) is UnauthorizedError
+    assert outcome(issuer.delete, HASH) is UnauthorizedError
     assert server.calls == [PATCH, DELETE]
 
 
@@ -200,8 +206,8 @@ def test_a_change_that_was_never_sent_is_transient_without_a_read(issuer_for: Is
     with RawServer() as gone:
         url = gone.url
     issuer = issuer_for(url)
-    assert outcome(issuer.set_disabled, HASH, True) is Transient
-    assert outcome(issuer.delete, HASH) is Transient
+    assert outcome(issuer.set_disabled, HASH, True) is TransientError
+    assert outcome(issuer.delete, HASH) is TransientError
 
 
 def test_a_management_key_that_cannot_be_fetched_again_does_not_hide_what_was_sent(
@@ -210,7 +216,7 @@ def test_a_management_key_that_cannot_be_fetched_again_does_not_hide_what_was_se
     fetched = iter([Secret("sk-or-mgmt-first")])
     issuer._management_key = lambda: next(fetched)
     server.will(page(200), error(503))
-    assert outcome(issuer.set_disabled, HASH, True) is OutcomeUnknown
+    assert outcome(issuer.set_disabled, HASH, True) is OutcomeUnknownError
     assert server.calls == [PATCH] + [GET] * 3
 
 
@@ -228,7 +234,7 @@ def test_a_change_that_times_out_is_settled_by_a_read(
 ) -> None:
     server.will(silence())
     clock.ticks = [0.0, 1.0, 0.0, 1.0]  # no time is left for a second try of either
-    assert outcome(impatient.delete, HASH) is OutcomeUnknown
+    assert outcome(impatient.delete, HASH) is OutcomeUnknownError
     assert server.heard(2) == [DELETE, GET]
 
 
@@ -237,7 +243,7 @@ def test_what_is_no_hash_is_never_sent(
     server: RawServer, issuer: OpenRouterIssuer, text: str
 ) -> None:
     server.will(GONE)
-    assert outcome(issuer.get, text) is Refused
-    assert outcome(issuer.set_disabled, text, True) is Refused
-    assert outcome(issuer.delete, text) is Refused
+    assert outcome(issuer.get, text) is RejectedError
+    assert outcome(issuer.set_disabled, text, True) is RejectedError
+    assert outcome(issuer.delete, text) is RejectedError
     assert server.calls == []

@@ -11,8 +11,14 @@ from typing import Any
 import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer
-from rotator.core.keys.model import NewKey
-from rotator.errors import OutcomeUnknown, Refused, ServiceError, Transient, Unauthorised
+from rotator.core.keys.model import NewKeySpec
+from rotator.errors import (
+    OutcomeUnknownError,
+    RejectedError,
+    ServiceError,
+    TransientError,
+    UnauthorizedError,
+)
 from tests.integration.adapters.openrouter.conftest import (
     HASH,
     MANAGEMENT,
@@ -30,7 +36,7 @@ from tests.integration.adapters.openrouter.raw_server import (
 )
 from tests.support.loopback import Reply, drip, hang_up, head, raw, silence
 
-NEW = NewKey(name="a key")
+NEW = NewKeySpec(name="a key")
 WHOLE = {"key": PLAINTEXT, "data": shown()}
 
 
@@ -49,7 +55,7 @@ def test_a_clean_answer_gives_the_plaintext_and_the_facts(
 def test_what_is_sent_is_complete_and_strict(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(answer(201, WHOLE, {"set-cookie": "session=1; Path=/"}))
     issuer.create(
-        NewKey(
+        NewKeySpec(
             name="rotator:x",
             limit=0.0,
             limit_reset="weekly",
@@ -148,44 +154,47 @@ def test_limits_that_the_answer_does_not_show_are_not_known(
 
 
 FAULTS: dict[str, tuple[Reply, type[ServiceError]]] = {
-    "400": (error(400), Refused),
-    "402": (error(402), Refused),
-    "403": (error(403), Refused),
-    "404": (error(404), Refused),
-    "409": (error(409), Transient),
-    "403 from a proxy": (page(403), Transient),
-    "401": (error(401), Unauthorised),
-    "429": (error(429), Transient),
-    "408": (error(408), OutcomeUnknown),
-    "500": (error(500), OutcomeUnknown),
-    "502 from a proxy": (page(502), OutcomeUnknown),
-    "503 with a delay": (error(503, headers={"retry-after": "5"}), OutcomeUnknown),
-    "301": (answer(301, {}, {"location": "https://elsewhere.example/keys"}), OutcomeUnknown),
-    "302": (answer(302, {}, {"location": "/api/v1/keys"}), OutcomeUnknown),
-    "307": (answer(307, {}, {"location": "/api/v1/keys"}), OutcomeUnknown),
-    "308": (answer(308, {}, {"location": "/api/v1/keys"}), OutcomeUnknown),
-    "201 without a key": (answer(201, {"data": {**shown(), "key": PLAINTEXT}}), OutcomeUnknown),
-    "201 with an empty key": (answer(201, {"key": ""}), OutcomeUnknown),
-    "201 with a key of two lines": (answer(201, {"key": "sk-or-v1-a\nb"}), OutcomeUnknown),
-    "201 with half a surrogate": (answer(201, b'{"key": "\\ud800"}'), OutcomeUnknown),
-    "201 that is a list": (answer(201, [WHOLE]), OutcomeUnknown),
-    "201 that is nothing": (answer(201, b""), OutcomeUnknown),
-    "201 that is html": (page(201), OutcomeUnknown),
-    "201 nested without end": (answer(201, b'{"key":' + b"[" * 200_000), OutcomeUnknown),
-    "204": (raw(head(204, {})), OutcomeUnknown),
-    "201 cut": (cut(201, WHOLE), OutcomeUnknown),
-    "403 cut": (cut(403, {"error": {"code": 403, "message": "x"}}), OutcomeUnknown),
-    "403 ended by the connection": (raw(head(403, {}) + b'{"error":'), OutcomeUnknown),
-    "429 cut": (cut(429, {"error": {"code": 429, "message": "x"}}), OutcomeUnknown),
+    "400": (error(400), RejectedError),
+    "402": (error(402), RejectedError),
+    "403": (error(403), RejectedError),
+    "404": (error(404), RejectedError),
+    "409": (error(409), TransientError),
+    "403 from a proxy": (page(403), TransientError),
+    "401": (error(401), UnauthorizedError),
+    "429": (error(429), TransientError),
+    "408": (error(408), OutcomeUnknownError),
+    "500": (error(500), OutcomeUnknownError),
+    "502 from a proxy": (page(502), OutcomeUnknownError),
+    "503 with a delay": (error(503, headers={"retry-after": "5"}), OutcomeUnknownError),
+    "301": (answer(301, {}, {"location": "https://elsewhere.example/keys"}), OutcomeUnknownError),
+    "302": (answer(302, {}, {"location": "/api/v1/keys"}), OutcomeUnknownError),
+    "307": (answer(307, {}, {"location": "/api/v1/keys"}), OutcomeUnknownError),
+    "308": (answer(308, {}, {"location": "/api/v1/keys"}), OutcomeUnknownError),
+    "201 without a key": (
+        answer(201, {"data": {**shown(), "key": PLAINTEXT}}),
+        OutcomeUnknownError,
+    ),
+    "201 with an empty key": (answer(201, {"key": ""}), OutcomeUnknownError),
+    "201 with a key of two lines": (answer(201, {"key": "sk-or-v1-a\nb"}), OutcomeUnknownError),
+    "201 with half a surrogate": (answer(201, b'{"key": "\\ud800"}'), OutcomeUnknownError),
+    "201 that is a list": (answer(201, [WHOLE]), OutcomeUnknownError),
+    "201 that is nothing": (answer(201, b""), OutcomeUnknownError),
+    "201 that is html": (page(201), OutcomeUnknownError),
+    "201 nested without end": (answer(201, b'{"key":' + b"[" * 200_000), OutcomeUnknownError),
+    "204": (raw(head(204, {})), OutcomeUnknownError),
+    "201 cut": (cut(201, WHOLE), OutcomeUnknownError),
+    "403 cut": (cut(403, {"error": {"code": 403, "message": "x"}}), OutcomeUnknownError),
+    "403 ended by the connection": (raw(head(403, {}) + b'{"error":'), OutcomeUnknownError),
+    "429 cut": (cut(429, {"error": {"code": 429, "message": "x"}}), OutcomeUnknownError),
     "201 that is compressed, which nobody asked for": (
         answer(201, gzip.compress(json.dumps(WHOLE).encode()), {"content-encoding": "gzip"}),
-        OutcomeUnknown,
+        OutcomeUnknownError,
     ),
-    "201 too large": (answer(201, b'{"key":"' + b"x" * 2_000_000), OutcomeUnknown),
-    "a hang-up": (hang_up(), OutcomeUnknown),
-    "a reset": (reset(), OutcomeUnknown),
-    "no HTTP": (raw(b"SSH-2.0-OpenSSH\r\n\r\n"), OutcomeUnknown),
-    "half a header": (raw(b"HTTP/1.1 201 Crea"), OutcomeUnknown),
+    "201 too large": (answer(201, b'{"key":"' + b"x" * 2_000_000), OutcomeUnknownError),
+    "a hang-up": (hang_up(), OutcomeUnknownError),
+    "a reset": (reset(), OutcomeUnknownError),
+    "no HTTP": (raw(b"SSH-2.0-OpenSSH\r\n\r\n"), OutcomeUnknownError),
+    "half a header": (raw(b"HTTP/1.1 201 Crea"), OutcomeUnknownError),
 }
 
 
@@ -214,7 +223,7 @@ def test_a_timed_out_create_is_reported_as_unknown_and_never_sent_again(
     server: RawServer, impatient: OpenRouterIssuer, slow: str
 ) -> None:
     server.will(SLOW[slow])
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(OutcomeUnknownError):
         impatient.create(NEW)
     assert server.heard(1) == ["POST /keys"]
 
@@ -222,21 +231,21 @@ def test_a_timed_out_create_is_reported_as_unknown_and_never_sent_again(
 def test_a_create_that_finds_nobody_listening_was_not_sent(issuer_for: IssuerFor) -> None:
     with RawServer() as gone:
         url = gone.url
-    with pytest.raises(Transient) as caught:
+    with pytest.raises(TransientError) as caught:
         issuer_for(url).create(NEW)
     assert not caught.value.pauses_writes
 
 
 def test_a_refused_create_carries_its_status(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(error(403, "Only management keys can perform this operation"))
-    with pytest.raises(Refused, match="Only management keys") as caught:
+    with pytest.raises(RejectedError, match="Only management keys") as caught:
         issuer.create(NEW)
     assert caught.value.status == 403
 
 
 def test_a_redirect_is_named_without_its_query(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(answer(302, {}, {"location": "https://u:p@login.example/page?token=x"}))
-    with pytest.raises(OutcomeUnknown, match="302") as caught:
+    with pytest.raises(OutcomeUnknownError, match="302") as caught:
         issuer.create(NEW)
     assert "https://login.example/page" in str(caught.value)
     assert "token" not in str(caught.value)
@@ -246,7 +255,7 @@ def test_a_redirect_to_nowhere_is_a_redirect_all_the_same(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(answer(302, {}, {"location": "http://[nowhere"}))
-    with pytest.raises(OutcomeUnknown, match="unreadable address"):
+    with pytest.raises(OutcomeUnknownError, match="unreadable address"):
         issuer.create(NEW)
 
 
@@ -254,7 +263,7 @@ def test_a_rate_limited_create_says_for_how_long_writes_pause(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(error(429, headers={"retry-after": "17"}))
-    with pytest.raises(Transient) as caught:
+    with pytest.raises(TransientError) as caught:
         issuer.create(NEW)
     assert (caught.value.retry_after, caught.value.pauses_writes) == (17.0, True)
 

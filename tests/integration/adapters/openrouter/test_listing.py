@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from rotator.adapters.openrouter import OpenRouterIssuer, listing
 from rotator.core.keys.model import IssuedKey, Workspace
-from rotator.errors import Refused, ServiceError, Transient, Unauthorised
+from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 from tests.integration.adapters.openrouter.conftest import IssuerFor, StillClock, shown, told
 from tests.integration.adapters.openrouter.raw_server import RawServer, answer, cut, error, page
 from tests.support.loopback import Reply
@@ -122,7 +122,7 @@ def test_a_large_account_is_listed_although_keys_come_and_go_all_the_time(
 def test_a_server_that_ignores_the_offset_is_no_listing(issuer_for: IssuerFor) -> None:
     data = [shown(hash_of(number)) for number in range(100)]
     transport = httpx.MockTransport(lambda _: told(200, {"data": data}))
-    with pytest.raises(Transient, match="repeat"):
+    with pytest.raises(TransientError, match="repeat"):
         issuer_for(BASE, transport=transport).list_keys(None)
 
 
@@ -136,10 +136,10 @@ def test_pages_that_never_end_are_no_listing() -> None:
             for number in range(offset, offset + 100)
         )
 
-    found = listing.gather(page_at)
+    found = listing.collect_key_pages(page_at)
     assert isinstance(found, str)
     assert "does not end" in found
-    assert len(offsets) == listing.MOST_PAGES
+    assert len(offsets) == listing.MAX_PAGES
 
 
 def test_a_listing_goes_on_from_its_page_after_a_429_and_waits_twice_as_long_each_time(
@@ -170,7 +170,7 @@ def test_a_listing_that_would_have_to_wait_for_long_ends(
             return account.handle(request)
         return told(429, {"error": {"code": 429, "message": "Rate limit exceeded"}}, after)
 
-    with pytest.raises(Transient, match="HTTP 429"):
+    with pytest.raises(TransientError, match="HTTP 429"):
         issuer_for(BASE, transport=httpx.MockTransport(handle)).list_keys(None)
     assert sum(clock.sleeps) == (0 if after else 63)
 
@@ -182,20 +182,20 @@ def test_larger_pages_than_documented_lose_nothing(issuer_for: IssuerFor) -> Non
 
 GOOD = {"data": [shown()]}
 NO_LISTING: dict[str, tuple[Reply, type[ServiceError]]] = {
-    "an entry without a hash": (answer(200, {"data": [shown(), {"name": "x"}]}), Transient),
-    "an entry with a bad hash": (answer(200, {"data": [shown(hash="zz" * 32)]}), Transient),
-    "an entry that is null": (answer(200, {"data": [None]}), Transient),
-    "no list": (answer(200, {"data": {}}), Transient),
-    "no data": (answer(200, {}), Transient),
-    "html": (page(200), Transient),
-    "cut": (cut(200, GOOD), Transient),
-    "500": (error(500), Transient),
-    "429": (error(429), Transient),
-    "404 of a proxy": (page(404), Transient),
-    "404": (error(404, "Workspace not found"), Refused),
-    "400": (error(400), Refused),
-    "403": (error(403), Refused),
-    "401": (error(401), Unauthorised),
+    "an entry without a hash": (answer(200, {"data": [shown(), {"name": "x"}]}), TransientError),
+    "an entry with a bad hash": (answer(200, {"data": [shown(hash="zz" * 32)]}), TransientError),
+    "an entry that is null": (answer(200, {"data": [None]}), TransientError),
+    "no list": (answer(200, {"data": {}}), TransientError),
+    "no data": (answer(200, {}), TransientError),
+    "html": (page(200), TransientError),
+    "cut": (cut(200, GOOD), TransientError),
+    "500": (error(500), TransientError),
+    "429": (error(429), TransientError),
+    "404 of a proxy": (page(404), TransientError),
+    "404": (error(404, "Workspace not found"), RejectedError),
+    "400": (error(400), RejectedError),
+    "403": (error(403), RejectedError),
+    "401": (error(401), UnauthorizedError),
 }
 
 
@@ -242,23 +242,23 @@ def test_every_workspace_is_told_of_whatever_their_number(
 def test_workspaces_that_never_end_are_no_list(
     issuer_for: IssuerFor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listing, "MOST_PAGES", 3)
+    monkeypatch.setattr(listing, "MAX_PAGES", 3)
 
     def handle(request: httpx.Request) -> httpx.Response:
         return told(200, {"data": [workspace(int(request.url.params["offset"]))]})
 
-    with pytest.raises(Transient, match="exceeds 3 pages"):
+    with pytest.raises(TransientError, match="exceeds 3 pages"):
         issuer_for(BASE, transport=httpx.MockTransport(handle)).list_workspaces()
 
 
 NO_WORKSPACES: dict[str, tuple[Reply, type[ServiceError]]] = {
-    "one without an id": (answer(200, {"data": [{"name": "x"}]}), Transient),
-    "one that is null": (answer(200, {"data": [None]}), Transient),
-    "no list": (answer(200, {"data": {}}), Transient),
-    "html": (page(200), Transient),
-    "404 of a proxy": (page(404), Transient),
-    "403": (error(403), Refused),
-    "401": (error(401), Unauthorised),
+    "one without an id": (answer(200, {"data": [{"name": "x"}]}), TransientError),
+    "one that is null": (answer(200, {"data": [None]}), TransientError),
+    "no list": (answer(200, {"data": {}}), TransientError),
+    "html": (page(200), TransientError),
+    "404 of a proxy": (page(404), TransientError),
+    "403": (error(403), RejectedError),
+    "401": (error(401), UnauthorizedError),
 }
 
 
@@ -295,7 +295,7 @@ def test_no_key_that_was_there_throughout_is_missed(data: Any) -> None:
         return tuple(IssuedKey(hash=str(number), name="", disabled=False) for number in page)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(listing, "FULL", size)
-        found = listing.gather(page_at)
+        patch.setattr(listing, "PAGE_SIZE", size)
+        found = listing.collect_key_pages(page_at)
     if not isinstance(found, str):
         assert {str(number) for number in stayed} <= set(found)

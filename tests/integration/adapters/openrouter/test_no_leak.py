@@ -17,13 +17,13 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
-from rotator.core.keys.model import CallerKey, IssuedKey, NewKey
+from rotator.core.keys.model import IssuedKey, KeySelfInfo, NewKeySpec
 from rotator.errors import (
     ConfigurationError,
-    OutcomeUnknown,
+    OutcomeUnknownError,
     RotatorError,
     ServiceError,
-    Transient,
+    TransientError,
 )
 from rotator.ports import MintedKey
 from rotator.secret import Secret
@@ -42,7 +42,7 @@ from tests.support.loopback import Reply, hang_up
 BASE = "https://openrouter.invalid/api/v1"
 
 CALLS: dict[str, Callable[[OpenRouterIssuer], object]] = {
-    "create": lambda issuer: issuer.create(NewKey(name="a key")),
+    "create": lambda issuer: issuer.create(NewKeySpec(name="a key")),
     "list": lambda issuer: issuer.list_keys("w"),
     "workspaces": lambda issuer: issuer.list_workspaces(),
     "credits": lambda issuer: issuer.credit(),
@@ -123,7 +123,7 @@ def test_no_httpx_exception_escapes(
         CALLS[call](issuer_for(BASE, transport=httpx.MockTransport(fail)))
     before = kind.__name__ in BEFORE_SENDING
     changes = call in {"create", "disable", "enable", "delete"}
-    assert type(caught.value) is (OutcomeUnknown if changes and not before else Transient)
+    assert type(caught.value) is (OutcomeUnknownError if changes and not before else TransientError)
     assert_clean(caught.value)
     if call == "create":
         assert len(sent) == 1
@@ -143,7 +143,7 @@ def test_no_httpx_exception_escapes_from_the_middle_of_a_body(
     with pytest.raises(ServiceError) as caught:
         CALLS[call](issuer_for(BASE, transport=httpx.MockTransport(fail)))
     changes = call in {"create", "disable", "enable", "delete"}
-    assert type(caught.value) is (OutcomeUnknown if changes else Transient)
+    assert type(caught.value) is (OutcomeUnknownError if changes else TransientError)
     assert_clean(caught.value)
     if call == "create":
         assert len(sent) == 1
@@ -246,8 +246,8 @@ def test_a_new_key_of_any_shape_is_masked_where_a_failed_create_quotes_it(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(error(500, 'Internal error after {"key": "another-kind-of-key-0123456789abcdef"}'))
-    with pytest.raises(OutcomeUnknown, match="Internal error after") as caught:
-        issuer.create(NewKey(name="a key"))
+    with pytest.raises(OutcomeUnknownError, match="Internal error after") as caught:
+        issuer.create(NewKeySpec(name="a key"))
     assert "another-kind" not in str(caught.value)
 
 
@@ -255,7 +255,7 @@ def test_nothing_prints_the_management_key_or_the_proxys_password(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(answer(201, {"key": PLAINTEXT, "data": shown()}))
-    minted = issuer.create(NewKey(name="a"))
+    minted = issuer.create(NewKeySpec(name="a"))
     settings = OpenRouterSettings(proxy=lambda: "http://user:CANARYplaintext@127.0.0.1:1")
     printed = repr((issuer, vars(issuer), issuer._client, vars(issuer._client), minted, settings))
     for canary in CANARIES:
@@ -370,7 +370,7 @@ def test_whatever_is_answered_gives_a_value_or_one_of_our_errors(
         assert_clean(failed)
     else:
         assert result is None or isinstance(
-            result, IssuedKey | MintedKey | CallerKey | tuple | dict | float
+            result, IssuedKey | MintedKey | KeySelfInfo | tuple | dict | float
         )
     finally:
         issuer.close()

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer
-from rotator.errors import Transient
+from rotator.errors import TransientError
 from tests.integration.adapters.openrouter.conftest import HASH, NOW, StillClock
 from tests.integration.adapters.openrouter.raw_server import RawServer, error, page
 from tests.support.loopback import Reply
@@ -45,7 +45,10 @@ DELAYS: dict[str, tuple[Reply, float | None]] = {
     ),
     "a daily quota by name": (limited("Limit keys-modify-api-rpd-v2 exceeded"), UNTIL_MIDNIGHT),
     "a daily quota in words": (limited("Too many changes per day"), UNTIL_MIDNIGHT),
-    "a daily quota in the metadata": (limited(quota="keys-modify-api-rpd-v2"), UNTIL_MIDNIGHT),
+    "a daily quota in the metadata": (
+        limited(quota_warning="keys-modify-api-rpd-v2"),
+        UNTIL_MIDNIGHT,
+    ),
     "a daily quota with a delay": (limited("daily limit", headers={"Retry-After": "30"}), 30.0),
     "a daily quota before reset": (
         limited("daily limit", headers={"X-RateLimit-Reset": f"{SECONDS:.0f}"}),
@@ -62,7 +65,7 @@ def test_the_delay_is_read_wherever_it_stands(
 ) -> None:
     reply, delay = DELAYS[case]
     server.will(reply)
-    with pytest.raises(Transient) as caught:
+    with pytest.raises(TransientError) as caught:
         issuer.get(HASH)
     assert caught.value.retry_after == delay
     assert caught.value.pauses_writes
@@ -75,6 +78,6 @@ def test_a_daily_quota_met_just_before_midnight_ends_at_midnight(
 ) -> None:
     clock.time = datetime(2026, 3, 4, 23, 59, 59, tzinfo=UTC)
     server.will(limited("keys-modify-api-rpd-v2"))
-    with pytest.raises(Transient) as caught:
+    with pytest.raises(TransientError) as caught:
         issuer.delete(HASH)
     assert caught.value.retry_after == 1.0

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer
-from rotator.core.keys.attachments import Attachable
-from rotator.core.keys.model import CallerKey, IssuedKey, Spent
-from rotator.errors import Refused, ServiceError, Transient, Unauthorised
+from rotator.core.keys.attachments import AttachmentKind
+from rotator.core.keys.model import IssuedKey, KeySelfInfo, SpendCounters
+from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
 from rotator.secret import Secret
 from tests.integration.adapters.openrouter.conftest import (
     HASH,
@@ -54,8 +54,8 @@ def test_a_key_is_read_in_full(server: RawServer, issuer: OpenRouterIssuer) -> N
         expires_at=datetime(2026, 6, 1, tzinfo=UTC),
         last_used_at=datetime(2026, 3, 4, 20, tzinfo=UTC),
         usage=39.0,
-        credits=Spent(total=37.5, daily=0.0, weekly=2.5, monthly=37.5),
-        byok=Spent(total=1.5),
+        credits=SpendCounters(total=37.5, daily=0.0, weekly=2.5, monthly=37.5),
+        byok=SpendCounters(total=1.5),
         limit=50.0,
         limit_remaining=12.5,
         limit_reset="monthly",
@@ -139,7 +139,7 @@ def test_a_key_is_unused_only_if_the_answer_says_so(
     server: RawServer, issuer: OpenRouterIssuer, fields: dict[str, Any], unused: bool
 ) -> None:
     server.will(data(**fields))
-    assert found(issuer).unused is unused
+    assert found(issuer).never_used is unused
 
 
 def test_an_answer_without_a_last_use_does_not_say_that_a_key_is_unused(
@@ -148,7 +148,7 @@ def test_an_answer_without_a_last_use_does_not_say_that_a_key_is_unused(
     body = shown(usage=0, byok_usage=0)
     del body["last_used_at"]
     server.will(answer(200, {"data": body}))
-    assert not found(issuer).unused
+    assert not found(issuer).never_used
 
 
 def test_a_time_without_a_zone_is_in_utc(server: RawServer, issuer: OpenRouterIssuer) -> None:
@@ -214,30 +214,30 @@ def test_any_other_404_proves_nothing(
     server: RawServer, issuer: OpenRouterIssuer, case: str
 ) -> None:
     server.will(NO_PROOF[case])
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         issuer.get(HASH)
 
 
 MAPPED: dict[str, tuple[Reply, type[ServiceError], int]] = {
-    "401": (error(401), Unauthorised, 1),
-    "401 of a proxy": (page(401), Unauthorised, 1),
-    "400": (error(400), Refused, 1),
-    "403": (error(403), Refused, 1),
-    "408": (error(408), Transient, 1),
-    "429": (error(429), Transient, 1),
-    "500": (error(500), Transient, 3),
-    "502 of a proxy": (page(502), Transient, 3),
-    "503 with a short delay": (error(503, headers={"retry-after": "1"}), Transient, 3),
-    "503 with a long delay": (error(503, headers={"retry-after": "20"}), Transient, 1),
-    "redirect": (answer(302, {}, {"location": "/login"}), Transient, 1),
-    "html instead": (page(200), Transient, 1),
-    "another key": (data(hash="ab" * 32), Transient, 1),
-    "no hash": (data(hash=None), Transient, 1),
-    "disabled or not is not said": (data(disabled=None), Transient, 1),
-    "cut": (cut(200, {"data": shown()}), Transient, 3),
-    "hang-up": (hang_up(), Transient, 3),
-    "not closed": (answer(200, b'{"data":"' + b"x" * 500_000), Transient, 1),
-    "no HTTP": (raw(b"hello\r\n\r\n"), Transient, 3),
+    "401": (error(401), UnauthorizedError, 1),
+    "401 of a proxy": (page(401), UnauthorizedError, 1),
+    "400": (error(400), RejectedError, 1),
+    "403": (error(403), RejectedError, 1),
+    "408": (error(408), TransientError, 1),
+    "429": (error(429), TransientError, 1),
+    "500": (error(500), TransientError, 3),
+    "502 of a proxy": (page(502), TransientError, 3),
+    "503 with a short delay": (error(503, headers={"retry-after": "1"}), TransientError, 3),
+    "503 with a long delay": (error(503, headers={"retry-after": "20"}), TransientError, 1),
+    "redirect": (answer(302, {}, {"location": "/login"}), TransientError, 1),
+    "html instead": (page(200), TransientError, 1),
+    "another key": (data(hash="ab" * 32), TransientError, 1),
+    "no hash": (data(hash=None), TransientError, 1),
+    "disabled or not is not said": (data(disabled=None), TransientError, 1),
+    "cut": (cut(200, {"data": shown()}), TransientError, 3),
+    "hang-up": (hang_up(), TransientError, 3),
+    "not closed": (answer(200, b'{"data":"' + b"x" * 500_000), TransientError, 1),
+    "no HTTP": (raw(b"hello\r\n\r\n"), TransientError, 3),
 }
 
 
@@ -263,7 +263,7 @@ def test_a_quick_retry_that_succeeds_is_no_failure(
 
 def test_a_long_delay_goes_back_to_the_caller(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(error(503, headers={"retry-after": "20"}))
-    with pytest.raises(Transient) as caught:
+    with pytest.raises(TransientError) as caught:
         issuer.get(HASH)
     assert (caught.value.retry_after, caught.value.pauses_writes) == (20.0, False)
 
@@ -272,7 +272,7 @@ def test_an_answer_that_drips_does_not_outlast_the_time_out(
     server: RawServer, impatient: OpenRouterIssuer
 ) -> None:
     server.will(drip(head(200, {"content-length": "1000000"}), b" "))
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         impatient.get(HASH)
 
 
@@ -307,16 +307,16 @@ def test_a_caller_whose_kind_is_not_told_is_taken_for_what_it_is_used_as(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(answer(200, {"data": {}}))
-    assert issuer.whoami(Secret(PLAINTEXT)) == CallerKey(is_management_key=False)
-    assert issuer.whoami_management() == CallerKey(is_management_key=True)
+    assert issuer.whoami(Secret(PLAINTEXT)) == KeySelfInfo(is_management_key=False)
+    assert issuer.whoami_management() == KeySelfInfo(is_management_key=True)
     server.will(answer(200, {"data": {"is_provisioning_key": True}}))
-    assert issuer.whoami(Secret(PLAINTEXT)) == CallerKey(is_management_key=True)
+    assert issuer.whoami(Secret(PLAINTEXT)) == KeySelfInfo(is_management_key=True)
 
 
 def test_a_key_that_the_api_refuses_is_none(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(error(401, "User not found."))
     assert issuer.whoami(Secret(PLAINTEXT)) is None
-    with pytest.raises(Unauthorised):
+    with pytest.raises(UnauthorizedError):
         issuer.whoami_management()
 
 
@@ -325,7 +325,7 @@ def test_a_401_of_something_in_between_does_not_condemn_a_key(
 ) -> None:
     for reply in (page(401), cut(401, {"error": {"code": 401, "message": "x"}})):
         server.will(reply)
-        with pytest.raises(Transient):
+        with pytest.raises(TransientError):
             issuer.whoami(Secret(PLAINTEXT))
 
 
@@ -333,23 +333,23 @@ def test_a_403_about_the_management_key_itself_means_that_it_is_refused(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
     server.will(error(403, "IP address is not allowed"))
-    with pytest.raises(Unauthorised) as caught:
+    with pytest.raises(UnauthorizedError) as caught:
         issuer.whoami_management()
     assert caught.value.status == 403
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RejectedError) as refused:
         issuer.whoami(Secret(PLAINTEXT))
     assert "management key" not in str(refused.value)
     server.will(page(403))
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         issuer.whoami_management()
 
 
-@pytest.mark.parametrize("kind", [Attachable.PROVIDER_KEY, Attachable.LOG_DESTINATION])
+@pytest.mark.parametrize("kind", [AttachmentKind.PROVIDER_KEY, AttachmentKind.LOG_DESTINATION])
 def test_a_row_without_its_key_list_is_malformed_and_not_open_to_all_keys(
-    server: RawServer, issuer: OpenRouterIssuer, kind: Attachable
+    server: RawServer, issuer: OpenRouterIssuer, kind: AttachmentKind
 ) -> None:
     server.will(answer(200, {"data": [{"id": "one"}], "total_count": 1}))
-    with pytest.raises(Transient, match="not of the documented shape"):
+    with pytest.raises(TransientError, match="not of the documented shape"):
         issuer.attached(kind, None, 5.0)
 
 
@@ -367,7 +367,7 @@ def test_a_management_key_that_no_header_can_carry_is_refused_before_anything_is
 ) -> None:
     server.will(data())
     issuer._management_key = lambda: Secret("sk-or-mgmt-x\n")
-    with pytest.raises(Unauthorised):
+    with pytest.raises(UnauthorizedError):
         issuer.get(HASH)
     assert server.calls == []
 
@@ -377,7 +377,7 @@ def test_after_close_calls_fail_as_ours(server: RawServer, issuer_for: IssuerFor
     issuer = issuer_for(server.url, timeout=timedelta(seconds=1))
     issuer.get(HASH)
     issuer.close()
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         issuer.get(HASH)
     assert len(server.calls) == 1
 

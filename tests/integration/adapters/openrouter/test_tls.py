@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from rotator.core.keys.model import NewKey
-from rotator.errors import OutcomeUnknown, Transient
+from rotator.core.keys.model import NewKeySpec
+from rotator.errors import OutcomeUnknownError, TransientError
 from tests.integration.adapters.openrouter.conftest import HASH, PLAINTEXT, IssuerFor, shown
 from tests.integration.adapters.openrouter.raw_server import RawServer, answer
 from tests.support.loopback import CERTIFICATE, drip, head
 
-NEW = NewKey(name="a key")
+NEW = NewKeySpec(name="a key")
 
 
 @pytest.fixture
@@ -38,7 +38,9 @@ def test_any_other_is_not_and_then_nothing_is_sent(
     tls_server: RawServer, issuer_for: IssuerFor
 ) -> None:
     tls_server.will(answer(201, {"key": PLAINTEXT, "data": shown()}))
-    with pytest.raises(Transient, match=r"certificate is not accepted.*set openrouter.ca_cert"):
+    with pytest.raises(
+        TransientError, match=r"certificate is not accepted.*set openrouter.ca_cert"
+    ):
         issuer_for(tls_server.url).create(NEW)
     assert tls_server.calls == []
 
@@ -51,7 +53,7 @@ def test_an_answer_that_drips_does_not_outlast_the_time_out_over_tls_either(
 ) -> None:
     tls_server.will(drip(begun, b"a: b\r\n"))
     issuer = issuer_for(tls_server.url, ca_cert=CERTIFICATE, timeout=timedelta(seconds=1))
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(OutcomeUnknownError):
         issuer.create(NEW)
     assert tls_server.heard(1) == ["POST /keys"]
 
@@ -69,7 +71,7 @@ def test_the_keys_of_a_connection_are_written_to_no_file_that_the_environment_na
     tls_server.will(answer(201, {"key": PLAINTEXT, "data": shown()}))
     issuer = issuer_for(tls_server.url, ca_cert=certificate)
     if certificate is None:
-        with pytest.raises(Transient, match="certificate"):
+        with pytest.raises(TransientError, match="certificate"):
             issuer.create(NEW)
     else:
         issuer.create(NEW)

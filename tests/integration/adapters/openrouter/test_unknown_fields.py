@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from rotator.adapters.openrouter.key_names import uses_key_name
-from rotator.adapters.openrouter.keys import KeyReader
-from rotator.core.keys.model import Tag, lost_settings
+from rotator.adapters.openrouter.keys import KeyParser
+from rotator.core.keys.model import KeyTag, find_lost_settings
 
 KEY = {"hash": "a" * 64, "disabled": False}
 
@@ -38,15 +38,17 @@ KEY = {"hash": "a" * 64, "disabled": False}
 def test_settings_are_told_from_counters_timestamps_and_ids(
     name: str, old: object, new: object, is_lost: bool
 ) -> None:
-    reader = KeyReader()
-    lost = lost_settings(reader.key({**KEY, name: old}), reader.key({**KEY, name: new}))
+    reader = KeyParser()
+    lost = find_lost_settings(
+        reader.parse_key_entry({**KEY, name: old}), reader.parse_key_entry({**KEY, name: new})
+    )
     assert lost == ({name} if is_lost else set())
 
 
 def test_malformed_tags_are_skipped() -> None:
     tags = [7, {"key": ""}, {"key": "a", "value": 3}, {"key": "team", "value": "x", "color": "red"}]
-    assert KeyReader().key({**KEY, "tags": tags}).tags == (Tag("team", "x"),)
-    assert KeyReader().key({**KEY, "tags": "team"}).tags == ()
+    assert KeyParser().parse_key_entry({**KEY, "tags": tags}).tags == (KeyTag("team", "x"),)
+    assert KeyParser().parse_key_entry({**KEY, "tags": "team"}).tags == ()
 
 
 def test_an_s3_path_with_the_key_name_counts_unless_the_destination_is_disabled() -> None:

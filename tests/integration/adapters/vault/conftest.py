@@ -10,7 +10,7 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
-from rotator.adapters.vault.login import Login, TokenLogin
+from rotator.adapters.vault.login import LoginMethod, TokenLogin
 from rotator.ports import Clock
 from rotator.secret import Secret
 from tests.integration.adapters.vault.raw_vault import RawVault
@@ -42,12 +42,12 @@ Connect = Callable[..., VaultClient]
 @pytest.fixture
 def connect(monkeypatch: pytest.MonkeyPatch) -> Iterator[Connect]:
     """Makes clients, which renew their token as late as any does, and closes them in the end."""
-    monkeypatch.setattr("rotator.adapters.vault.token.JITTER", 0.0)
+    monkeypatch.setattr("rotator.adapters.vault.token.RENEW_JITTER_FRACTION", 0.0)
     clients: list[VaultClient] = []
 
     def make(
         address: str,
-        login: Login | None = None,
+        login: LoginMethod | None = None,
         *,
         timeout: float = 10.0,
         clock: Clock | None = None,

@@ -8,14 +8,14 @@ import pytest
 
 from rotator.adapters.vault import VaultSecretStore
 from rotator.adapters.vault.connection import MAX_ATTEMPTS
-from rotator.adapters.vault.kv import same_json
+from rotator.adapters.vault.kv import is_same_json
 from rotator.errors import (
-    CheckAndSetConflict,
-    OutcomeUnknown,
-    Refused,
+    CheckAndSetConflictError,
+    OutcomeUnknownError,
+    RejectedError,
     ServiceError,
-    TooLarge,
-    Transient,
+    TooLargeError,
+    TransientError,
 )
 from rotator.secret import SecretFields
 from tests.integration.adapters.vault.conftest import VALUE, Connect
@@ -71,9 +71,9 @@ def test_a_read_that_was_not_understood_is_transient_and_never_an_absence(
     vault: RawVault, store: VaultSecretStore, reply: Reply
 ) -> None:
     vault.will(reply)
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         store.read("secret/a")
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         store.metadata("secret/a")
     assert vault.calls == ["GET secret/data/a", "GET secret/metadata/a"]
 
@@ -94,38 +94,38 @@ def test_a_write_that_was_not_understood_and_is_not_to_be_seen_is_unknown(
     vault: RawVault, store: VaultSecretStore, reply: Reply
 ) -> None:
     vault.will(reply, value(2, {"KEY": "as before"}))
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(OutcomeUnknownError):
         store.write("secret/a", FIELDS, cas=2)
     assert vault.calls == ["POST secret/data/a", "GET secret/data/a"]
 
 
 NOTHING_HAPPENED: dict[str, tuple[Reply, type[ServiceError]]] = {
-    "another version": (errors(400, MISMATCH), CheckAndSetConflict),
-    "a bad request": (errors(400, "no data provided"), Refused),
-    "too large": (errors(413, "request body too large"), TooLarge),
-    "too large for a proxy": (page(413), TooLarge),
+    "another version": (errors(400, MISMATCH), CheckAndSetConflictError),
+    "a bad request": (errors(400, "no data provided"), RejectedError),
+    "too large": (errors(413, "request body too large"), TooLargeError),
+    "too large for a proxy": (page(413), TooLargeError),
     "too large for Consul": (
         errors(500, "1 error occurred:\n\t* Failed request: Request body(667205 bytes) too large"),
-        TooLarge,
+        TooLargeError,
     ),
     "too large for its storage": (
         errors(500, "1 error occurred:\n\t* put failed due to value being too large\n\n"),
-        TooLarge,
+        TooLargeError,
     ),
     "an engine that gets versions": (
         errors(400, "Upgrading from non-versioned to versioned data. This backend will be back"),
-        Transient,
+        TransientError,
     ),
-    "a method not allowed": (errors(405), Refused),
-    "no mount": (errors(404, NO_ROUTE), Refused),
-    "too many": (errors(429, "rate limit quota exceeded", retry_after="7"), Transient),
+    "a method not allowed": (errors(405), RejectedError),
+    "no mount": (errors(404, NO_ROUTE), RejectedError),
+    "too many": (errors(429, "rate limit quota exceeded", retry_after="7"), TransientError),
 }
 
 OF_A_STANDBY: dict[str, tuple[Reply, type[ServiceError]]] = {
-    "sealed": (errors(503, "Vault is sealed"), Transient),
-    "no active node": (errors(503, "no active Vault instance found"), Transient),
-    "a redirect": (answer(307, b"", location="http://127.0.0.1:1/v1/x?y=z"), Refused),
-    "a redirect in JSON": (errors(302, location="/ui"), Refused),
+    "sealed": (errors(503, "Vault is sealed"), TransientError),
+    "no active node": (errors(503, "no active Vault instance found"), TransientError),
+    "a redirect": (answer(307, b"", location="http://127.0.0.1:1/v1/x?y=z"), RejectedError),
+    "a redirect in JSON": (errors(302, location="/ui"), RejectedError),
 }
 
 
@@ -154,7 +154,7 @@ def test_after_a_standby_s_no_a_write_may_have_been_made_by_the_active_node(
         store.read("secret/a")
     assert type(caught.value) is kind
     vault.will(reply, reply)
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(OutcomeUnknownError):
         store.write("secret/a", FIELDS, cas=2)
     vault.will(reply, value(3, {"KEY": VALUE}))
     assert store.write("secret/a", FIELDS, cas=2).version == 3
@@ -162,12 +162,12 @@ def test_after_a_standby_s_no_a_write_may_have_been_made_by_the_active_node(
 
 def test_how_long_to_wait_is_passed_on(vault: RawVault, store: VaultSecretStore) -> None:
     vault.will(errors(429, "rate limit quota exceeded", retry_after="7"))
-    with pytest.raises(Transient) as limited:
+    with pytest.raises(TransientError) as limited:
         store.write("secret/a", FIELDS, cas=0)
     assert (limited.value.retry_after, limited.value.pauses_writes) == (7.0, True)
 
     vault.will(errors(503, "Vault is sealed", retry_after="Wed, 04 Mar 2026 12:00:00 GMT"))
-    with pytest.raises(Transient) as sealed:
+    with pytest.raises(TransientError) as sealed:
         store.read("secret/a")
     assert (sealed.value.retry_after, sealed.value.pauses_writes) == (None, False)
     assert sealed.value.status == 503
@@ -178,11 +178,11 @@ def test_a_redirect_names_where_it_points_and_takes_nothing_there(
 ) -> None:
     with RawVault() as elsewhere:
         vault.will(answer(307, b"", location=f"{elsewhere.address}/v1/secret/data/a"))
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(RejectedError) as caught:
             store.read("secret/a")
         assert elsewhere.address in str(caught.value)
         vault.will(answer(307, b"", location=f"{elsewhere.address}/v1/secret/data/a"))
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(OutcomeUnknownError):
             store.write("secret/a", FIELDS, cas=0)
         assert elsewhere.asked == []
     assert vault.calls == ["POST secret/data/a", "GET secret/data/a"]
@@ -191,9 +191,9 @@ def test_a_redirect_names_where_it_points_and_takes_nothing_there(
 def test_an_answer_without_end_is_given_up(
     vault: RawVault, store: VaultSecretStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rotator.adapters.vault.connection.LONGEST_ANSWER", 1000)
+    monkeypatch.setattr("rotator.adapters.vault.connection.MAX_RESPONSE_BYTES", 1000)
     vault.will(answer(200, b" " * 1001))
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         store.read("secret/a")
 
 
@@ -201,10 +201,12 @@ def test_an_oversized_version_is_refused_with_its_size_as_the_cause(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
     vault.will(value(3, {"KEY": VALUE, "BUNDLE": "x" * 4 * 2**20}))
-    with pytest.raises(TooLarge, match="the current version of the secret is too large") as current:
+    with pytest.raises(
+        TooLargeError, match="the current version of the secret is too large"
+    ) as current:
         store.read("secret/a")
     assert "4 MiB; move its large fields" in str(current.value)
-    with pytest.raises(TooLarge, match="version 3 of the secret") as old:
+    with pytest.raises(TooLargeError, match="version 3 of the secret") as old:
         store.read("secret/a", 3)
     assert "address" not in f"{current.value} {old.value}"
 
@@ -215,7 +217,7 @@ def test_a_connection_that_was_never_made_leaves_no_doubt_about_a_write(
     store = VaultSecretStore(connect(vault.address))
     assert store.read("secret/a").version == 0
     vault.__exit__(None, None, None)
-    with pytest.raises(Transient, match="connection refused"):
+    with pytest.raises(TransientError, match="connection refused"):
         store.write("secret/a", FIELDS, cas=0)
 
 
@@ -224,7 +226,7 @@ def test_an_answer_without_a_date_is_not_believed_where_it_would_be_judged_by(
 ) -> None:
     for reply in (value(1, {"KEY": VALUE}, date=None), errors(404, date="yesterday")):
         vault.will(reply)
-        with pytest.raises(Transient, match="no Date header"):
+        with pytest.raises(TransientError, match="no Date header"):
             store.read("secret/a")
 
 
@@ -245,24 +247,24 @@ SETTLED: dict[str, tuple[list[Reply], type[ServiceError] | None, list[str]]] = {
         None,
         ["", "?version=3"],
     ),
-    "another writer made it": ([value(3, {"KEY": "theirs"})], CheckAndSetConflict, [""]),
+    "another writer made it": ([value(3, {"KEY": "theirs"})], CheckAndSetConflictError, [""]),
     "another writer made it long ago": (
         [value(4, {"KEY": VALUE}), value(3, {"KEY": "theirs"})],
-        CheckAndSetConflict,
+        CheckAndSetConflictError,
         ["", "?version=3"],
     ),
-    "not yet there": ([value(2, {"KEY": "before"})], OutcomeUnknown, [""]),
-    "deleted since": ([value(3, None)], OutcomeUnknown, [""]),
+    "not yet there": ([value(2, {"KEY": "before"})], OutcomeUnknownError, [""]),
+    "deleted since": ([value(3, None)], OutcomeUnknownError, [""]),
     "dropped since": (
         [value(20, {"KEY": "later"}), errors(404)],
-        OutcomeUnknown,
+        OutcomeUnknownError,
         ["", "?version=3"],
     ),
-    "gone altogether": ([errors(404)], OutcomeUnknown, [""]),
-    "made anew": ([value(1, {"KEY": VALUE})], OutcomeUnknown, [""]),
-    "the read fails": ([errors(503, "Vault is sealed")], OutcomeUnknown, [""] * MAX_ATTEMPTS),
-    "the read is cut": ([hang_up()], OutcomeUnknown, [""]),
-    "the read has no date": ([value(3, {"KEY": VALUE}, date=None)], OutcomeUnknown, [""]),
+    "gone altogether": ([errors(404)], OutcomeUnknownError, [""]),
+    "made anew": ([value(1, {"KEY": VALUE})], OutcomeUnknownError, [""]),
+    "the read fails": ([errors(503, "Vault is sealed")], OutcomeUnknownError, [""] * MAX_ATTEMPTS),
+    "the read is cut": ([hang_up()], OutcomeUnknownError, [""]),
+    "the read has no date": ([value(3, {"KEY": VALUE}, date=None)], OutcomeUnknownError, [""]),
 }
 
 
@@ -298,7 +300,7 @@ def test_a_confirmation_that_does_not_fit_is_settled_too(
     vault: RawVault, store: VaultSecretStore, reply: Reply
 ) -> None:
     vault.will(reply, value(2, {"KEY": "before"}))
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(OutcomeUnknownError):
         store.write("secret/a", FIELDS, cas=2)
     assert len(vault.calls) == 2
 
@@ -340,7 +342,7 @@ def test_metadata_that_was_made_before_any_version_counts_as_none(
 def test_what_is_not_json_is_refused_before_anything_is_sent(
     vault: RawVault, store: VaultSecretStore, fields: dict[str, object]
 ) -> None:
-    with pytest.raises(Refused, match="not JSON"):
+    with pytest.raises(RejectedError, match="not JSON"):
         store.write("secret/a", SecretFields(fields), cas=0)
     assert vault.asked == []
 
@@ -353,7 +355,7 @@ def test_a_mount_of_version_1_is_noticed_by_its_answers_where_vault_does_not_nam
         if "mounts" in asked.path
         else answer(200, {"data": {"KEY": VALUE}})
     )
-    with pytest.raises(Transient, match="not that of a KV engine of version 2"):
+    with pytest.raises(TransientError, match="not that of a KV engine of version 2"):
         store.read("secret/a")
 
 
@@ -387,4 +389,4 @@ def test_a_token_that_is_described_oddly_counts_as_one_that_lives_for_ever(
     ],
 )
 def test_data_is_compared_as_vault_keeps_it(read: object, sent: object, same: bool) -> None:
-    assert same_json(read, sent) is same
+    assert is_same_json(read, sent) is same

@@ -11,11 +11,11 @@ import pytest
 
 from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.connection import MAX_ATTEMPTS
-from rotator.adapters.vault.consistency import MAX_LAG
+from rotator.adapters.vault.consistency import MAX_REPLICATION_LAG_SECONDS
 from rotator.adapters.vault.login import AppRoleLogin, TokenLogin
-from rotator.errors import CheckAndSetConflict, OutcomeUnknown, Transient
+from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError, TransientError
 from rotator.secret import Secret, SecretFields
-from rotator.wait_budget import Patience
+from rotator.wait_budget import WaitBudget
 from sandbox.server import Sandbox
 from tests.e2e.proxy import Answer, Proxy
 from tests.integration.adapters.vault.conftest import Connect, HandClock
@@ -94,10 +94,10 @@ def test_while_no_node_works_each_request_is_sent_once_and_a_rejected_write_is_n
     balancer.nodes = [response]
     for expected in (MAX_ATTEMPTS, 1):
         balancer.requests.clear()
-        with pytest.raises(Transient):
+        with pytest.raises(TransientError):
             cluster.read("secret/a")
         assert len(balancer.requests) == expected
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         cluster.write("secret/a", FIELDS, cas=0)
     assert balancer.requests.count((0, "POST")) == 1
 
@@ -141,7 +141,7 @@ def test_a_write_stays_in_doubt_if_its_repetition_is_rejected(
 ) -> None:
     before = value(2, {"KEY": "before"})
     vault.will(errors(503, "Vault is sealed"), before, errors(429, "rate limit"), before)
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(OutcomeUnknownError):
         store.write("secret/a", FIELDS, cas=2)
 
 
@@ -172,7 +172,7 @@ def test_after_a_conflict_the_version_that_lost_is_stale(
     store = VaultSecretStore(connect(vault.address, clock=clock))
     vault.will(value(2, {}), MISMATCH, value(2, {}), value(3, {}), value(2, {}), value(3, {}))
     store.read("secret/a")
-    with pytest.raises(CheckAndSetConflict):
+    with pytest.raises(CheckAndSetConflictError):
         store.write("secret/a", FIELDS, cas=2)
     assert [store.read("secret/a").version for _ in range(2)] == [3, 3]
 
@@ -186,14 +186,14 @@ def test_a_restore_is_believed_after_one_wait_for_all_secrets(
     box.vault.secrets.clear()
     began = clock.seconds
     assert [cluster.read(path).version for path in paths * 2] == [0] * 6
-    assert clock.seconds - began == pytest.approx(MAX_LAG)
+    assert clock.seconds - began == pytest.approx(MAX_REPLICATION_LAG_SECONDS)
 
 
 def test_an_emergency_waits_for_a_standby_only_as_long_as_it_has_left(
     box: Sandbox, proxy: Proxy, clock: SkippingClock
 ) -> None:
     proxy.meddle = LaggingStandby(clock.monotonic, 60)
-    login, patience = TokenLogin(lambda: Secret(box.vault_token)), Patience(clock.monotonic, 1.0)
+    login, patience = TokenLogin(lambda: Secret(box.vault_token)), WaitBudget(clock.monotonic, 1.0)
     with closing(VaultClient(VaultSettings(proxy.url), login, clock, patience=patience)) as client:
         store, began = VaultSecretStore(client), clock.seconds
         for path in ("secret/a", "secret/b"):

@@ -23,7 +23,13 @@ from hypothesis import strategies as st
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
-from rotator.errors import ConfigurationError, OutcomeUnknown, RotatorError, ServiceError, Transient
+from rotator.errors import (
+    ConfigurationError,
+    OutcomeUnknownError,
+    RotatorError,
+    ServiceError,
+    TransientError,
+)
 from rotator.secret import Secret, SecretFields
 from tests.contract.secret_store_contract import race
 from tests.integration.adapters.vault.conftest import TOKEN, Connect
@@ -64,7 +70,7 @@ def test_no_exception_of_the_libraries_leaves_the_adapter(
     for act in (lambda: store.read("secret/a"), lambda: store.write("secret/a", FIELDS, 0)):
         with pytest.raises(ServiceError) as caught:
             act()
-        assert isinstance(caught.value, Transient | OutcomeUnknown)
+        assert isinstance(caught.value, TransientError | OutcomeUnknownError)
         assert "CANARY" not in str(caught.value)
         assert caught.value.__context__ is None
 
@@ -82,7 +88,7 @@ def test_the_reason_of_a_failed_connection_is_told(
 ) -> None:
     plain = real_vault.address.rsplit(":", 1)[1]
     client = connect(address.format(free=free_port(), plain=plain))
-    with pytest.raises(Transient, match=words):
+    with pytest.raises(TransientError, match=words):
         client.check()
 
 
@@ -145,7 +151,7 @@ def test_a_certificate_of_an_unknown_authority_is_refused_before_the_token_is_se
     tls_vault: tuple[str, Path],
 ) -> None:
     client = tls_client(tls_vault[0], None)
-    with pytest.raises(Transient, match="certificate is not accepted") as caught:
+    with pytest.raises(TransientError, match="certificate is not accepted") as caught:
         client.token()
     assert caught.value.status is None
     client.close()
@@ -155,7 +161,7 @@ def test_a_certificate_for_another_name_is_refused(tls_vault: tuple[str, Path]) 
     address, authority = tls_vault
     with Forwarder(int(address.rsplit(":", 1)[1])) as port:
         client = tls_client(f"https://127.0.0.2:{port}", authority)
-        with pytest.raises(Transient, match="certificate is not accepted"):
+        with pytest.raises(TransientError, match="certificate is not accepted"):
             client.token()
         client.close()
 
@@ -173,11 +179,13 @@ def test_a_proxy_that_refuses_is_told_and_gets_no_token(tls_vault: tuple[str, Pa
     address, authority = tls_vault
     with Forwarder(int(address.rsplit(":", 1)[1]), proxy=b"403 Forbidden") as port:
         client = tls_client("https://127.0.0.1:1", authority, proxy=f"http://127.0.0.2:{port}")
-        with pytest.raises(Transient, match=r"through http://127.0.0.2:\d+: the proxy answers 403"):
+        with pytest.raises(
+            TransientError, match=r"through http://127.0.0.2:\d+: the proxy answers 403"
+        ):
             client.token()
         client.close()
     client = tls_client(address, authority, proxy=f"http://127.0.0.1:{free_port()}")
-    with pytest.raises(Transient, match=r"through http://127.0.0.1:\d+: connection refused"):
+    with pytest.raises(TransientError, match=r"through http://127.0.0.1:\d+: connection refused"):
         client.token()
     client.close()
 
@@ -265,7 +273,7 @@ def test_an_outage_ends_without_a_new_client(real_vault: VaultServer, connect: C
     store = VaultSecretStore(client)
     assert store.read("secret/outage").version == 0
     real_vault.stop()
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         store.read("secret/outage")
     real_vault.start()
     assert store.read("secret/outage").version == 0

@@ -10,7 +10,7 @@ import pytest
 from rotator.adapters.vault import VaultHealth, VaultSecretStore
 from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.login import TokenLogin
-from rotator.errors import OutcomeUnknown, Transient
+from rotator.errors import OutcomeUnknownError, TransientError
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.vault.conftest import Connect
 from tests.integration.adapters.vault.raw_vault import RawVault, answer, errors, page
@@ -52,7 +52,7 @@ def test_what_is_no_working_vault_is_transient(
     vault: RawVault, connect: Connect, reply: Reply
 ) -> None:
     vault.respond = lambda asked: reply
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         connect(vault.address).check()
 
 
@@ -65,10 +65,10 @@ def test_the_real_vault_sealed_does_nothing_and_says_so(
     root.sys.seal()
     try:
         assert client.check().sealed
-        with pytest.raises(OutcomeUnknown, match="Vault is sealed") as caught:
+        with pytest.raises(OutcomeUnknownError, match="Vault is sealed") as caught:
             store.write("secret/sealed", SecretFields({"a": "1"}), cas=0)
         assert caught.value.status == 503
-        with pytest.raises(Transient, match="Vault is sealed"):
+        with pytest.raises(TransientError, match="Vault is sealed"):
             store.read("secret/sealed")
     finally:
         real_vault.stop()

@@ -13,8 +13,8 @@ import pytest
 
 from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
 from rotator.adapters.vault.connection import MAX_ATTEMPTS
-from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, Login, TokenLogin
-from rotator.errors import Refused, Transient, Unauthorised
+from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, LoginMethod, TokenLogin
+from rotator.errors import RejectedError, TransientError, UnauthorizedError
 from rotator.secret import Secret, SecretFields
 from tests.contract.secret_store_contract import race
 from tests.integration.adapters.vault.conftest import TOKEN, Connect, HandClock
@@ -73,7 +73,7 @@ def test_approle_logs_in_and_a_revoked_token_is_replaced_in_the_middle_of_a_writ
     client = connect(real_vault.address, approle)
     store = VaultSecretStore(client)
     assert store.write("secret/login/a", SecretFields({"n": "1"}), cas=0).version == 1
-    root.auth.token.revoke(client._token.current().grant.token.reveal())
+    root.auth.token.revoke(client._token_manager.get_token().grant.token.reveal())
     assert store.write("secret/login/a", SecretFields({"n": "2"}), cas=1).version == 2
     assert store.read("secret/login/a").version == 2
     assert "rotator-login" in client.token().policies
@@ -83,7 +83,7 @@ def test_a_wrong_secret_id_is_our_own_credential_refused(
     real_vault: VaultServer, approle: AppRoleLogin, connect: Connect
 ) -> None:
     wrong = AppRoleLogin(approle.role_id, lambda: Secret("not-the-secret-id"), approle.mount)
-    with pytest.raises(Unauthorised, match="invalid role or secret ID") as caught:
+    with pytest.raises(UnauthorizedError, match="invalid role or secret ID") as caught:
         connect(real_vault.address, wrong).token()
     assert "not-the-secret-id" not in str(caught.value)
 
@@ -92,7 +92,7 @@ def test_a_login_at_a_method_that_is_not_there_is_refused(
     real_vault: VaultServer, approle: AppRoleLogin, connect: Connect
 ) -> None:
     nowhere = AppRoleLogin(approle.role_id, approle.secret_id, "no-such-mount")
-    with pytest.raises(Unauthorised):
+    with pytest.raises(UnauthorizedError):
         connect(real_vault.address, nowhere).token()
 
 
@@ -113,7 +113,7 @@ def test_a_missing_right_names_the_path_and_the_capability(
             "update on secret/data/readonly",
         ),
     ):
-        with pytest.raises(Refused, match=f"permission denied; needs {needs};") as caught:
+        with pytest.raises(RejectedError, match=f"permission denied; needs {needs};") as caught:
             act()
         assert caught.value.status == 403
 
@@ -122,7 +122,7 @@ def test_a_token_that_vault_does_not_know_is_unauthorised(
     real_vault: VaultServer, connect: Connect
 ) -> None:
     store = VaultSecretStore(connect(real_vault.address))
-    with pytest.raises(Unauthorised):
+    with pytest.raises(UnauthorizedError):
         store.read("secret/login/a")
 
 
@@ -135,7 +135,7 @@ def test_a_token_file_that_an_agent_rewrote_is_read_again_after_a_refusal(
     store = VaultSecretStore(connect(real_vault.address, auth))
     assert store.read("secret/login/rewritten").version == 0
     root.auth.token.revoke(file.read_text())
-    with pytest.raises(Unauthorised):
+    with pytest.raises(UnauthorizedError):
         store.read("secret/login/rewritten")
     file.write_text(a_token(root, policy))
     assert store.read("secret/login/rewritten").version == 0
@@ -150,14 +150,14 @@ def test_a_renewable_token_is_prolonged_after_two_thirds_of_its_life(
     store.read("secret/login/renewed")
     clock.seconds += 61
     store.read("secret/login/renewed")
-    known = client._token.current()
+    known = client._token_manager.get_token()
     assert known.grant.ttl is not None
     clock.seconds += 2300
     store.read("secret/login/renewed")
-    assert client._token.current() is known
+    assert client._token_manager.get_token() is known
     clock.seconds += 200
     store.read("secret/login/renewed")
-    assert client._token.current() is not known
+    assert client._token_manager.get_token() is not known
     assert root.auth.token.lookup(token)["data"]["last_renewal_time"] > 0
 
 
@@ -184,7 +184,7 @@ def test_a_token_without_the_default_policy_works_and_may_not_ask_for_its_rights
     token = a_token(root, policy, no_default_policy=True)
     client = connect(real_vault.address, TokenLogin(lambda: Secret(token)))
     assert VaultSecretStore(client).read("secret/login/plain").version == 0
-    with pytest.raises(Unauthorised, match="without lookup-self"):
+    with pytest.raises(UnauthorizedError, match="without lookup-self"):
         client.capabilities(["secret/data/login/x"])
 
 
@@ -252,7 +252,7 @@ def test_each_login_is_given_back_in_the_end_but_never_a_token_that_a_person_gav
 ) -> None:
     client = connect(vault.address, APPROLE)
     tokens.denied = ("secret/data/no",)
-    with pytest.raises(Refused):
+    with pytest.raises(RejectedError):
         VaultSecretStore(client).read("secret/no")
     client.close()
     assert (tokens.issued, tokens.count("revoke-self")) == (2, 2)
@@ -293,7 +293,7 @@ def test_threads_that_wait_for_one_login_share_its_failure(
     vault.respond = lambda asked: slow
     store = VaultSecretStore(connect(vault.address, APPROLE))
     results = race(lambda _: store.read("secret/a"), 8)
-    assert [type(result) for result in results] == [Transient] * 8
+    assert [type(result) for result in results] == [TransientError] * 8
     assert len(vault.asked) < 8
     vault.respond = tokens.usually
     assert store.read("secret/a").version == 1
@@ -306,11 +306,11 @@ def test_a_missing_right_does_not_make_a_login_of_every_call(
     store = VaultSecretStore(connect(vault.address, APPROLE, clock=clock))
     tokens.denied = ("secret/data/no",)
     for _ in range(5):
-        with pytest.raises(Refused, match="needs read on secret/data/no"):
+        with pytest.raises(RejectedError, match="needs read on secret/data/no"):
             store.read("secret/no")
     assert tokens.issued == 2
     clock.seconds += 11
-    with pytest.raises(Refused):
+    with pytest.raises(RejectedError):
         store.read("secret/no")
     assert tokens.issued == 3
 
@@ -404,7 +404,7 @@ def test_a_token_file_that_was_written_anew_is_taken_up_before_the_old_token_is_
 
     def read() -> Secret:
         if not file.exists() or not file.read_text():
-            raise Unauthorised("vault", "log in", "there is no token")
+            raise UnauthorizedError("vault", "log in", "there is no token")
         return Secret(file.read_text())
 
     auth = TokenLogin(read, lambda: file.exists() and file.read_text())
@@ -437,7 +437,7 @@ def test_a_bad_credential_written_anew_does_not_keep_the_token_from_being_renewe
 
     def secret_id() -> Secret:
         if stamp[0] == "bad":
-            raise Unauthorised("vault", "log in", "it is empty")
+            raise UnauthorizedError("vault", "log in", "it is empty")
         return Secret("secret")
 
     auth = AppRoleLogin(lambda: Secret("role"), secret_id, stamp=lambda: stamp[0])
@@ -477,7 +477,7 @@ def test_a_secret_id_that_was_written_anew_is_logged_in_with(
     ],
 )
 def test_the_namespace_goes_with_a_login_as_with_every_call(
-    vault: RawVault, tokens: Tokens, auth: Login
+    vault: RawVault, tokens: Tokens, auth: LoginMethod
 ) -> None:
     settings = VaultSettings(vault.address, namespace="team-a/eu")
     client = VaultClient(settings, auth, HandClock())
@@ -517,26 +517,26 @@ def test_while_a_renewal_fails_the_token_that_still_lives_is_used(
     assert store.read("secret/a").version == 1
     assert tokens.count("login") == 1 + 2 * MAX_ATTEMPTS
     clock.seconds += 2000
-    with pytest.raises(Transient, match="sealed"):
+    with pytest.raises(TransientError, match="sealed"):
         store.read("secret/a")
 
 
 @pytest.mark.parametrize(
     ("reply", "kind"),
     [
-        (errors(400, "invalid role or secret ID"), Unauthorised),
-        (errors(403, "permission denied"), Unauthorised),
-        (errors(404, "no handler for route"), Unauthorised),
-        (errors(429, "rate limit quota exceeded"), Transient),
-        (errors(500, "internal error"), Transient),
-        (errors(503, "Vault is sealed"), Transient),
-        (page(403), Transient),
-        (page(200), Transient),
-        (hang_up(), Transient),
-        (answer(200, {"auth": None}), Transient),
-        (answer(200, {"auth": {"client_token": 7}}), Transient),
-        (answer(200, {"auth": {"client_token": ""}}), Transient),
-        (answer(307, b"", location="http://elsewhere.invalid/"), Refused),
+        (errors(400, "invalid role or secret ID"), UnauthorizedError),
+        (errors(403, "permission denied"), UnauthorizedError),
+        (errors(404, "no handler for route"), UnauthorizedError),
+        (errors(429, "rate limit quota exceeded"), TransientError),
+        (errors(500, "internal error"), TransientError),
+        (errors(503, "Vault is sealed"), TransientError),
+        (page(403), TransientError),
+        (page(200), TransientError),
+        (hang_up(), TransientError),
+        (answer(200, {"auth": None}), TransientError),
+        (answer(200, {"auth": {"client_token": 7}}), TransientError),
+        (answer(200, {"auth": {"client_token": ""}}), TransientError),
+        (answer(307, b"", location="http://elsewhere.invalid/"), RejectedError),
     ],
 )
 def test_a_login_that_fails_says_whether_it_may_succeed_later(
@@ -557,7 +557,7 @@ def test_a_refusal_that_cannot_be_explained_now_is_transient(
     vault.respond = lambda asked: (
         errors(503, "Vault is sealed") if "lookup" in asked.path else tokens.usually(asked)
     )
-    with pytest.raises(Transient, match="whether the token is valid"):
+    with pytest.raises(TransientError, match="whether the token is valid"):
         VaultSecretStore(connect(vault.address, APPROLE)).read("secret/a")
 
 
@@ -567,7 +567,7 @@ def test_a_403_that_is_not_vaults_costs_no_login(
     store = VaultSecretStore(connect(vault.address, APPROLE))
     store.read("secret/a")
     vault.respond = lambda asked: page(403)
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         store.read("secret/a")
     assert tokens.issued == 1
 

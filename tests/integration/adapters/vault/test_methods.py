@@ -21,8 +21,14 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.vault import VaultClient, VaultSecretStore, VaultSettings
-from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, Login, Unwrapping
-from rotator.errors import Unauthorised
+from rotator.adapters.vault.login import (
+    AppRoleLogin,
+    CertLogin,
+    JwtLogin,
+    LoginMethod,
+    SecretIdUnwrapper,
+)
+from rotator.errors import UnauthorizedError
 from rotator.secret import Secret
 from tests.contract.secret_store_contract import race
 from tests.integration.adapters.vault.conftest import Connect, HandClock
@@ -50,7 +56,7 @@ class Place:
     mount: str
     make: Connect
 
-    def connect(self, login: Login, clock: HandClock | None = None) -> VaultClient:
+    def connect(self, login: LoginMethod, clock: HandClock | None = None) -> VaultClient:
         """Return a client, as a process has it at its start."""
         return self.make(self.address, login, clock=clock or HandClock())
 
@@ -79,7 +85,7 @@ def place(real_vault: VaultServer, root: hvac.Client, connect: Connect) -> Itera
 
 
 def token_of(client: VaultClient) -> str:
-    return client._token.current().grant.token.reveal()
+    return client._token_manager.get_token().grant.token.reveal()
 
 
 # --- tokens that somebody signs ----------------------------------------------------------------------
@@ -145,7 +151,7 @@ def test_a_token_in_a_file_is_read_again_at_each_login_by_jwt(
     assert place.facts(client)["display_name"].endswith("-second")
 
     file.write_text(signer.sign(sub="third", aud="somebody-else"))
-    with pytest.raises(Unauthorised, match="audience") as caught:
+    with pytest.raises(UnauthorizedError, match="audience") as caught:
         place.connect(login).token()
     assert file.read_text() not in str(caught.value)
 
@@ -239,7 +245,7 @@ def test_a_service_accounts_token_is_reviewed_and_read_again_at_each_login(
         assert VaultSecretStore(client).read("secret/methods/a").version == 0
         assert api.reviewed == [first, second]
         file.write_text(unknown)
-        with pytest.raises(Unauthorised, match="permission denied"):
+        with pytest.raises(UnauthorizedError, match="permission denied"):
             place.connect(login).token()
 
 
@@ -267,7 +273,7 @@ class Authority:
 
 
 @contextmanager
-def certified(server: VaultServer, login: Login, folder: Path) -> Iterator[VaultClient]:
+def certified(server: VaultServer, login: LoginMethod, folder: Path) -> Iterator[VaultClient]:
     settings = VaultSettings(
         server.address,
         ca_cert=server.ca_cert,
@@ -313,7 +319,7 @@ def test_a_certificate_logs_in_and_a_new_one_is_taken_up_without_a_restart(
     put(tmp_path, *stranger.issue("rotator"))
     with certified(secure_vault, CertLogin("web", "team/cert"), tmp_path) as client:
         store = VaultSecretStore(client)
-        with pytest.raises(Unauthorised, match="certificate"):
+        with pytest.raises(UnauthorizedError, match="certificate"):
             store.read("secret/methods/a")
         put(tmp_path, *old)
         assert store.read("secret/methods/a").version == 0
@@ -338,7 +344,7 @@ def test_a_certificate_logs_in_and_a_new_one_is_taken_up_without_a_restart(
 
         assert [r for r in race(read, 5) if isinstance(r, Exception)] == []
         assert done.is_set()
-        with pytest.raises(Unauthorised):
+        with pytest.raises(UnauthorizedError):
             CertLogin("no-such-role", "team/cert").log_in(client._connection)
         assert CertLogin(None, "team/cert").log_in(client._connection).renewable
     root.adapter.close()
@@ -381,7 +387,7 @@ def by_wrapped(approle: str, place: Place, tmp_path: Path) -> Callable[[], AppRo
             lambda: Secret(file.read_text()),
             place.mount,
             lambda: file.stat().st_mtime_ns,
-            Unwrapping(),
+            SecretIdUnwrapper(),
         )
 
     return make
@@ -411,14 +417,14 @@ def test_a_wrapped_secret_id_that_somebody_opened_is_said_so(
     (tmp_path / "wrapped").write_text(token)
     thief = hvac.Client(url=place.address, token=token)
     stolen = thief.sys.unwrap()["data"]
-    with pytest.raises(Unauthorised, match="the secret id has leaked") as caught:
+    with pytest.raises(UnauthorizedError, match="the secret id has leaked") as caught:
         place.connect(by_wrapped()).token()
     assert token not in str(caught.value)
     # The thief puts a token of his own there, so that nothing seems amiss.
     thief.token = place.root.token
     again = thief.sys.wrap(payload={"secret_id": stolen["secret_id"]}, ttl=300)
     (tmp_path / "wrapped").write_text(again["wrap_info"]["token"])
-    with pytest.raises(Unauthorised, match="was not made at auth/"):
+    with pytest.raises(UnauthorizedError, match="was not made at auth/"):
         place.connect(by_wrapped()).token()
     thief.adapter.close()
 
@@ -485,7 +491,7 @@ def test_a_thief_who_wraps_the_secret_id_again_in_a_cubbyhole_is_noticed(
     again = thief.adapter.get(path, wrap_ttl="5m")
     told = again if isinstance(again, dict) else again.json()
     (tmp_path / "wrapped").write_text(told["wrap_info"]["token"])
-    with pytest.raises(Unauthorised, match="was not made at auth/"):
+    with pytest.raises(UnauthorizedError, match="was not made at auth/"):
         place.connect(by_wrapped()).token()
     thief.adapter.close()
 
@@ -499,7 +505,7 @@ def test_a_secret_id_that_is_refused_is_not_tried_until_vault_locks_the_role(
     )
     store = VaultSecretStore(place.connect(auth))
     for _ in range(12):
-        with pytest.raises(Unauthorised, match="invalid role or secret ID"):
+        with pytest.raises(UnauthorizedError, match="invalid role or secret ID"):
             store.read("secret/methods/a")
     held[0], stamp[0] = secret_id(place), 2
     assert store.read("secret/methods/a").version == 0, "the role is not locked"

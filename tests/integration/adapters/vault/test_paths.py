@@ -19,10 +19,10 @@ from rotator.adapters.vault import (
     VaultSecretStore,
     VaultSettings,
 )
-from rotator.adapters.vault.client import check_path
+from rotator.adapters.vault.client import validate_secret_path
 from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.login import TokenLogin
-from rotator.errors import Refused, Transient
+from rotator.errors import RejectedError, TransientError
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.vault.conftest import Connect, HandClock
 from tests.integration.adapters.vault.raw_vault import Asked, RawVault, answer, errors, page, value
@@ -61,7 +61,7 @@ def test_an_unusable_path_is_refused_before_anything_is_sent(
         lambda: store.metadata(path),
         lambda: store.write(path, SecretFields({}), 0),
     ):
-        with pytest.raises(Refused, match="the path is not usable") as caught:
+        with pytest.raises(RejectedError, match="the path is not usable") as caught:
             act()
         assert str(caught.value).isprintable()
     assert vault.asked == []
@@ -69,7 +69,7 @@ def test_an_unusable_path_is_refused_before_anything_is_sent(
 
 def test_a_ledger_name_cannot_leave_the_state(vault: RawVault, connect: Connect) -> None:
     ledger = VaultLedgerStore(connect(vault.address), "secret/rotator/prod")
-    with pytest.raises(Refused, match="not usable"):
+    with pytest.raises(RejectedError, match="not usable"):
         ledger.read("../other/targets/a")
     assert vault.asked == []
 
@@ -77,8 +77,8 @@ def test_a_ledger_name_cannot_leave_the_state(vault: RawVault, connect: Connect)
 @given(st.text(max_size=30))
 def test_whatever_is_let_through_stays_inside_its_mount(path: str) -> None:
     try:
-        check_path(path)
-    except Refused:
+        validate_secret_path(path)
+    except RejectedError:
         return
     assert not {"", ".", ".."} & set(path.split("/"))
     assert path.isprintable()
@@ -147,10 +147,10 @@ def test_the_real_vaults_version_1_mount_is_refused_by_name(
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
     expected = "mount team/old is KV version 1, and rotator needs version 2"
-    with pytest.raises(Refused, match=expected) as caught:
+    with pytest.raises(RejectedError, match=expected) as caught:
         VaultSecretStore(client).write("team/old/a", SecretFields({"a": "1"}), cas=0)
-    assert "`vault secrets enable -path=team/old-v2 kv-v2`" in caught.value.to_do
-    assert "cannot be undone" in caught.value.to_do
+    assert "`vault secrets enable -path=team/old-v2 kv-v2`" in caught.value.advice
+    assert "cannot be undone" in caught.value.advice
     assert "enable-versioning" not in str(caught.value)
 
 
@@ -159,7 +159,7 @@ def test_an_engine_that_is_no_kv_is_refused(
     real_vault: VaultServer, connect: Connect, path: str
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
-    with pytest.raises(Refused, match="is not a KV engine"):
+    with pytest.raises(RejectedError, match="is not a KV engine"):
         VaultSecretStore(client).read(path)
 
 
@@ -167,7 +167,7 @@ def test_a_mount_that_does_not_exist_is_no_absent_secret(
     real_vault: VaultServer, connect: Connect
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
-    with pytest.raises(Refused, match="nothing at"):
+    with pytest.raises(RejectedError, match="nothing at"):
         VaultSecretStore(client).read("nowhere/a")
 
 
@@ -232,7 +232,7 @@ def test_a_mount_that_cannot_be_asked_for_now_is_not_guessed(
     sealed = errors(503, "Vault is sealed")
     for reply in (page(404), sealed, elsewhere):
         vault.will(reply)
-        with pytest.raises(Transient):
+        with pytest.raises(TransientError):
             store.read("secret/a")
         assert len(vault.calls) == (MAX_ATTEMPTS if reply is sealed else 1)
 
@@ -242,10 +242,10 @@ def test_a_reference_gives_one_field_or_says_what_is_missing(
 ) -> None:
     client = connect(real_vault.address, TokenLogin(lambda: Secret(real_vault.root_token)))
     store, path = VaultSecretStore(client), f"secret/{uuid.uuid4().hex}"
-    with pytest.raises(Refused, match="there is no secret"):
+    with pytest.raises(RejectedError, match="there is no secret"):
         store.read_reference(path, "management_key")
     store.write(path, SecretFields({"management_key": "sk-1", "number": 7}), cas=0)
     assert store.read_reference(path, "management_key").reveal() == "sk-1"
     assert store.read_reference(path, "number").reveal() == "7"
-    with pytest.raises(Refused, match="there is no text in field other"):
+    with pytest.raises(RejectedError, match="there is no text in field other"):
         store.read_reference(path, "other")

@@ -13,7 +13,7 @@ import pytest
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.vault import VaultClient, VaultSearch, VaultSettings
 from rotator.adapters.vault.login import TokenLogin
-from rotator.errors import Transient, Unauthorised
+from rotator.errors import TransientError, UnauthorizedError
 from rotator.ports import SecretVersion
 from rotator.secret import Secret
 from sandbox.faults import Fault, FaultKind
@@ -166,12 +166,12 @@ def test_one_damaged_secret_does_not_end_it_but_a_sealed_vault_does(
     kind = FaultKind.ERROR
     sandbox.faults.add(Fault(kind=kind, api="vault", path="*/apps/007", status=500, count=None))
     read = dict(search.read(listing.secrets, go_on))
-    assert [path for path, found in read.items() if isinstance(found, Transient)] == [
+    assert [path for path, found in read.items() if isinstance(found, TransientError)] == [
         "secret/apps/007"
     ]
     sandbox.faults.clear()
     sandbox.vault.sealed = True
-    with pytest.raises(Transient, match="sealed"):
+    with pytest.raises(TransientError, match="sealed"):
         list(search.read(listing.secrets, go_on))
 
 
@@ -179,5 +179,5 @@ def test_a_token_that_ends_meanwhile_ends_it(hasty: tuple[Sandbox, VaultSearch, 
     sandbox, search, _ = hasty
     listing = search.find(["secret"], go_on)
     sandbox.vault.revoke(sandbox.vault_token)
-    with pytest.raises(Unauthorised):
+    with pytest.raises(UnauthorizedError):
         list(search.read(listing.secrets, go_on))

@@ -129,9 +129,11 @@ def test_what_prints_a_client_a_login_or_an_answer_prints_no_secret(
     login = TokenLogin(lambda: Secret(TOKEN))
     client = connect(vault.address, login)
     client.token()
-    held = client._token.current()
+    held = client._token_manager.get_token()
     outcome = client.call("x", lambda via: via.get("/v1/auth/token/lookup-self"), needs="")
-    printed = repr((client, login, held, held.grant, outcome, vars(client), vars(client._token)))
+    printed = repr(
+        (client, login, held, held.grant, outcome, vars(client), vars(client._token_manager))
+    )
     assert "CANARY" not in printed
 
 

@@ -7,65 +7,65 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.customers.group import Group, MemberPlan
-from rotator.core.customers.roster import Followed, Roster, decode_roster, encode_roster
-from rotator.core.customers.sync import follow
-from rotator.core.keys.model import Spent
-from rotator.core.ledger.model import Spending
+from rotator.core.customers.group import CustomerPlan, Group
+from rotator.core.customers.roster import Roster, SyncResult, decode_roster, encode_roster
+from rotator.core.customers.sync import sync_roster
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger.model import SpendingReading
 from tests.unit.core.builders import DAY, NOW
 from tests.unit.core.customers.test_members import GROUP
 
 SHOP = replace(
     GROUP,
     plans={
-        "pro": MemberPlan(limit=50.0, limit_reset="monthly"),
-        "credit": MemberPlan(prepaid=True),
+        "pro": CustomerPlan(limit=50.0, limit_reset="monthly"),
+        "credit": CustomerPlan(prepaid=True),
     },
     max_limit=100.0,
 )
-NOTHING = Spent(0.0, 0.0, 0.0, 0.0)
+NOTHING = SpendCounters(0.0, 0.0, 0.0, 0.0)
 
 
-def pays(found: Followed, limit: float, spent: float, group: Group, day: int) -> Followed:
+def pays(found: SyncResult, limit: float, spent: float, group: Group, day: int) -> SyncResult:
     """The shop writes what a customer may spend in all."""
-    seen = {"acme": Spending(NOW, Spent(spent, spent, spent, spent), NOTHING)}
+    seen = {"acme": SpendingReading(NOW, SpendCounters(spent, spent, spent, spent), NOTHING)}
     settings = (
         {"plan": "credit", "limit": limit}
         if group.plans
         else {"limit": limit, "limit_reset": "never"}
     )
-    return follow(group, found.roster, {"acme": settings}, NOW + day * DAY, spent=seen)
+    return sync_roster(group, found.roster, {"acme": settings}, NOW + day * DAY, spent=seen)
 
 
 @pytest.mark.parametrize("group", [SHOP, replace(GROUP, max_limit=100.0)], ids=["plans", "none"])
 def test_credit_that_is_bought_again_and_again_lasts_until_it_is_spent(group: Group) -> None:
-    found, bought = Followed(Roster()), 0.0
+    found, bought = SyncResult(Roster()), 0.0
     for number in range(8):
         spent, bought = bought, bought + 40.0
         found = pays(found, bought, spent, group, number)
-        key = group.key_of(found.roster.members["acme"])
-        assert (key.limit, key.reset(None), found.mistakes) == (bought, None, {})
+        key = group.resolve_key_settings(found.roster.customers["acme"])
+        assert (key.limit, key.resolve_limit_reset(None), found.errors) == (bought, None, {})
     assert decode_roster(encode_roster(found.roster)) == found.roster
     too_much = pays(found, bought + 101.0, bought, group, 9)
-    assert "max_limit" in too_much.mistakes["acme"], "somebody with the shop's token gives no more"
+    assert "max_limit" in too_much.errors["acme"], "somebody with the shop's token gives no more"
 
 
 def test_who_buys_nothing_can_spend_nothing_and_a_plan_takes_the_credit_away() -> None:
-    found = follow(SHOP, Roster(), {"acme": {"plan": "credit"}}, NOW)
-    assert SHOP.key_of(found.roster.members["acme"]).limit == 0.0
+    found = sync_roster(SHOP, Roster(), {"acme": {"plan": "credit"}}, NOW)
+    assert SHOP.resolve_key_settings(found.roster.customers["acme"]).limit == 0.0
     found = pays(found, 40.0, 0.0, SHOP, 1)
-    found = follow(SHOP, found.roster, {"acme": {"plan": "pro", "limit": 40}}, NOW + 2 * DAY)
-    key = SHOP.key_of(found.roster.members["acme"])
-    assert (key.limit, key.limit_reset, found.idle) == (50.0, "monthly", ("acme",))
+    found = sync_roster(SHOP, found.roster, {"acme": {"plan": "pro", "limit": 40}}, NOW + 2 * DAY)
+    key = SHOP.resolve_key_settings(found.roster.customers["acme"])
+    assert (key.limit, key.limit_reset, found.overridden_by_plan) == (50.0, "monthly", ("acme",))
 
 
 @pytest.mark.parametrize("group", [SHOP, replace(GROUP, max_limit=100.0)], ids=["plans", "none"])
 def test_a_month_that_begins_on_the_20th(group: Group) -> None:
     """At each renewal: a limit for life of what was spent so far and the price."""
-    found, spent = Followed(Roster()), 0.0
+    found, spent = SyncResult(Roster()), 0.0
     for month, used in enumerate((50.0, 12.5, 50.0)):
         found = pays(found, spent + 50.0, spent, group, 30 * month)
-        limit = group.key_of(found.roster.members["acme"]).limit
+        limit = group.resolve_key_settings(found.roster.customers["acme"]).limit
         assert limit is not None
         assert limit - spent == 50.0, "each month the whole price, whatever was left of the last"
         spent += used
@@ -74,9 +74,9 @@ def test_a_month_that_begins_on_the_20th(group: Group) -> None:
 def test_payment_events_that_come_twice_and_out_of_order_change_nothing() -> None:
     """The shop asks for the present state at each event, and writes that."""
     state = {"plan": "credit", "limit": 80}
-    found, at = Followed(Roster()), NOW
+    found, at = SyncResult(Roster()), NOW
     for _event in ("second payment", "first payment", "second payment"):
         at += timedelta(minutes=1)
-        again = follow(SHOP, found.roster, {"acme": state}, at)
-        assert not found.roster.members or again.roster == found.roster
+        again = sync_roster(SHOP, found.roster, {"acme": state}, at)
+        assert not found.roster.customers or again.roster == found.roster
         found = again

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from rotator.core.customers.group import MemberPlan
-from rotator.core.customers.settings import patched
-from rotator.core.customers.stale_writes import put_back
-from rotator.core.customers.sync import follow
+from rotator.core.customers.group import CustomerPlan
+from rotator.core.customers.settings import merge_settings
+from rotator.core.customers.stale_writes import restore_roster_settings
+from rotator.core.customers.sync import sync_roster
 from rotator.core.target import KeySettings
 from tests.unit.core.builders import NOW
 from tests.unit.core.customers.test_members import GROUP, after, targets
@@ -60,29 +60,29 @@ def test_facts_of_the_shop_cost_nobody_a_key_and_say_nothing() -> None:
 def test_what_was_meant_as_a_setting_is_refused(name: str, value: Any, meant: str) -> None:
     """Otherwise the customer might spend without the limit, or after the end."""
     found = after({"beta": {**FACTS, name: value}}, group=NO_LIMIT)
-    assert found.mistakes == {"beta": f'a setting has a wrong name (did you mean "{meant}"?)'}
-    assert not found.roster.members
+    assert found.errors == {"beta": f'a setting has a wrong name (did you mean "{meant}"?)'}
+    assert not found.roster.customers
     kept = after({"beta": {"limit": 7}}, {"beta": {name: value}}, group=NO_LIMIT)
-    assert (kept.roster.members["beta"].limit, list(kept.mistakes)) == (7, ["beta"])
+    assert (kept.roster.customers["beta"].limit, list(kept.errors)) == (7, ["beta"])
 
 
 def test_beside_the_setting_itself_only_a_misspelt_one_is_refused() -> None:
     own = {"limit": 5, "state": "active", "old_limit": 9, "status": "suspended"}
-    assert not after({"beta": own}).mistakes
-    assert after({"beta": own | {"Limit": 9}}).mistakes
-    sold = replace(GROUP, plans={"pro": MemberPlan(limit=inf)})
-    assert not after({"beta": {"plan": "pro", "seat_limit": 9}}, group=sold).mistakes
+    assert not after({"beta": own}).errors
+    assert after({"beta": own | {"Limit": 9}}).errors
+    sold = replace(GROUP, plans={"pro": CustomerPlan(limit=inf)})
+    assert not after({"beta": {"plan": "pro", "seat_limit": 9}}, group=sold).errors
 
 
 def test_a_setting_replaces_what_was_meant_as_it_and_facts_stay() -> None:
     wrong = FACTS | {"Limit": 5, "plna": "pro"}
-    assert patched(wrong, {"limit": 6}) == FACTS | {"plna": "pro", "limit": 6}
-    assert patched(wrong, {"plan": "pro"}) == FACTS | {"plan": "pro"}
-    assert patched(wrong, {"state": "active"}) == wrong | {"state": "active"}
+    assert merge_settings(wrong, {"limit": 6}) == FACTS | {"plna": "pro", "limit": 6}
+    assert merge_settings(wrong, {"plan": "pro"}) == FACTS | {"plan": "pro"}
+    assert merge_settings(wrong, {"state": "active"}) == wrong | {"state": "active"}
 
 
 def test_facts_stay_when_an_old_list_is_put_right() -> None:
-    roster = follow(GROUP, after({"beta": {}}).roster, {"beta": {"limit": 5}}, NOW).roster
-    assert put_back(roster, {"beta": FACTS}, {"beta"}) == {
+    roster = sync_roster(GROUP, after({"beta": {}}).roster, {"beta": {"limit": 5}}, NOW).roster
+    assert restore_roster_settings(roster, {"beta": FACTS}, {"beta"}) == {
         "beta": FACTS | {"state": "active", "limit": 5.0}
     }

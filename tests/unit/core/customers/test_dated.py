@@ -8,108 +8,123 @@ from typing import Any
 
 import pytest
 
-from rotator.core.customers.group import MemberPlan
+from rotator.core.customers.group import CustomerPlan
 from rotator.core.customers.roster import (
-    Followed,
     Roster,
+    SyncResult,
     decode_roster,
     encode_roster,
-    next_change,
+    next_scheduled_change,
 )
-from rotator.core.customers.scheduled_settings import changing, steps, to_come
-from rotator.core.customers.settings import Mistake
-from rotator.core.customers.stale_writes import one_by_one
-from rotator.core.customers.sync import follow, lowers
-from rotator.core.keys.model import Spent
-from rotator.core.ledger.model import Spending
-from rotator.core.target import Access
+from rotator.core.customers.scheduled_settings import (
+    append_schedule_step,
+    parse_schedule,
+    upcoming_changes,
+)
+from rotator.core.customers.settings import InvalidSettingError
+from rotator.core.customers.stale_writes import replay_list_versions
+from rotator.core.customers.sync import may_lower_limits, sync_roster
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger.model import SpendingReading
+from rotator.core.target import AccessState
 from tests.unit.core.builders import DAY, HOUR, NOW
 from tests.unit.core.customers.test_members import GROUP, MANY
 
-PLANS = replace(GROUP, plans={"free": MemberPlan(limit=2.0), "pro": MemberPlan(limit=50.0)})
+PLANS = replace(GROUP, plans={"free": CustomerPlan(limit=2.0), "pro": CustomerPlan(limit=50.0)})
 RENEWS = datetime.combine((NOW + 20 * DAY).date(), datetime.min.time(), UTC)
-NO_MORE_PRO = changing("pro", RENEWS, "free")
-TRIAL = changing("active", RENEWS, "ended")
+NO_MORE_PRO = append_schedule_step("pro", RENEWS, "free")
+TRIAL = append_schedule_step("active", RENEWS, "ended")
 
 
-def at(found: Followed, value: Any, when: datetime, group: Any = PLANS, **how: Any) -> Followed:
-    return follow(group, found.roster, {"acme": value}, when, **how)
+def at(found: SyncResult, value: Any, when: datetime, group: Any = PLANS, **how: Any) -> SyncResult:
+    return sync_roster(group, found.roster, {"acme": value}, when, **how)
 
 
 def test_a_downgrade_counts_from_the_renewal() -> None:
-    found = at(Followed(Roster()), {"plan": "pro"}, NOW)
-    spent = Spending(NOW, Spent(30.0, 30.0, 30.0, 30.0), Spent(0.0, 0.0, 0.0, 0.0))
+    found = at(SyncResult(Roster()), {"plan": "pro"}, NOW)
+    spent = SpendingReading(
+        NOW, SpendCounters(30.0, 30.0, 30.0, 30.0), SpendCounters(0.0, 0.0, 0.0, 0.0)
+    )
     found = at(found, {"plan": NO_MORE_PRO}, NOW + HOUR, spent={"acme": spent})
-    member = found.roster.members["acme"]
-    assert (member.plan, member.limit, found.mistakes, found.waiting) == ("pro", 50.0, {}, ())
-    assert to_come(member.dated, NOW) == [(RENEWS, "plan", "free")]
-    assert next_change(found.roster, NOW + HOUR) == RENEWS
+    member = found.roster.customers["acme"]
+    assert (member.plan, member.limit, found.errors, found.deferred_stops) == ("pro", 50.0, {}, ())
+    assert upcoming_changes(member.schedules, NOW) == [(RENEWS, "plan", "free")]
+    assert next_scheduled_change(found.roster, NOW + HOUR) == RENEWS
     assert at(found, {"plan": NO_MORE_PRO}, RENEWS - HOUR).roster == found.roster
     after = at(found, {"plan": NO_MORE_PRO}, RENEWS)
-    member = after.roster.members["acme"]
+    member = after.roster.customers["acme"]
     assert (member.plan, member.limit) == ("free", 2.0)
-    assert next_change(after.roster, RENEWS) is None
+    assert next_scheduled_change(after.roster, RENEWS) is None
     assert at(after, {"plan": NO_MORE_PRO}, RENEWS + DAY).roster == after.roster
 
 
 def test_a_trial_ends_and_whoever_pays_before_stays() -> None:
-    found = at(Followed(Roster()), {"state": TRIAL}, NOW)
-    assert found.roster.members["acme"].access is Access.ACTIVE
+    found = at(SyncResult(Roster()), {"state": TRIAL}, NOW)
+    assert found.roster.customers["acme"].access is AccessState.ACTIVE
     paid = at(found, {"state": "active"}, RENEWS - HOUR)
-    assert (paid.roster.members["acme"].access, paid.roster.members["acme"].dated) == ("active", {})
-    assert at(paid, {"state": "active"}, RENEWS).roster.members["acme"].access is Access.ACTIVE
+    assert (paid.roster.customers["acme"].access, paid.roster.customers["acme"].schedules) == (
+        "active",
+        {},
+    )
+    assert (
+        at(paid, {"state": "active"}, RENEWS).roster.customers["acme"].access is AccessState.ACTIVE
+    )
     ended = at(found, {"state": TRIAL}, RENEWS)
-    assert ended.roster.members["acme"].access is Access.ENDED
-    absent = follow(PLANS, found.roster, {}, RENEWS)
-    assert absent.roster.members["acme"].access is Access.ENDED, "it was accepted"
+    assert ended.roster.customers["acme"].access is AccessState.ENDED
+    absent = sync_roster(PLANS, found.roster, {}, RENEWS)
+    assert absent.roster.customers["acme"].access is AccessState.ENDED, "it was accepted"
 
 
 def test_a_limit_can_have_a_day_and_several_steps() -> None:
-    told = changing("20", RENEWS, changing(400, RENEWS + DAY, "default"))
-    found, limits = at(Followed(Roster()), {"limit": told}, NOW, GROUP), []
+    told = append_schedule_step("20", RENEWS, append_schedule_step(400, RENEWS + DAY, "default"))
+    found, limits = at(SyncResult(Roster()), {"limit": told}, NOW, GROUP), []
     for when in (NOW, RENEWS, RENEWS + DAY):
         found = at(found, {"limit": told}, when, GROUP)
-        limits.append(GROUP.key_of(found.roster.members["acme"]).limit)
+        limits.append(GROUP.resolve_key_settings(found.roster.customers["acme"]).limit)
     assert limits == [20.0, 400.0, 20.0]
 
 
 def test_who_stops_on_a_day_counts_when_that_is_written_and_not_when_it_comes() -> None:
-    found = follow(GROUP, Roster(), MANY, NOW)
+    found = sync_roster(GROUP, Roster(), MANY, NOW)
     trials = {name: {"state": TRIAL} for name in MANY}
-    asked = follow(GROUP, found.roster, trials, NOW + HOUR)
-    assert len(asked.waiting) == len(MANY), "too many at once: a person has to say so now"
-    assert not any(each.dated for each in asked.roster.members.values())
-    agreed = follow(GROUP, found.roster, trials, NOW + HOUR, release=True)
-    assert not agreed.waiting
-    over = follow(GROUP, agreed.roster, trials, RENEWS)
-    assert not over.waiting
-    assert {each.access for each in over.roster.members.values()} == {Access.ENDED}
+    asked = sync_roster(GROUP, found.roster, trials, NOW + HOUR)
+    assert len(asked.deferred_stops) == len(MANY), "too many at once: a person has to say so now"
+    assert not any(each.schedules for each in asked.roster.customers.values())
+    agreed = sync_roster(GROUP, found.roster, trials, NOW + HOUR, release_deferred=True)
+    assert not agreed.deferred_stops
+    over = sync_roster(GROUP, agreed.roster, trials, RENEWS)
+    assert not over.deferred_stops
+    assert {each.access for each in over.roster.customers.values()} == {AccessState.ENDED}
 
 
 def test_a_longer_trial_stops_nobody_and_a_shorter_one_does() -> None:
-    found = follow(GROUP, Roster(), {name: {"state": TRIAL} for name in MANY}, NOW)
+    found = sync_roster(GROUP, Roster(), {name: {"state": TRIAL} for name in MANY}, NOW)
     for days, waiting in ((7, 0), (-7, len(MANY))):
-        told = changing("active", RENEWS + days * DAY, "ended")
-        asked = follow(GROUP, found.roster, {name: {"state": told} for name in MANY}, NOW + HOUR)
-        assert len(asked.waiting) == waiting
+        told = append_schedule_step("active", RENEWS + days * DAY, "ended")
+        asked = sync_roster(
+            GROUP, found.roster, {name: {"state": told} for name in MANY}, NOW + HOUR
+        )
+        assert len(asked.deferred_stops) == waiting
 
 
 def test_a_plan_that_vanishes_is_missed_before_its_day_comes() -> None:
-    found = at(Followed(Roster()), {"plan": NO_MORE_PRO}, NOW)
+    found = at(SyncResult(Roster()), {"plan": NO_MORE_PRO}, NOW)
     group = replace(PLANS, plans={"pro": PLANS.plans["pro"]})
     found = at(found, {"plan": NO_MORE_PRO}, NOW + HOUR, group)
-    assert found.mistakes == {"acme": "plan must be one of pro"}
-    assert group.key_of(found.roster.members["acme"]).limit == 50.0
+    assert found.errors == {"acme": "plan must be one of pro"}
+    assert group.resolve_key_settings(found.roster.customers["acme"]).limit == 50.0
 
 
 def test_credit_that_counts_from_a_day_on_is_written_with_the_plan() -> None:
-    group = replace(PLANS, plans={**PLANS.plans, "credit": MemberPlan(prepaid=True)})
-    found = follow(group, Roster(), {name: {"plan": "pro"} for name in MANY}, NOW)
-    later = {"plan": changing("pro", RENEWS, "credit"), "limit": 40}
+    group = replace(PLANS, plans={**PLANS.plans, "credit": CustomerPlan(prepaid=True)})
+    found = sync_roster(group, Roster(), {name: {"plan": "pro"} for name in MANY}, NOW)
+    later = {"plan": append_schedule_step("pro", RENEWS, "credit"), "limit": 40}
     for when, limit in ((NOW + HOUR, 50.0), (RENEWS, 40.0)):
-        found = follow(group, found.roster, dict.fromkeys(MANY, later), when)
-        assert (found.waiting, found.idle, found.mistakes) == ((), (), {})
-        assert {group.key_of(each).limit for each in found.roster.members.values()} == {limit}
+        found = sync_roster(group, found.roster, dict.fromkeys(MANY, later), when)
+        assert (found.deferred_stops, found.overridden_by_plan, found.errors) == ((), (), {})
+        assert {
+            group.resolve_key_settings(each).limit for each in found.roster.customers.values()
+        } == {limit}
 
 
 @pytest.mark.parametrize(
@@ -123,14 +138,14 @@ def test_credit_that_counts_from_a_day_on_is_written_with_the_plan() -> None:
     ],
 )
 def test_a_mistake_is_refused_when_it_is_written(value: str, told: str) -> None:
-    known = at(Followed(Roster()), {"plan": "pro"}, NOW)
+    known = at(SyncResult(Roster()), {"plan": "pro"}, NOW)
     found = at(known, {"plan": value}, NOW + HOUR)
-    assert told in found.mistakes["acme"]
+    assert told in found.errors["acme"]
     assert found.roster == known.roster
 
 
 def test_a_roster_keeps_days_and_one_with_damaged_days_is_damaged() -> None:
-    roster = at(Followed(Roster()), {"plan": NO_MORE_PRO, "state": TRIAL}, NOW).roster
+    roster = at(SyncResult(Roster()), {"plan": NO_MORE_PRO, "state": TRIAL}, NOW).roster
     document = encode_roster(roster)
     assert decode_roster(document) == roster
     document["members"]["acme"]["dated"]["plan"] = "pro until later"
@@ -142,40 +157,46 @@ def test_a_day_that_comes_makes_no_list_an_earlier_one() -> None:
     """Two midnights change many customers, and the list that somebody writes then is as it was."""
     plain = {f"c{each}": {"state": "active"} for each in range(9)}
     some = {
-        f"c{each}": {"state": changing("active", RENEWS + (each % 2) * DAY, "suspended")}
+        f"c{each}": {
+            "state": append_schedule_step("active", RENEWS + (each % 2) * DAY, "suspended")
+        }
         for each in range(4)
     }
     group = replace(GROUP, max_ended=replace(GROUP.max_ended, count=9))
-    roster = one_by_one(group, Roster(), [plain, {**plain, **some}], NOW)[0]
+    roster = replay_list_versions(group, Roster(), [plain, {**plain, **some}], NOW)[0]
     for day in range(3):
-        roster = one_by_one(group, roster, [{**plain, **some}], RENEWS + day * DAY)[0]
+        roster = replay_list_versions(group, roster, [{**plain, **some}], RENEWS + day * DAY)[0]
     wrote = {**plain, **some, "c8": {"state": "ended"}}
-    roster, mended, names = one_by_one(group, roster, [wrote], RENEWS + timedelta(days=4))
+    roster, mended, names = replay_list_versions(group, roster, [wrote], RENEWS + timedelta(days=4))
     assert (mended, names) == (wrote, frozenset())
-    assert roster.members["c8"].access is Access.ENDED
+    assert roster.customers["c8"].access is AccessState.ENDED
 
 
 def test_a_number_is_an_amount_only_of_a_limit() -> None:
-    assert [each for _, each in steps("limit", changing(20, RENEWS, 50.5))] == [20.0, 50.5]
-    assert [each for _, each in steps("plan", changing("2027", RENEWS, "pro"))] == ["2027", "pro"]
-    with pytest.raises(Mistake):
-        list(steps("plan", "pro until then"))
+    assert [
+        each for _, each in parse_schedule("limit", append_schedule_step(20, RENEWS, 50.5))
+    ] == [20.0, 50.5]
+    assert [
+        each for _, each in parse_schedule("plan", append_schedule_step("2027", RENEWS, "pro"))
+    ] == ["2027", "pro"]
+    with pytest.raises(InvalidSettingError):
+        list(parse_schedule("plan", "pro until then"))
 
 
 def test_what_was_spent_matters_for_a_downgrade_on_a_later_day() -> None:
-    before = follow(PLANS, Roster(), {name: {"plan": "pro"} for name in MANY}, NOW).roster
+    before = sync_roster(PLANS, Roster(), {name: {"plan": "pro"} for name in MANY}, NOW).roster
     later = {name: {"plan": NO_MORE_PRO} for name in MANY}
-    assert lowers(PLANS, before, follow(PLANS, before, later, NOW).roster)
+    assert may_lower_limits(PLANS, before, sync_roster(PLANS, before, later, NOW).roster)
 
 
 def test_who_pays_until_a_day_has_the_plan_at_once_and_only_the_end_waits() -> None:
-    found = follow(PLANS, Roster(), {name: {"plan": "free"} for name in MANY}, NOW)
+    found = sync_roster(PLANS, Roster(), {name: {"plan": "free"} for name in MANY}, NOW)
     paid = {name: {"plan": "pro", "state": TRIAL} for name in MANY}
     for _ in range(2):
-        found = follow(PLANS, found.roster, paid, NOW + HOUR)
-        assert len(found.waiting) == len(MANY)
-        assert {(each.plan, len(each.dated)) for each in found.roster.members.values()} == {
+        found = sync_roster(PLANS, found.roster, paid, NOW + HOUR)
+        assert len(found.deferred_stops) == len(MANY)
+        assert {(each.plan, len(each.schedules)) for each in found.roster.customers.values()} == {
             ("pro", 0)
         }
-    agreed = follow(PLANS, found.roster, paid, NOW + HOUR, release=True)
-    assert all(each.dated == {"state": TRIAL} for each in agreed.roster.members.values())
+    agreed = sync_roster(PLANS, found.roster, paid, NOW + HOUR, release_deferred=True)
+    assert all(each.schedules == {"state": TRIAL} for each in agreed.roster.customers.values())

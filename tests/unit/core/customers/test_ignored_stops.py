@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rotator.core.customers.ignored_stops import find_ignored_stops
-from rotator.core.target import Access
+from rotator.core.target import AccessState
 from tests.unit.core.customers.test_custom_fields import FACTS
 from tests.unit.core.customers.test_members import after
 
@@ -23,8 +23,8 @@ def test_a_stop_in_other_words_is_found_and_the_customer_stays_active(field, val
     records = {"acme": {**FACTS, "state": "active", field: value}, "beta": FACTS}
     followed = after(records)
     assert find_ignored_stops(followed, records) == {"acme": field}
-    assert followed.roster.members["acme"].access is Access.ACTIVE
-    assert not followed.mistakes
+    assert followed.roster.customers["acme"].access is AccessState.ACTIVE
+    assert not followed.errors
 
 
 @pytest.mark.parametrize(

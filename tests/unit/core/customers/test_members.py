@@ -11,42 +11,42 @@ from typing import Any
 
 import pytest
 
-from rotator.core.customers.group import Group, with_same_customers
-from rotator.core.customers.roster import Followed, Roster, decode_roster, encode_roster
-from rotator.core.customers.settings import SETTINGS, Member
-from rotator.core.customers.sync import follow
-from rotator.core.keys.marker import Marker, parse_marker
-from rotator.core.keys.model import Spent
-from rotator.core.ledger.model import Spending
-from rotator.core.target import Access, AtMost, KeySettings, Policy, Target
+from rotator.core.customers.group import Group, first_related_groups
+from rotator.core.customers.roster import Roster, SyncResult, decode_roster, encode_roster
+from rotator.core.customers.settings import SETTING_PARSERS, Customer
+from rotator.core.customers.sync import sync_roster
+from rotator.core.keys.marker import KeyMarker, parse_marker
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger.model import SpendingReading
+from rotator.core.target import AccessState, KeySettings, RotationPolicy, SafetyThreshold, Target
 from tests.support.paths import ROOT
 from tests.unit.core.builders import DAY, HOUR, NOW
 
-FAST = Policy(every=timedelta(days=1))
+FAST = RotationPolicy(every=timedelta(days=1))
 GROUP = Group(
     name="customers",
     members=("secret/customers",),
     secret="secret/keys/{member}/openrouter",
     field="KEY",
     policy="standard",
-    policies={"standard": Policy(), "fast": FAST},
+    policies={"standard": RotationPolicy(), "fast": FAST},
     key=KeySettings(limit=20.0, limit_reset="monthly"),
     max_limit=500.0,
-    max_ended=AtMost(count=3),
+    max_ended=SafetyThreshold(count=3),
 )
 MANY = {f"c{number}": {"state": "active"} for number in range(20)}
 
 
-def after(*steps: dict[str, Any], group: Group = GROUP) -> Followed:
+def after(*steps: dict[str, Any], group: Group = GROUP) -> SyncResult:
     """What is there after the secret held one thing after the other, an hour apart."""
-    found = Followed(Roster())
+    found = SyncResult(Roster())
     for number, step in enumerate(steps):
-        found = follow(group, found.roster, step, NOW + number * HOUR)
+        found = sync_roster(group, found.roster, step, NOW + number * HOUR)
     return found
 
 
-def targets(found: Followed, group: Group = GROUP) -> dict[str, Target]:
-    return {each.name: each for each in group.targets(found.roster)}
+def targets(found: SyncResult, group: Group = GROUP) -> dict[str, Target]:
+    return {each.name: each for each in group.build_targets(found.roster)}
 
 
 def acme(*steps: Any) -> Target:
@@ -54,19 +54,23 @@ def acme(*steps: Any) -> Target:
 
 
 def test_each_setting_is_kept_of_a_member() -> None:
-    others = {"access", "since", "stopped_at", "raised", "bound", "dated"}
-    assert [each.name for each in fields(Member) if each.name not in others] == [*SETTINGS]
+    others = {"access", "since", "stopped_at", "limit_increase", "capped", "schedules"}
+    assert [each.name for each in fields(Customer) if each.name not in others] == [*SETTING_PARSERS]
 
 
 def test_the_page_on_customers_lists_each_setting() -> None:
     page = (ROOT / "docs" / "customers.md").read_text(encoding="utf-8")
-    assert re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE) == ["state", *SETTINGS]
+    assert re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE) == ["state", *SETTING_PARSERS]
 
 
 def test_a_member_is_a_target_with_the_settings_of_the_group() -> None:
     found = acme({})
     assert str(found.secret) == "secret/keys/acme/openrouter#KEY"
-    assert (found.policy, found.key, found.access) == (Policy(), GROUP.key, Access.ACTIVE)
+    assert (found.policy, found.key, found.access) == (
+        RotationPolicy(),
+        GROUP.key,
+        AccessState.ACTIVE,
+    )
 
 
 def test_a_member_may_have_settings_of_its_own() -> None:
@@ -74,7 +78,7 @@ def test_a_member_may_have_settings_of_its_own() -> None:
     for written in (own, json.dumps(own)):
         found = acme(written)
         assert (found.key.limit, found.key.limit_reset) == (15.0, "daily")
-        assert (found.policy, found.access) == (FAST, Access.SUSPENDED)
+        assert (found.policy, found.access) == (FAST, AccessState.SUSPENDED)
 
 
 def test_each_id_has_a_path_and_a_marker_of_its_own() -> None:
@@ -82,7 +86,7 @@ def test_each_id_has_a_path_and_a_marker_of_its_own() -> None:
     found = targets(after({name: {} for name in names}))
     assert len({each.secret for each in found.values()}) == len(names)
     for target in found:
-        marker = Marker("prod", "0" * 16, target, "1" * 16)
+        marker = KeyMarker("prod", "0" * 16, target, "1" * 16)
         assert parse_marker(str(marker)) == marker
 
 
@@ -100,7 +104,7 @@ def test_only_unlimited_lifts_a_limit() -> None:
     free = replace(GROUP, max_limit=None)
     found = targets(after({"acme": {"limit": "unlimited"}}, group=free), free)
     assert found["customers/acme"].key.limit == inf
-    assert "max_limit, 500" in after({"acme": {"limit": "unlimited"}}).mistakes["acme"]
+    assert "max_limit, 500" in after({"acme": {"limit": "unlimited"}}).errors["acme"]
 
 
 @pytest.mark.parametrize(
@@ -135,7 +139,7 @@ def test_only_unlimited_lifts_a_limit() -> None:
 def test_a_mistake_is_reported_and_changes_nothing(name: str, value: Any) -> None:
     good = {"acme": {"limit": 50}, "other": {}}
     found = after(good, {**good, name: value, "third": {}})
-    assert list(found.mistakes) == [name]
+    assert list(found.errors) == [name]
     assert targets(found).keys() == {"customers/acme", "customers/other", "customers/third"}
     assert targets(found)["customers/acme"].key.limit == 50
 
@@ -145,11 +149,11 @@ def test_a_mistake_in_another_setting_saves_nobody_from_being_suspended(
     mistake: dict[str, Any],
 ) -> None:
     found = after({"acme": {"limit": 50}}, {"acme": {"state": "suspended", **mistake}})
-    assert list(found.mistakes) == ["acme"]
+    assert list(found.errors) == ["acme"]
     target = targets(found)["customers/acme"]
-    assert (target.access, target.key.limit) == (Access.SUSPENDED, 50)
-    resumed = follow(GROUP, found.roster, {"acme": {"state": "active", **mistake}}, NOW + DAY)
-    assert targets(resumed)["customers/acme"].access is Access.SUSPENDED
+    assert (target.access, target.key.limit) == (AccessState.SUSPENDED, 50)
+    resumed = sync_roster(GROUP, found.roster, {"acme": {"state": "active", **mistake}}, NOW + DAY)
+    assert targets(resumed)["customers/acme"].access is AccessState.SUSPENDED
 
 
 def test_a_lowered_max_limit_holds_for_settings_that_were_accepted_before() -> None:
@@ -162,7 +166,7 @@ def test_a_lowered_max_limit_holds_for_settings_that_were_accepted_before() -> N
 def test_a_limit_that_openrouter_does_not_take_is_a_mistake_unless_it_was_accepted_before() -> None:
     free = replace(GROUP, max_limit=None)
     found = after({"acme": {"limit": 1_000_000}}, group=free)
-    assert found.mistakes == {
+    assert found.errors == {
         "acme": 'limit must be below 1,000,000 US dollars, "unlimited" or "default"'
     }
     since = NOW.isoformat()
@@ -171,10 +175,10 @@ def test_a_limit_that_openrouter_does_not_take_is_a_mistake_unless_it_was_accept
         "b": {"state": "active", "since": since},
     }
     roster = decode_roster({"schema": 1, "members": stored})
-    resumed = follow(free, roster, {"acme": {"state": "active", "limit": 5e6}, "b": {}}, NOW)
-    assert not resumed.mistakes
+    resumed = sync_roster(free, roster, {"acme": {"state": "active", "limit": 5e6}, "b": {}}, NOW)
+    assert not resumed.errors
     target = targets(resumed, free)["customers/acme"]
-    assert (target.access, target.key.limit) == (Access.ACTIVE, 5e6)
+    assert (target.access, target.key.limit) == (AccessState.ACTIVE, 5e6)
 
 
 @pytest.mark.parametrize(
@@ -198,7 +202,7 @@ def test_max_limit_holds_for_amount_and_period_together(
     group = replace(GROUP, key=key)
     found = after({"acme": settings}, group=group)
     target = targets(found, group)["customers/acme"]
-    assert (target.key.limit, target.key.reset(None)) == sent
+    assert (target.key.limit, target.key.resolve_limit_reset(None)) == sent
     assert decode_roster(encode_roster(found.roster)) == found.roster
 
 
@@ -211,65 +215,65 @@ def test_who_had_more_when_only_the_amount_counted_keeps_it_until_the_settings_c
     }
     members = {each: {"state": "active", "since": since, **stored[each]} for each in stored}
     before = decode_roster({"schema": 1, "members": members})
-    found = follow(group, before, stored, NOW)
-    assert [each.key.limit for each in group.targets(found.roster)] == [None, 500, 5]
-    assert [name for name, each in found.roster.members.items() if group.exceeds(each)] == [
+    found = sync_roster(group, before, stored, NOW)
+    assert [each.key.limit for each in group.build_targets(found.roster)] == [None, 500, 5]
+    assert [name for name, each in found.roster.customers.items() if group.exceeds_cap(each)] == [
         "a",
         "b",
     ]
-    changed = follow(group, found.roster, {**stored, "b": {"limit": 400}}, NOW)
-    assert [each.key.limit for each in group.targets(changed.roster)] == [None, 16.12, 5]
+    changed = sync_roster(group, found.roster, {**stored, "b": {"limit": 400}}, NOW)
+    assert [each.key.limit for each in group.build_targets(changed.roster)] == [None, 16.12, 5]
 
 
 def test_of_a_limit_for_life_counts_what_is_left_to_spend() -> None:
-    spent = {"acme": Spending(NOW, Spent(total=1000.0), Spent())}
+    spent = {"acme": SpendingReading(NOW, SpendCounters(total=1000.0), SpendCounters())}
     bought = {"acme": {"limit": 1200, "limit_reset": "never"}}
     before = after({"acme": {"limit": 400, "limit_reset": "never"}}).roster
-    assert "max_limit, 500" in follow(GROUP, before, bought, NOW).mistakes["acme"]
-    found = follow(GROUP, before, bought, NOW, spent=spent)
+    assert "max_limit, 500" in sync_roster(GROUP, before, bought, NOW).errors["acme"]
+    found = sync_roster(GROUP, before, bought, NOW, spent=spent)
     assert targets(found)["customers/acme"].key.limit == 1200
-    again = follow(GROUP, found.roster, bought, NOW)
-    assert (again.mistakes, again.roster) == ({}, found.roster)
+    again = sync_roster(GROUP, found.roster, bought, NOW)
+    assert (again.errors, again.roster) == ({}, found.roster)
     more = {"acme": {"limit": 1501, "limit_reset": "never"}}
-    assert "acme" in follow(GROUP, found.roster, more, NOW, spent=spent).mistakes
+    assert "acme" in sync_roster(GROUP, found.roster, more, NOW, spent=spent).errors
 
 
 def test_a_secret_that_was_emptied_or_overwritten_changes_nothing() -> None:
     before = after({**MANY, "acme": {"limit": 50}})
     for left in ({}, {"new": {"state": "active"}}):
-        found = follow(GROUP, before.roster, left, NOW + DAY)
-        assert found.roster.members.items() >= before.roster.members.items()
-        assert set(found.missing) == set(before.roster.members)
+        found = sync_roster(GROUP, before.roster, left, NOW + DAY)
+        assert found.roster.customers.items() >= before.roster.customers.items()
+        assert set(found.missing) == set(before.roster.customers)
 
 
 def test_too_many_at_once_wait_for_a_person() -> None:
     off = {name: {"state": "ended"} for name in MANY}
     found = after(MANY, off)
-    assert set(found.waiting) == set(MANY)
-    assert {each.access for each in targets(found).values()} == {Access.ACTIVE}
-    let_go = follow(GROUP, found.roster, off, NOW + 2 * HOUR, release=True)
-    assert {each.access for each in targets(let_go).values()} == {Access.ENDED}
-    again = follow(GROUP, let_go.roster, {**off, "c0": {"state": "active"}}, NOW + 3 * HOUR)
-    assert not again.waiting
+    assert set(found.deferred_stops) == set(MANY)
+    assert {each.access for each in targets(found).values()} == {AccessState.ACTIVE}
+    let_go = sync_roster(GROUP, found.roster, off, NOW + 2 * HOUR, release_deferred=True)
+    assert {each.access for each in targets(let_go).values()} == {AccessState.ENDED}
+    again = sync_roster(GROUP, let_go.roster, {**off, "c0": {"state": "active"}}, NOW + 3 * HOUR)
+    assert not again.deferred_stops
 
 
 def test_they_are_counted_over_a_day() -> None:
     few = [{**MANY, **{f"c{each}": {"state": "suspended"} for each in range(n)}} for n in range(5)]
-    assert not after(*few[:4]).waiting
-    assert after(*few).waiting == ("c3",)
-    later = follow(GROUP, after(*few).roster, few[4], NOW + 2 * DAY)
-    assert not later.waiting
+    assert not after(*few[:4]).deferred_stops
+    assert after(*few).deferred_stops == ("c3",)
+    later = sync_roster(GROUP, after(*few).roster, few[4], NOW + 2 * DAY)
+    assert not later.deferred_stops
 
 
 @pytest.mark.parametrize("limit", [0, 0.01, 0.99])
 def test_a_limit_that_is_spent_at_once_counts_as_a_suspension(limit: float) -> None:
     low = {name: {"limit": limit} for name in MANY}
     found = after(MANY, low)
-    assert set(found.waiting) == set(MANY)
+    assert set(found.deferred_stops) == set(MANY)
     assert {each.key.limit for each in targets(found).values()} == {20.0}
     one_by_one = [{**MANY, **dict(list(low.items())[:number])} for number in range(5)]
-    assert after(*one_by_one).waiting == ("c3",)
-    let_go = follow(GROUP, found.roster, low, NOW + 2 * HOUR, release=True)
+    assert after(*one_by_one).deferred_stops == ("c3",)
+    let_go = sync_roster(GROUP, found.roster, low, NOW + 2 * HOUR, release_deferred=True)
     assert {each.key.limit for each in targets(let_go).values()} == {limit}
 
 
@@ -278,7 +282,7 @@ def test_only_what_stops_a_customer_waits() -> None:
 
     def waits(before: dict[str, Any], then: dict[str, Any]) -> bool:
         steps = ({name: each for name in MANY} for each in (before, then))  # noqa: C420
-        return bool(after(*steps, group=free).waiting)
+        return bool(after(*steps, group=free).deferred_stops)
 
     assert not waits({}, {"limit": 10})
     assert not waits({"limit": "unlimited"}, {"limit": 1})
@@ -293,28 +297,28 @@ def test_whom_a_person_names_never_waits_nor_makes_others_wait() -> None:
     waiting = after(MANY, off)
     roster = waiting.roster
     for name in ("c0", "c1", "c2", "c3", "c4"):
-        roster = follow(GROUP, roster, off, NOW + HOUR, named=[name]).roster
-        assert roster.members[name].access is Access.ENDED
-    assert roster.members["c5"].access is Access.ACTIVE
+        roster = sync_roster(GROUP, roster, off, NOW + HOUR, exempt_ids=[name]).roster
+        assert roster.customers[name].access is AccessState.ENDED
+    assert roster.customers["c5"].access is AccessState.ACTIVE
     named = {name: off[name] for name in ("c0", "c1", "c2", "c3", "c4")}
     three = {name: off[name] for name in ("c5", "c6", "c7")}
     stored = decode_roster(json.loads(json.dumps(encode_roster(roster))))
-    found = follow(GROUP, stored, {**MANY, **named, **three}, NOW + 2 * HOUR)
-    assert not found.waiting
-    assert found.roster.members["c7"].access is Access.ENDED
+    found = sync_roster(GROUP, stored, {**MANY, **named, **three}, NOW + 2 * HOUR)
+    assert not found.deferred_stops
+    assert found.roster.customers["c7"].access is AccessState.ENDED
 
 
 def test_a_tenth_is_a_tenth_of_those_who_were_there_before() -> None:
-    tenth = replace(GROUP, max_ended=AtMost(share=0.1))
+    tenth = replace(GROUP, max_ended=SafetyThreshold(share=0.1))
     new: dict[str, Any] = {f"new{number}": {} for number in range(1000)}
     off = {name: {"state": "ended"} for name in MANY}
-    assert set(after(MANY, {**off, **new}, group=tenth).waiting) == set(MANY)
+    assert set(after(MANY, {**off, **new}, group=tenth).deferred_stops) == set(MANY)
 
 
 def test_customers_who_were_suspended_when_they_came_make_nobody_wait() -> None:
     suspended = {f"old{number}": {"state": "suspended"} for number in range(50)}
     few = {f"c{number}": {"state": "ended"} for number in range(3)}
-    assert not after({**MANY, **suspended}, {**MANY, **suspended, **few}).waiting
+    assert not after({**MANY, **suspended}, {**MANY, **suspended, **few}).deferred_stops
 
 
 def test_those_whom_an_earlier_release_suspended_count_too() -> None:
@@ -324,29 +328,31 @@ def test_those_whom_an_earlier_release_suspended_count_too() -> None:
         for number in range(20)
     }
     roster = decode_roster({"schema": 1, "members": stored})
-    assert follow(GROUP, roster, {"c3": {"state": "ended"}}, NOW + HOUR).waiting == ("c3",)
+    assert sync_roster(GROUP, roster, {"c3": {"state": "ended"}}, NOW + HOUR).deferred_stops == (
+        "c3",
+    )
 
 
 def test_a_member_that_left_is_forgotten_once_nothing_is_left_of_it() -> None:
     ended = after({"acme": {}}, {"acme": {"state": "ended"}})
     for days, known in ((1, True), (3, True), (5, False)):
-        found = follow(GROUP, ended.roster, {}, NOW + days * DAY)
-        assert bool(found.roster.members) == known
+        found = sync_roster(GROUP, ended.roster, {}, NOW + days * DAY)
+        assert bool(found.roster.customers) == known
 
 
 def test_a_policy_that_is_gone_from_the_configuration_does_not_count() -> None:
     found = after({"acme": {"policy": "fast"}})
-    without = replace(GROUP, policies={"standard": Policy()})
-    assert targets(found, without)["customers/acme"].policy == Policy()
+    without = replace(GROUP, policies={"standard": RotationPolicy()})
+    assert targets(found, without)["customers/acme"].policy == RotationPolicy()
 
 
 def test_the_document_holds_all_of_a_roster() -> None:
     free = replace(GROUP, max_limit=None)
     own = {"state": "ended", "limit": "unlimited", "limit_reset": "weekly", "policy": "fast"}
-    first = follow(free, Roster(), {"acme": own, "b": {}, "c": {}}, NOW).roster
+    first = sync_roster(free, Roster(), {"acme": own, "b": {}, "c": {}}, NOW).roster
     stops = {"b": {"limit": 0}, "c": {"state": "suspended"}}
-    roster = follow(free, first, stops, NOW + HOUR).roster
-    assert [each.stopped_at for each in roster.members.values()] == [None, NOW + HOUR, NOW + HOUR]
+    roster = sync_roster(free, first, stops, NOW + HOUR).roster
+    assert [each.stopped_at for each in roster.customers.values()] == [None, NOW + HOUR, NOW + HOUR]
     document = json.loads(json.dumps(encode_roster(roster)))
     assert decode_roster(document) == roster
 
@@ -374,15 +380,15 @@ FOR_LIFE = replace(GROUP, key=replace(GROUP.key, limit=20.0, limit_reset=None))
 
 def test_a_limit_can_be_for_life_although_the_groups_is_not() -> None:
     found = acme({"limit": 5, "limit_reset": "never"})
-    assert (found.key.limit, found.key.reset("monthly")) == (5.0, None)
+    assert (found.key.limit, found.key.resolve_limit_reset("monthly")) == (5.0, None)
 
 
 @pytest.mark.parametrize("steps", [({},), ({"limit_reset": "monthly"}, {"limit_reset": "default"})])
 def test_a_customer_follows_the_group_and_not_an_old_key(steps: tuple[Any, ...]) -> None:
     found = after(*({"acme": step} for step in steps), group=FOR_LIFE)
-    assert targets(found, FOR_LIFE)["customers/acme"].key.reset("monthly") is None
+    assert targets(found, FOR_LIFE)["customers/acme"].key.resolve_limit_reset("monthly") is None
     monthly = replace(FOR_LIFE, key=replace(FOR_LIFE.key, limit_reset="monthly"))
-    assert targets(found, monthly)["customers/acme"].key.reset("daily") == "monthly"
+    assert targets(found, monthly)["customers/acme"].key.resolve_limit_reset("daily") == "monthly"
 
 
 def test_a_default_that_an_earlier_release_accepted_keeps_its_effect_until_it_changes() -> None:
@@ -391,8 +397,11 @@ def test_a_default_that_an_earlier_release_accepted_keeps_its_effect_until_it_ch
         "members": {"acme": {"state": "active", "since": "2026-01-01T00:00:00+00:00"}},
     }
     settings = {"acme": {"limit": 20, "limit_reset": "default"}}
-    followed = follow(FOR_LIFE, decode_roster(document), settings, NOW)
-    assert targets(followed, FOR_LIFE)["customers/acme"].key.reset("monthly") == "monthly"
+    followed = sync_roster(FOR_LIFE, decode_roster(document), settings, NOW)
+    assert (
+        targets(followed, FOR_LIFE)["customers/acme"].key.resolve_limit_reset("monthly")
+        == "monthly"
+    )
 
 
 @pytest.mark.parametrize("period", ["never", "default"])
@@ -413,5 +422,5 @@ def test_groups_have_the_same_customers_if_they_share_the_list_or_the_keys() -> 
         group("us-background", "list/us", "second/{member}"),
         group("team", "list/team", "team/{member}"),
     )
-    first = with_same_customers(groups)
+    first = first_related_groups(groups)
     assert first == {"eu": "eu", "us": "eu", "us-background": "eu", "team": "team"}

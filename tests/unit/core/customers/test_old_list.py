@@ -10,12 +10,16 @@ from typing import Any
 
 import pytest
 
-from rotator.core.customers.group import Group, MemberPlan
+from rotator.core.customers.group import CustomerPlan, Group
 from rotator.core.customers.roster import Roster
-from rotator.core.customers.settings import Member
-from rotator.core.customers.stale_writes import put_back, remembered, taken_back
-from rotator.core.customers.sync import follow
-from rotator.core.target import Access, AtMost, KeySettings, Policy
+from rotator.core.customers.settings import Customer
+from rotator.core.customers.stale_writes import (
+    extend_write_history,
+    find_reverted_customers,
+    restore_roster_settings,
+)
+from rotator.core.customers.sync import sync_roster
+from rotator.core.target import AccessState, KeySettings, RotationPolicy, SafetyThreshold
 
 NOW = datetime(2026, 12, 1, tzinfo=UTC)
 PRICES = {"free": 2.0, "pro": 50.0, "max": 200.0}
@@ -25,11 +29,11 @@ GROUP = Group(
     secret="secret/keys/{member}",
     field="KEY",
     policy="standard",
-    policies={"standard": Policy()},
+    policies={"standard": RotationPolicy()},
     key=KeySettings(),
     max_limit=None,
-    max_ended=AtMost(count=1_000_000),
-    plans={name: MemberPlan(limit=price) for name, price in PRICES.items()},
+    max_ended=SafetyThreshold(count=1_000_000),
+    plans={name: CustomerPlan(limit=price) for name, price in PRICES.items()},
 )
 PLANLESS = replace(GROUP, plans={})
 
@@ -37,8 +41,8 @@ List = dict[str, dict[str, Any]]
 
 
 def followed(roster: Roster, fields: Mapping[str, Any], group: Group = GROUP) -> Roster:
-    after = follow(group, roster, fields, NOW).roster
-    return replace(after, writes=remembered(roster, after))
+    after = sync_roster(group, roster, fields, NOW).roster
+    return replace(after, write_history=extend_write_history(roster, after))
 
 
 def after(*lists: Mapping[str, Any], group: Group = GROUP) -> Roster:
@@ -56,8 +60,8 @@ CHANGED = (FOUR, FOUR | {"acme": OFF}, FOUR | {"acme": OFF, "beta": GONE})
 
 def test_a_list_that_takes_back_what_several_writes_changed_is_old() -> None:
     roster = after(*CHANGED)
-    assert taken_back(roster, FOUR) == {"acme", "beta"}
-    assert put_back(roster, FOUR, {"acme", "beta"}) == CHANGED[-1]
+    assert find_reverted_customers(roster, FOUR) == {"acme", "beta"}
+    assert restore_roster_settings(roster, FOUR, {"acme", "beta"}) == CHANGED[-1]
 
 
 @pytest.mark.parametrize(
@@ -72,17 +76,17 @@ def test_a_list_that_takes_back_what_several_writes_changed_is_old() -> None:
     ],
 )
 def test_other_lists_are_not(written: Mapping[str, Any]) -> None:
-    assert not taken_back(after(*CHANGED), written)
+    assert not find_reverted_customers(after(*CHANGED), written)
 
 
 def test_both_in_one_write_may_be_taken_back() -> None:
-    assert not taken_back(after(FOUR, FOUR | {"acme": OFF, "beta": OFF}), FOUR)
+    assert not find_reverted_customers(after(FOUR, FOUR | {"acme": OFF, "beta": OFF}), FOUR)
 
 
 def test_a_list_that_names_a_new_customer_is_not_old() -> None:
     roster = after(*CHANGED, {**CHANGED[-1], "new": ON})
-    assert taken_back(roster, FOUR) == {"acme", "beta", "new"}
-    assert not taken_back(roster, {**FOUR, "new": ON})
+    assert find_reverted_customers(roster, FOUR) == {"acme", "beta", "new"}
+    assert not find_reverted_customers(roster, {**FOUR, "new": ON})
 
 
 def test_the_one_change_in_an_old_list_counts() -> None:
@@ -91,7 +95,7 @@ def test_the_one_change_in_an_old_list_counts() -> None:
         lists.append(lists[-1] | {name: OFF})
     lists.append(lists[-1] | {"delta": {"state": "active", "plan": "pro"}})
     written = FOUR | {"delta": {"state": "active", "plan": "free"}}
-    assert taken_back(after(*lists), written) == {"acme", "beta", "gamma"}
+    assert find_reverted_customers(after(*lists), written) == {"acme", "beta", "gamma"}
 
 
 def test_limits_are_settings_like_others() -> None:
@@ -99,16 +103,18 @@ def test_limits_are_settings_like_others() -> None:
     lowered = first | {"acme": {"limit": 1, "limit_reset": "daily"}}
     suspended = lowered | {"gamma": {"state": "suspended"}}
     roster = after(first, lowered, suspended, group=PLANLESS)
-    assert taken_back(roster, first) == {"acme", "gamma"}
-    mended = put_back(roster, first, {"acme", "gamma"})
-    assert followed(roster, mended, PLANLESS).members == roster.members
+    assert find_reverted_customers(roster, first) == {"acme", "gamma"}
+    mended = restore_roster_settings(roster, first, {"acme", "gamma"})
+    assert followed(roster, mended, PLANLESS).customers == roster.customers
 
 
 # --- histories -----------------------------------------------------------------------------------
 
 
 MEMBERS = {
-    (str(access), plan): Member(access, NOW, plan=plan) for access in Access for plan in PRICES
+    (str(access), plan): Customer(access, NOW, plan=plan)
+    for access in AccessState
+    for plan in PRICES
 }
 
 
@@ -135,9 +141,9 @@ class Shop:
     def save(self, written: List) -> None:
         before = self.rosters[-1] if self.rosters else Roster()
         news = {name: MEMBERS[each["state"], each["plan"]] for name, each in written.items()}
-        after = Roster({**before.members, **news})
+        after = Roster({**before.customers, **news})
         self.lists.append(dict(written))
-        self.rosters.append(replace(after, writes=remembered(before, after)))
+        self.rosters.append(replace(after, write_history=extend_write_history(before, after)))
 
     def sign_up(self) -> str:
         self.number += 1
@@ -256,7 +262,7 @@ def test_old_lists_are_noticed_and_ordinary_ones_are_not_taken_for_old() -> None
             written = shop.write()
             if gives(shop.lists[-1], written):
                 more += 1
-                mistaken += bool(taken_back(shop.rosters[-1], written))
+                mistaken += bool(find_reverted_customers(shop.rosters[-1], written))
             shop.save(written)
         shops.append(shop)
     random, tried, noticed = Random(7), 0, 0
@@ -270,7 +276,7 @@ def test_old_lists_are_noticed_and_ordinary_ones_are_not_taken_for_old() -> None
             written[chosen] = {"state": state, "plan": plan}
         if gives(shop.lists[now], written) - {chosen}:
             tried += 1
-            noticed += bool(taken_back(shop.rosters[now], written))
+            noticed += bool(find_reverted_customers(shop.rosters[now], written))
     print(f"{noticed} of {tried} old lists noticed, {mistaken} of {more} ordinary ones mistaken")
     assert noticed >= 190
     assert mistaken <= 0.003 * more

@@ -10,35 +10,35 @@ from typing import Any
 
 import pytest
 
-from rotator.core.customers.group import Group, MemberPlan
-from rotator.core.customers.roster import Followed, Roster, decode_roster, encode_roster
-from rotator.core.customers.settings import Member, Raise, patched
-from rotator.core.customers.sync import follow, lowers
-from rotator.core.keys.attachments import Attachable, Attachment
-from rotator.core.keys.model import Spent
-from rotator.core.ledger.model import Spending
-from rotator.core.rules.guardrails import next_has
-from rotator.core.target import Access, KeySettings
+from rotator.core.customers.group import CustomerPlan, Group
+from rotator.core.customers.roster import Roster, SyncResult, decode_roster, encode_roster
+from rotator.core.customers.settings import Customer, LimitIncrease, merge_settings
+from rotator.core.customers.sync import may_lower_limits, sync_roster
+from rotator.core.keys.attachments import Attachment, AttachmentKind
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger.model import SpendingReading
+from rotator.core.rules.attachment_inheritance import compute_next_key_attachments
+from rotator.core.target import AccessState, KeySettings
 from tests.unit.core.builders import DAY, HOUR, NOW, A, ledger, served, snapshot
 from tests.unit.core.customers.test_members import FAST, GROUP
 
-PRO = MemberPlan(limit=50.0, limit_reset="monthly", policy="fast")
-SOLD = replace(GROUP, plans={"free": MemberPlan(limit=5.0), "pro": PRO})
+PRO = CustomerPlan(limit=50.0, limit_reset="monthly", policy="fast")
+SOLD = replace(GROUP, plans={"free": CustomerPlan(limit=5.0), "pro": PRO})
 
 
-def after(*steps: dict[str, Any], group: Group = SOLD, before: Roster | None = None) -> Followed:
+def after(*steps: dict[str, Any], group: Group = SOLD, before: Roster | None = None) -> SyncResult:
     """What is there after the secret held one thing after the other, an hour apart."""
-    found = Followed(before or Roster())
+    found = SyncResult(before or Roster())
     for number, step in enumerate(steps):
-        found = follow(group, found.roster, step, NOW + number * HOUR)
+        found = sync_roster(group, found.roster, step, NOW + number * HOUR)
     return found
 
 
-def limits(found: Followed, group: Group = SOLD) -> dict[str, tuple[float | None, str | None]]:
+def limits(found: SyncResult, group: Group = SOLD) -> dict[str, tuple[float | None, str | None]]:
     """Each customer's limit, and when it starts again."""
     return {
-        each.name.partition("/")[2]: (each.key.limit, each.key.reset(None))
-        for each in group.targets(found.roster)
+        each.name.partition("/")[2]: (each.key.limit, each.key.resolve_limit_reset(None))
+        for each in group.build_targets(found.roster)
     }
 
 
@@ -49,32 +49,37 @@ def test_a_customer_has_what_the_plan_says_and_the_rest_from_the_group() -> None
         "beta": (5, "monthly"),
         "gamma": (20, "monthly"),
     }
-    policies = [each.policy for each in SOLD.targets(found.roster)]
+    policies = [each.policy for each in SOLD.build_targets(found.roster)]
     assert policies == [FAST, GROUP.policies["standard"], GROUP.policies["standard"]]
 
 
 def test_the_next_key_has_the_guardrail_of_the_new_plan_or_what_a_person_gave() -> None:
     plans = {
-        "free": MemberPlan(guardrail="cheap"),
-        "pro": MemberPlan(),
-        "max": MemberPlan(guardrail="eu"),
+        "free": CustomerPlan(guardrail="cheap"),
+        "pro": CustomerPlan(),
+        "max": CustomerPlan(guardrail="eu"),
     }
     group = replace(SOLD, plans=plans)
 
     def next_key(plan: str, before: str) -> set[str]:
-        [customer] = group.targets(after({"acme": {"plan": plan}}, group=group).roster)
-        has = {A: frozenset({Attachment(Attachable.GUARDRAIL, before)})}
+        [customer] = group.build_targets(after({"acme": {"plan": plan}}, group=group).roster)
+        has = {A: frozenset({Attachment(AttachmentKind.GUARDRAIL, before)})}
         book = ledger(served=served(guardrail="cheap"))
-        return {each.id for each in next_has(snapshot(book, target=customer, attached=has))}
+        return {
+            each.id
+            for each in compute_next_key_attachments(
+                snapshot(book, target=customer, attachments=has)
+            )
+        }
 
     assert next_key("free", "cheap") == {"cheap"}
     assert next_key("pro", "cheap") == set()
     assert next_key("max", "cheap") == {"eu"}
     assert next_key("max", "by hand") == {"by hand"}
-    gone = replace(group, key=replace(group.key, guardrail="eu"), plans={"max": MemberPlan()})
-    assert gone.key_of(Member(Access.ACTIVE, NOW, plan="pro")).guardrail is None, (
-        "then the key keeps what it has"
-    )
+    gone = replace(group, key=replace(group.key, guardrail="eu"), plans={"max": CustomerPlan()})
+    assert (
+        gone.resolve_key_settings(Customer(AccessState.ACTIVE, NOW, plan="pro")).guardrail is None
+    ), "then the key keeps what it has"
 
 
 def test_a_new_price_holds_for_everybody_who_has_the_plan() -> None:
@@ -86,7 +91,7 @@ def test_a_new_price_holds_for_everybody_who_has_the_plan() -> None:
         "lost": (60, "monthly"),
         "beta": (5, "monthly"),
     }
-    assert found.roster.members["acme"].policy is None
+    assert found.roster.customers["acme"].policy is None
 
 
 @pytest.mark.parametrize("wrong", [{"plan": "pro", "limits": 7}, {"plan": "gold"}, "pro"])
@@ -94,11 +99,11 @@ def test_a_new_price_holds_also_for_who_has_a_mistake(wrong: Any) -> None:
     before = after({"acme": {"plan": "pro"}}).roster
     dearer = replace(SOLD, plans={"pro": replace(PRO, limit=60.0)})
     found = after({"acme": wrong}, group=dearer, before=before)
-    assert (list(found.mistakes), limits(found, dearer)) == (["acme"], {"acme": (60, "monthly")})
+    assert (list(found.errors), limits(found, dearer)) == (["acme"], {"acme": (60, "monthly")})
 
 
 @pytest.mark.parametrize("others", [{}, {"free": SOLD.plans["free"]}])
-def test_who_has_a_plan_that_vanishes_keeps_what_it_gave(others: dict[str, MemberPlan]) -> None:
+def test_who_has_a_plan_that_vanishes_keeps_what_it_gave(others: dict[str, CustomerPlan]) -> None:
     before = after({"acme": {"plan": "pro", "limit": 7}})
     without = replace(SOLD, plans=others)
     found = after(
@@ -107,8 +112,8 @@ def test_who_has_a_plan_that_vanishes_keeps_what_it_gave(others: dict[str, Membe
         before=before.roster,
     )
     assert limits(found, without) == {"acme": (50, "monthly")}
-    assert found.roster.members["acme"].policy == "fast"
-    assert list(found.mistakes) == ["new"]
+    assert found.roster.customers["acme"].policy == "fast"
+    assert list(found.errors) == ["new"]
     moved = after({"acme": {"plan": "default"}}, group=without, before=found.roster)
     assert limits(moved, without) == {"acme": (20, "monthly")}
 
@@ -123,17 +128,17 @@ def test_in_a_group_with_plans_settings_can_choose_nothing_else(own: dict[str, A
         "beta": (5, "monthly"),
         "gamma": (20, "monthly"),
     }
-    assert {each.policy for each in found.roster.members.values()} == {None}
-    assert (found.idle, found.mistakes) == (("acme", "beta"), {})
+    assert {each.policy for each in found.roster.customers.values()} == {None}
+    assert (found.overridden_by_plan, found.errors) == (("acme", "beta"), {})
 
 
 def test_a_limit_that_was_accepted_before_there_were_plans_stays_until_it_is_given_up() -> None:
     settings = {"acme": {"limit": 100, "limit_reset": "never", "policy": "fast"}}
     before = after(settings, group=GROUP)
     found = after(settings, before=before.roster)
-    assert (limits(found), found.idle) == ({"acme": (100, None)}, ())
+    assert (limits(found), found.overridden_by_plan) == ({"acme": (100, None)}, ())
     higher = after({"acme": {"limit": 101}}, before=found.roster)
-    assert (limits(higher), higher.idle) == ({"acme": (100, None)}, ("acme",))
+    assert (limits(higher), higher.overridden_by_plan) == ({"acme": (100, None)}, ("acme",))
     for asked in ({"plan": "pro"}, {"limit": "default", "limit_reset": "default"}):
         given_up = limits(
             after({"acme": asked}, {"acme": {"plan": "default"}}, before=found.roster)
@@ -143,18 +148,18 @@ def test_a_limit_that_was_accepted_before_there_were_plans_stays_until_it_is_giv
 
 def test_a_new_plan_takes_the_place_of_a_limit_in_the_secret() -> None:
     written = {"state": "active", "limit": 7, "policy": "fast"}
-    assert patched(written, {"plan": "pro"}) == {"state": "active", "plan": "pro"}
-    assert patched(written, {"limit": 8}) == {**written, "limit": 8}
+    assert merge_settings(written, {"plan": "pro"}) == {"state": "active", "plan": "pro"}
+    assert merge_settings(written, {"limit": 8}) == {**written, "limit": 8}
 
 
 def test_the_second_release_finds_what_a_plan_comes_to_and_a_newer_one_all_of_it() -> None:
     roster = after({"acme": {"plan": "pro"}}).roster
-    raised = follow(
+    raised = sync_roster(
         SOLD,
         roster,
         {},
         NOW,
-        raises={"acme": Raise(90.0, NOW + DAY)},
+        limit_increases={"acme": LimitIncrease(90.0, NOW + DAY)},
     )
     document = json.loads(json.dumps(encode_roster(raised.roster)))
     acme = document["members"]["acme"]
@@ -163,68 +168,79 @@ def test_the_second_release_finds_what_a_plan_comes_to_and_a_newer_one_all_of_it
 
 
 def test_of_another_group_with_the_same_customers_only_the_state_counts() -> None:
-    second = replace(GROUP, name="background", leads=False, key=KeySettings(limit=3.0))
+    second = replace(GROUP, name="background", is_primary=False, key=KeySettings(limit=3.0))
     secret = {"acme": {"plan": "pro"}, "beta": {"limit": 400, "state": "suspended"}}
     found = after(secret, group=second)
     assert limits(found, second) == {"acme": (3, None), "beta": (3, None)}
-    assert (found.mistakes, found.idle) == ({}, ())
-    assert found.roster.members["beta"].access is Access.SUSPENDED
+    assert (found.errors, found.overridden_by_plan) == ({}, ())
+    assert found.roster.customers["beta"].access is AccessState.SUSPENDED
 
 
 # A raise for a while.
 
 
-def raised(limit: float, until: datetime, *, group: Group = SOLD) -> Followed:
+def raised(limit: float, until: datetime, *, group: Group = SOLD) -> SyncResult:
     before = after({"acme": {"plan": "pro"}}).roster
-    return follow(
-        group, before, {"acme": {"plan": "pro"}}, NOW, raises={"acme": Raise(limit, until)}
+    return sync_roster(
+        group,
+        before,
+        {"acme": {"plan": "pro"}},
+        NOW,
+        limit_increases={"acme": LimitIncrease(limit, until)},
     )
 
 
 def test_a_raise_counts_first_and_ends_by_itself() -> None:
     found = raised(100, NOW + DAY)
     assert limits(found) == {"acme": (100, "monthly")}
-    still = follow(SOLD, found.roster, {}, NOW + DAY - HOUR)
+    still = sync_roster(SOLD, found.roster, {}, NOW + DAY - HOUR)
     assert limits(still) == {"acme": (100, "monthly")}
-    over = follow(SOLD, found.roster, {}, NOW + DAY)
-    assert (limits(over), over.roster.members["acme"].raised) == ({"acme": (50, "monthly")}, None)
+    over = sync_roster(SOLD, found.roster, {}, NOW + DAY)
+    assert (limits(over), over.roster.customers["acme"].limit_increase) == (
+        {"acme": (50, "monthly")},
+        None,
+    )
 
 
 def test_a_raise_never_lowers_a_limit() -> None:
     found = raised(100, NOW + DAY)
     dearer = replace(SOLD, plans={"pro": replace(PRO, limit=200.0)})
-    assert limits(follow(dearer, found.roster, {}, NOW), dearer) == {"acme": (200, "monthly")}
-    assert "has a limit of $50 anyway" in raised(50, NOW + DAY).mistakes["acme"]
+    assert limits(sync_roster(dearer, found.roster, {}, NOW), dearer) == {"acme": (200, "monthly")}
+    assert "has a limit of $50 anyway" in raised(50, NOW + DAY).errors["acme"]
 
 
 def test_a_raise_that_the_plan_has_overtaken_is_not_shown() -> None:
-    acme = raised(100, NOW + DAY).roster.members["acme"]
-    assert SOLD.raise_of(acme) == Raise(100, NOW + DAY)
-    assert SOLD.raise_of(replace(acme, limit=200.0)) is None
-    assert SOLD.raise_of(replace(acme, raised=None)) is None
+    acme = raised(100, NOW + DAY).roster.customers["acme"]
+    assert SOLD.effective_increase(acme) == LimitIncrease(100, NOW + DAY)
+    assert SOLD.effective_increase(replace(acme, limit=200.0)) is None
+    assert SOLD.effective_increase(replace(acme, limit_increase=None)) is None
 
 
 def test_nobody_is_raised_above_max_limit() -> None:
-    assert "max_limit, 500" in raised(501, NOW + DAY).mistakes["acme"]
+    assert "max_limit, 500" in raised(501, NOW + DAY).errors["acme"]
     before = raised(400, NOW + DAY).roster
     careful = replace(SOLD, max_limit=80.0)
-    assert limits(follow(careful, before, {}, NOW), careful) == {"acme": (80, "monthly")}
+    assert limits(sync_roster(careful, before, {}, NOW), careful) == {"acme": (80, "monthly")}
 
 
 def test_openrouter_takes_no_higher_raise() -> None:
     free = replace(SOLD, max_limit=None)
-    assert "below 1,000,000" in raised(1e6, NOW + DAY, group=free).mistakes["acme"]
+    assert "below 1,000,000" in raised(1e6, NOW + DAY, group=free).errors["acme"]
     assert limits(raised(inf, NOW + DAY, group=free), free) == {"acme": (inf, "monthly")}
 
 
 def test_a_raise_that_is_none_harms_nobody_whom_the_secret_lacks() -> None:
     before = after({"acme": {"plan": "pro"}}).roster
-    found = follow(SOLD, before, {}, NOW, raises={"acme": Raise(40.0, NOW + DAY)})
-    assert (list(found.mistakes), limits(found)) == (["acme"], {"acme": (50, "monthly")})
+    found = sync_roster(
+        SOLD, before, {}, NOW, limit_increases={"acme": LimitIncrease(40.0, NOW + DAY)}
+    )
+    assert (list(found.errors), limits(found)) == (["acme"], {"acme": (50, "monthly")})
 
 
 def test_a_person_can_end_a_raise() -> None:
-    found = follow(SOLD, raised(100, NOW + DAY).roster, {}, NOW, raises={"acme": None})
+    found = sync_roster(
+        SOLD, raised(100, NOW + DAY).roster, {}, NOW, limit_increases={"acme": None}
+    )
     assert limits(found) == {"acme": (50, "monthly")}
 
 
@@ -234,54 +250,56 @@ MANY = {f"c{number}": {"plan": "pro"} for number in range(20)}
 LOWER = replace(SOLD, plans={"pro": replace(PRO, limit=30.0)})
 
 
-def spending(amount: float) -> dict[str, Spending]:
-    seen = Spent(total=amount, daily=0.0, weekly=0.0, monthly=amount)
-    return {name: Spending(NOW, seen, Spent()) for name in MANY}
+def spending(amount: float) -> dict[str, SpendingReading]:
+    seen = SpendCounters(total=amount, daily=0.0, weekly=0.0, monthly=amount)
+    return {name: SpendingReading(NOW, seen, SpendCounters()) for name in MANY}
 
 
 def test_whom_a_lower_plan_would_stop_waits_for_a_person() -> None:
     before = after(MANY).roster
-    found = follow(LOWER, before, MANY, NOW + HOUR)
-    assert lowers(LOWER, before, found.roster)
-    assert (found.waiting, set(limits(found, LOWER).values())) == ((), {(30, "monthly")})
+    found = sync_roster(LOWER, before, MANY, NOW + HOUR)
+    assert may_lower_limits(LOWER, before, found.roster)
+    assert (found.deferred_stops, set(limits(found, LOWER).values())) == ((), {(30, "monthly")})
     for spent, waiting in ((29.0, ()), (31.0, tuple(MANY)), (51.0, ())):
-        found = follow(LOWER, before, MANY, NOW + HOUR, spent=spending(spent))
-        assert found.waiting == waiting, spent
+        found = sync_roster(LOWER, before, MANY, NOW + HOUR, spent=spending(spent))
+        assert found.deferred_stops == waiting, spent
         assert set(limits(found, LOWER).values()) == {(50 if waiting else 30, "monthly")}
-    let_go = follow(LOWER, found.roster, MANY, NOW + 2 * HOUR, release=True, spent=spending(31.0))
+    let_go = sync_roster(
+        LOWER, found.roster, MANY, NOW + 2 * HOUR, release_deferred=True, spent=spending(31.0)
+    )
     assert set(limits(let_go, LOWER).values()) == {(30, "monthly")}
 
 
 def test_spending_on_own_provider_keys_counts_where_the_limit_includes_it() -> None:
-    before, seen = after(MANY).roster, Spent(total=20.0, monthly=20.0)
-    spent = {name: Spending(NOW, seen, seen) for name in MANY}
+    before, seen = after(MANY).roster, SpendCounters(total=20.0, monthly=20.0)
+    spent = {name: SpendingReading(NOW, seen, seen) for name in MANY}
     for included, waiting in ((None, ()), (True, tuple(MANY))):
         group = replace(LOWER, key=replace(LOWER.key, include_byok_in_limit=included))
-        assert follow(group, before, MANY, NOW + HOUR, spent=spent).waiting == waiting
+        assert sync_roster(group, before, MANY, NOW + HOUR, spent=spent).deferred_stops == waiting
 
 
 def test_the_end_of_a_raise_waits_for_nobody() -> None:
-    given = {name: Raise(100, NOW + DAY) for name in MANY}
-    found = follow(SOLD, after(MANY).roster, MANY, NOW, raises=given)
-    over = follow(SOLD, found.roster, MANY, NOW + DAY, spent=spending(80.0))
-    assert (over.waiting, set(limits(over).values())) == ((), {(50, "monthly")})
+    given = {name: LimitIncrease(100, NOW + DAY) for name in MANY}
+    found = sync_roster(SOLD, after(MANY).roster, MANY, NOW, limit_increases=given)
+    over = sync_roster(SOLD, found.roster, MANY, NOW + DAY, spent=spending(80.0))
+    assert (over.deferred_stops, set(limits(over).values())) == ((), {(50, "monthly")})
 
 
 def test_those_who_wait_for_a_lower_price_hold_up_no_suspension() -> None:
     before = after(MANY).roster
     secret = {**MANY, "c3": {"state": "suspended"}, "c4": {"state": "ended"}}
     for _ in range(2):
-        found = follow(LOWER, before, secret, NOW + HOUR, spent=spending(31.0))
-        off = [name for name, each in found.roster.members.items() if each.access != "active"]
-        assert (off, len(found.waiting)) == (["c3", "c4"], len(MANY) - 2)
+        found = sync_roster(LOWER, before, secret, NOW + HOUR, spent=spending(31.0))
+        off = [name for name, each in found.roster.customers.items() if each.access != "active"]
+        assert (off, len(found.deferred_stops)) == (["c3", "c4"], len(MANY) - 2)
         before = found.roster
 
 
 def test_whom_a_longer_period_would_stop_waits_for_a_person() -> None:
     daily = replace(SOLD, plans={"pro": replace(PRO, limit_reset="daily")})
     before = after(MANY, group=daily).roster
-    found = follow(SOLD, before, MANY, NOW + HOUR)
-    assert lowers(SOLD, before, found.roster)
+    found = sync_roster(SOLD, before, MANY, NOW + HOUR)
+    assert may_lower_limits(SOLD, before, found.roster)
     for spent, waiting in ((49.0, ()), (51.0, tuple(MANY))):
-        found = follow(SOLD, before, MANY, NOW + HOUR, spent=spending(spent))
-        assert found.waiting == waiting, spent
+        found = sync_roster(SOLD, before, MANY, NOW + HOUR, spent=spending(spent))
+        assert found.deferred_stops == waiting, spent

@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 from datetime import UTC, datetime, timedelta
 
-from rotator.config.parsers import name as as_name
-from rotator.core.keys.discovery import Place, discover
+from rotator.config.parsers import parse_name as as_name
+from rotator.core.keys.discovery import KeyLocation, propose_targets
 from rotator.core.keys.installation import Installation
-from rotator.core.keys.marker import Marker
+from rotator.core.keys.marker import KeyMarker
 from rotator.core.keys.model import IssuedKey
 
 NOW = datetime(2026, 12, 23, tzinfo=UTC)
@@ -20,15 +20,15 @@ def keys(*names: str, **other: object) -> dict[str, IssuedKey]:
     return {key.hash: key for key in made}
 
 
-def named(*places: Place) -> list[str]:
-    found = discover(places, keys(*(each.key_hash for each in places)), None, NOW)
+def named(*places: KeyLocation) -> list[str]:
+    found = propose_targets(places, keys(*(each.key_hash for each in places)), None, NOW)
     return [each.name for each in found.targets]
 
 
 def test_a_name_is_the_path_without_what_all_share() -> None:
-    apps = [Place(f"secret/apps/{name}", "KEY", name) for name in ("billing", "search/prod")]
+    apps = [KeyLocation(f"secret/apps/{name}", "KEY", name) for name in ("billing", "search/prod")]
     assert named(*apps) == ["billing", "search-prod"]
-    assert named(*apps, Place("team/billing", "KEY", "3")) == [
+    assert named(*apps, KeyLocation("team/billing", "KEY", "3")) == [
         "secret-billing",
         "search-prod",
         "team-billing",
@@ -37,11 +37,11 @@ def test_a_name_is_the_path_without_what_all_share() -> None:
 
 def test_fields_of_one_secret_have_their_names() -> None:
     places = [
-        Place("secret/billing/openrouter", "KEY", "1"),
-        Place("secret/chat/openrouter", "KEY", "2"),
-        Place("secret/search", "KEY", "3"),
-        Place("secret/two", "KEY_A", "4"),
-        Place("secret/two", "KEY_B", "5"),
+        KeyLocation("secret/billing/openrouter", "KEY", "1"),
+        KeyLocation("secret/chat/openrouter", "KEY", "2"),
+        KeyLocation("secret/search", "KEY", "3"),
+        KeyLocation("secret/two", "KEY_A", "4"),
+        KeyLocation("secret/two", "KEY_B", "5"),
     ]
     assert named(*places) == [
         "billing-openrouter",
@@ -57,7 +57,7 @@ def test_names_are_valid_and_unique_for_any_path_and_in_any_order() -> None:
     letters = "aB/é-_.$ 漢\"'0" + "x" * 5
     for _ in range(300):
         places = [
-            Place(f"m/{''.join(draw.choices(letters, k=draw.choice((1, 3, 90))))}", draw.choice("aAb"), str(number))
+            KeyLocation(f"m/{''.join(draw.choices(letters, k=draw.choice((1, 3, 90))))}", draw.choice("aAb"), str(number))
             for number in range(draw.randrange(1, 12))
         ]  # fmt: skip
         names = named(*places)
@@ -68,15 +68,15 @@ def test_names_are_valid_and_unique_for_any_path_and_in_any_order() -> None:
 
 def test_the_keys_of_an_installation_keep_the_names_of_its_ledgers() -> None:
     mine, other = (
-        str(Marker("prod", OURS.id, "billing", "1" * 16)),
-        str(Marker("x", "b" * 16, "y", "1" * 16)),
+        str(KeyMarker("prod", OURS.id, "billing", "1" * 16)),
+        str(KeyMarker("x", "b" * 16, "y", "1" * 16)),
     )
-    customer = str(Marker("prod", OURS.id, "customers/acme", "1" * 16))
+    customer = str(KeyMarker("prod", OURS.id, "customers/acme", "1" * 16))
     places = [
-        Place(f"secret/{number}", "KEY", each)
+        KeyLocation(f"secret/{number}", "KEY", each)
         for number, each in enumerate((mine, other, customer))
     ]
-    found = discover(places, keys(mine, other, customer), OURS, NOW)
+    found = propose_targets(places, keys(mine, other, customer), OURS, NOW)
     assert [(each.name, each.secret) for each in found.targets] == [("billing", "secret/0")]
     told = " ".join(found.notes)
     assert "secret/1, field KEY has a key of another rotator (instance x)" in told
@@ -87,8 +87,11 @@ def test_it_says_what_is_special_about_a_key() -> None:
     def key(name: str, **other: object) -> IssuedKey:
         return IssuedKey(name, name, **{"disabled": False, "limit": 1.0, **other})  # type: ignore[arg-type]
 
-    found = discover(
-        [Place(f"s/{name}", "K", name, ends_at=NOW if name == "d" else None) for name in "abcd"],
+    found = propose_targets(
+        [
+            KeyLocation(f"s/{name}", "K", name, deletion_time=NOW if name == "d" else None)
+            for name in "abcd"
+        ],
         {
             "a": key("a", disabled=True),
             "b": key("b", expires_at=NOW),
@@ -106,4 +109,4 @@ def test_it_says_what_is_special_about_a_key() -> None:
         "c: its key ends on 1 January 2027, and new ones will end, too.",
         "d: Vault deletes this version on 23 December 2026 (delete_version_after).",
     )
-    assert [each.unlimited for each in found.targets] == [False, False, True, False]
+    assert [each.is_unlimited for each in found.targets] == [False, False, True, False]

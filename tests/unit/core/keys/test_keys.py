@@ -6,18 +6,18 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from rotator.core.keys.model import Spent, window_end, window_start
-from rotator.core.ledger.model import Spending
+from rotator.core.keys.model import SpendCounters, get_limit_period_end, get_limit_period_start
+from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import LimitReset
 
-SPENT = Spent(total=4.0, daily=1.0, weekly=2.0, monthly=3.0)
+SPENT = SpendCounters(total=4.0, daily=1.0, weekly=2.0, monthly=3.0)
 WEDNESDAY = datetime(2026, 7, 1, tzinfo=UTC)  # also the first of a month
 
 
 def test_a_limit_counts_what_was_spent_in_its_own_window() -> None:
-    assert (SPENT.within("daily"), SPENT.within("weekly")) == (1.0, 2.0)
-    assert (SPENT.within("monthly"), SPENT.within(None)) == (3.0, 4.0)
-    assert Spent(total=4.0).within("monthly") is None
+    assert (SPENT.get_period_amount("daily"), SPENT.get_period_amount("weekly")) == (1.0, 2.0)
+    assert (SPENT.get_period_amount("monthly"), SPENT.get_period_amount(None)) == (3.0, 4.0)
+    assert SpendCounters(total=4.0).get_period_amount("monthly") is None
 
 
 @pytest.mark.parametrize(
@@ -30,14 +30,14 @@ def test_a_day_a_week_and_a_month_begin_at_midnight_utc(
     began_at = datetime(2026, *began, tzinfo=UTC)
     for hours in (24, 47.9):
         now = WEDNESDAY + timedelta(hours=hours)
-        assert window_start(reset, now) == began_at
-        assert window_end(reset, now) == datetime(2026, *ends, tzinfo=UTC)
+        assert get_limit_period_start(reset, now) == began_at
+        assert get_limit_period_end(reset, now) == datetime(2026, *ends, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("month", range(1, 13))
 def test_each_month_ends_when_the_next_begins(month: int) -> None:
     first = datetime(2026, month, 1, tzinfo=UTC)
-    assert window_end("monthly", first) == datetime(
+    assert get_limit_period_end("monthly", first) == datetime(
         2026 + month // 12, month % 12 + 1, 1, tzinfo=UTC
     )
 
@@ -45,21 +45,23 @@ def test_each_month_ends_when_the_next_begins(month: int) -> None:
 @pytest.mark.parametrize(
     ("seen", "counts"),
     [
-        (timedelta(minutes=-1), Spent(4.0, 0.0, 2.0, 0.0)),
-        (timedelta(minutes=14), Spent(4.0, 0.0, 2.0, 0.0)),
+        (timedelta(minutes=-1), SpendCounters(4.0, 0.0, 2.0, 0.0)),
+        (timedelta(minutes=14), SpendCounters(4.0, 0.0, 2.0, 0.0)),
         (timedelta(minutes=15), SPENT),
     ],
 )
 def test_what_was_seen_before_or_just_after_midnight_says_nothing_of_the_new_day(
-    seen: timedelta, counts: Spent
+    seen: timedelta, counts: SpendCounters
 ) -> None:
-    assert SPENT.current(WEDNESDAY + seen, WEDNESDAY + timedelta(hours=3)) == counts
+    assert SPENT.without_past_periods(WEDNESDAY + seen, WEDNESDAY + timedelta(hours=3)) == counts
 
 
 def test_spending_adds_up_and_ends_with_its_day_week_and_month() -> None:
-    tuesday = Spending(WEDNESDAY - timedelta(hours=1), SPENT, Spent())
-    wednesday = Spending(WEDNESDAY + timedelta(hours=9), SPENT, Spent(total=0.5))
+    tuesday = SpendingReading(WEDNESDAY - timedelta(hours=1), SPENT, SpendCounters())
+    wednesday = SpendingReading(WEDNESDAY + timedelta(hours=9), SPENT, SpendCounters(total=0.5))
     together = tuesday + wednesday
-    assert together.credits == Spent(total=8.0, daily=1.0, weekly=4.0, monthly=3.0)
+    assert together.credits == SpendCounters(total=8.0, daily=1.0, weekly=4.0, monthly=3.0)
     assert together.byok.total == 0.5
-    assert together.current(WEDNESDAY + timedelta(days=6)).credits == Spent(8.0, 0.0, 0.0, 3.0)
+    assert together.without_past_periods(WEDNESDAY + timedelta(days=6)).credits == SpendCounters(
+        8.0, 0.0, 0.0, 3.0
+    )

@@ -11,29 +11,29 @@ from typing import Annotated, Any
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from rotator.core.keys.model import Spent
+from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger.codec import (
-    SCHEMA,
-    Undecodable,
-    _decoder,
-    _encode,
+    SCHEMA_VERSION,
+    LedgerDecodeError,
+    _build_decoder,
+    _encode_value,
     decode_ledger,
     encode_ledger,
 )
 from rotator.core.ledger.model import (
     AuditHead,
     ClaimKind,
+    Deactivation,
     Ledger,
-    Paused,
-    PutBack,
-    Removal,
-    Spending,
-    Warned,
+    LimitWarning,
+    PutBackRecord,
+    RemovalMode,
+    SpendingReading,
 )
 from rotator.core.reasons import Reason
-from rotator.core.scheduling.durations import LONGEST
+from rotator.core.scheduling.durations import MAX_DURATION
 from rotator.core.stored import Stored
-from rotator.core.target import AfterDeadline, Evidence
+from rotator.core.target import DeadlineAction, DrainEvidence
 from tests.unit.core.builders import (
     FAILURE,
     HELD,
@@ -54,19 +54,23 @@ from tests.unit.core.strategies import ledgers
 @pytest.fixture(autouse=True)
 def _decoders_made_anew() -> None:
     """They are made once in a process, and these tests are about how they are made."""
-    _decoder.cache_clear()
+    _build_decoder.cache_clear()
 
 
 FULL = ledger(
     claim=claim(ClaimKind.DISABLE),
     retiring=(retiring(B, usage=1.5), quarantined(C)),
     abandoned=(NONCE,),
-    deleted=(quarantined(D, spending=Spending(NOW, Spent(3.5, 0.0, 1.5, 3.5), Spent())),),
-    deleted_spending=Spending(NOW, Spent(3.5, 0.0, 1.5, 3.5), Spent()),
-    put_back=PutBack(B, NOW),
+    deleted=(
+        quarantined(
+            D, spending=SpendingReading(NOW, SpendCounters(3.5, 0.0, 1.5, 3.5), SpendCounters())
+        ),
+    ),
+    deleted_spending=SpendingReading(NOW, SpendCounters(3.5, 0.0, 1.5, 3.5), SpendCounters()),
+    put_back=PutBackRecord(B, NOW),
     hold=HELD,
-    paused=Paused(Reason.ENDED, NOW),
-    warned=Warned(75, 15.5, 20.0, "monthly", NOW),
+    paused=Deactivation(Reason.ENDED, NOW),
+    warned=LimitWarning(75, 15.5, 20.0, "monthly", NOW),
     failure=FAILURE,
     audit_heads=(AuditHead("ops-1:/audit.jsonl", "c" * 64),),
 )
@@ -90,7 +94,7 @@ def test_instants_are_rfc_3339_in_utc_and_durations_are_seconds() -> None:
     document = encode_ledger(FULL)
     assert document["first_seen"] == "2026-03-02T12:00:00Z"
     assert document["policy"]["grace"] == 86400.0
-    assert document["schema"] == SCHEMA
+    assert document["schema"] == SCHEMA_VERSION
 
 
 def test_an_instant_of_another_zone_is_the_same_instant_in_utc() -> None:
@@ -158,17 +162,17 @@ def changed(path: str, value: Any) -> dict[str, Any]:
     ],
 )
 def test_a_wrong_type_is_refused_with_its_place(path: str, value: Any, place: str) -> None:
-    with pytest.raises(Undecodable) as raised:
+    with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger(changed(path, value))
     assert place in str(raised.value)
-    assert not raised.value.newer
+    assert not raised.value.is_newer_format
 
 
 @pytest.mark.parametrize("path", ["extra", "served.extra", "retiring.0.extra", "claim.extra"])
 def test_an_unknown_field_is_of_a_newer_version(path: str) -> None:
-    with pytest.raises(Undecodable, match="adds: extra") as raised:
+    with pytest.raises(LedgerDecodeError, match="adds: extra") as raised:
         decode_ledger(changed(path, None))
-    assert raised.value.newer
+    assert raised.value.is_newer_format
 
 
 @pytest.mark.parametrize(
@@ -185,9 +189,9 @@ def test_an_unknown_field_is_of_a_newer_version(path: str) -> None:
     ],
 )
 def test_an_unknown_word_is_of_a_newer_version(path: str) -> None:
-    with pytest.raises(Undecodable, match="has an unknown word") as raised:
+    with pytest.raises(LedgerDecodeError, match="has an unknown word") as raised:
         decode_ledger(changed(path, "brand_new"))
-    assert raised.value.newer
+    assert raised.value.is_newer_format
     assert path.rpartition(".")[2] in str(raised.value)
 
 
@@ -195,9 +199,9 @@ def test_an_unknown_word_is_of_a_newer_version(path: str) -> None:
     ("path", "taken_for"),
     [
         ("retiring.0.why", Reason.LEDGER_NEWER),
-        ("retiring.0.removal", Removal.AFTER_GRACE),
-        ("policy.then", AfterDeadline.KEEP),
-        ("policy.evidence", Evidence.LAST_USED),
+        ("retiring.0.removal", RemovalMode.AFTER_GRACE),
+        ("policy.then", DeadlineAction.KEEP),
+        ("policy.evidence", DrainEvidence.LAST_USED),
         ("served.terms.limit_reset", None),
     ],
 )
@@ -207,16 +211,16 @@ def test_an_emergency_reads_an_unknown_word_as_a_harmless_one(path: str, taken_f
 
 
 def test_an_emergency_does_not_pass_over_a_change_that_it_does_not_know() -> None:
-    with pytest.raises(Undecodable) as raised:
+    with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger(changed("claim.kind", "brand_new"), lenient=True)
-    assert raised.value.newer
+    assert raised.value.is_newer_format
 
 
 @pytest.mark.parametrize(
     "document", [{"schema": 3}, {**encode_ledger(FULL), "first_seen": 7}, {"schema": None}]
 )
 def test_an_emergency_reads_no_damaged_ledger(document: dict[str, Any]) -> None:
-    with pytest.raises(Undecodable):
+    with pytest.raises(LedgerDecodeError):
         decode_ledger(document, lenient=True)
 
 
@@ -227,13 +231,13 @@ class Example:
 
 
 def test_a_field_is_written_and_read_under_its_stored_name() -> None:
-    assert _encode(Example(1, 2)) == {"first": 1, "second": 2}
-    assert _decoder(Example, "example")({"first": 1, "second": 2}) == Example(1, 2)
+    assert _encode_value(Example(1, 2)) == {"first": 1, "second": 2}
+    assert _build_decoder(Example, "example")({"first": 1, "second": 2}) == Example(1, 2)
 
 
 def test_an_optional_field_is_omitted_while_it_has_its_default() -> None:
-    assert _encode(Example()) == {"first": 0}
-    assert _decoder(Example, "example")({}) == Example()
+    assert _encode_value(Example()) == {"first": 0}
+    assert _build_decoder(Example, "example")({}) == Example()
 
 
 def test_a_field_without_a_stored_name_is_a_programming_error() -> None:
@@ -242,38 +246,38 @@ def test_a_field_without_a_stored_name_is_a_programming_error() -> None:
         count: int = 0
 
     with pytest.raises(TypeError, match=r"Unnamed\.count needs a Stored annotation"):
-        _encode(Unnamed())
+        _encode_value(Unnamed())
 
 
 def test_a_missing_field_is_refused() -> None:
     document = encode_ledger(FULL)
     del document["served"]["due_from"]
-    with pytest.raises(Undecodable, match=r"ledger\.served lacks: due_from"):
+    with pytest.raises(LedgerDecodeError, match=r"ledger\.served lacks: due_from"):
         decode_ledger(document)
 
 
 def test_a_newer_schema_says_so_even_where_the_rest_is_not_understood() -> None:
-    with pytest.raises(Undecodable) as raised:
-        decode_ledger({"schema": SCHEMA + 1, "all": "different"})
-    assert raised.value.newer
+    with pytest.raises(LedgerDecodeError) as raised:
+        decode_ledger({"schema": SCHEMA_VERSION + 1, "all": "different"})
+    assert raised.value.is_newer_format
 
 
 @pytest.mark.parametrize("schema", [0, -1, "1", None, 1.5, True, [1]])
 def test_a_schema_that_never_was_is_unreadable_not_newer(schema: Any) -> None:
-    with pytest.raises(Undecodable) as raised:
+    with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger({**encode_ledger(FULL), "schema": schema})
-    assert not raised.value.newer
+    assert not raised.value.is_newer_format
 
 
 @pytest.mark.parametrize("document", [{}, {"key": "value"}])
 def test_a_document_of_something_else_is_unreadable(document: dict[str, Any]) -> None:
-    with pytest.raises(Undecodable, match="no known schema"):
+    with pytest.raises(LedgerDecodeError, match="no known schema"):
         decode_ledger(document)
 
 
 def test_what_is_refused_is_not_repeated_in_full() -> None:
     """A document that is not ours could hold anything; little of it is shown."""
-    with pytest.raises(Undecodable) as raised:
+    with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger({**encode_ledger(FULL), "x" * 5000: "sk-or-v1-secret"})
     assert len(str(raised.value)) < 300
     assert "sk-or" not in str(raised.value)
@@ -311,7 +315,7 @@ def test_what_no_plan_could_reckon_with_is_refused(place: tuple[Any, ...], value
         within = within[part]
     assert place[-1] in within
     within[place[-1]] = value
-    with pytest.raises(Undecodable, match=str(place[-1])):
+    with pytest.raises(LedgerDecodeError, match=str(place[-1])):
         decode_ledger(document)
 
 
@@ -319,7 +323,7 @@ def test_what_no_plan_could_reckon_with_is_refused(place: tuple[Any, ...], value
     ("path", "value"),
     [
         ("policy.grace", 0.0),
-        ("policy.grace", LONGEST.total_seconds()),
+        ("policy.grace", MAX_DURATION.total_seconds()),
         ("served.secret_version", 0),
         ("served.secret_version", 2**53),
     ],
@@ -330,10 +334,10 @@ def test_the_least_and_the_most_of_each_kind_are_read(path: str, value: Any) -> 
 
 
 def test_a_refusal_names_what_is_too_much_and_too_little_and_stops_at_two_hundred() -> None:
-    with pytest.raises(Undecodable) as raised:
+    with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger({**encode_ledger(FULL), "b": 1, "a": 1})
     assert str(raised.value) == "ledger adds: a, b"
-    with pytest.raises(Undecodable) as raised:
+    with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger({**encode_ledger(FULL), "x" * 5000: 1})
     assert str(raised.value) == "ledger adds: " + "x" * 200
 
@@ -383,7 +387,7 @@ def test_a_ledger_of_schema_1_without_its_claim_field_is_refused() -> None:
     """Read as "no claim", it would let two processes act at once."""
     document = of_schema_1()
     del document["pending"]
-    with pytest.raises(Undecodable, match="ledger lacks pending"):
+    with pytest.raises(LedgerDecodeError, match="ledger lacks pending"):
         decode_ledger(document)
 
 
@@ -398,14 +402,14 @@ def test_how_a_key_goes_was_read_from_why_it_retires_in_schema_1(why: Reason) ->
     [("pending", "held"), ("served", 7), ("retiring", {}), ("retiring", [None]), ("deleted", "x")],
 )
 def test_a_ledger_of_schema_1_of_another_shape_is_refused(field: str, value: Any) -> None:
-    with pytest.raises(Undecodable):
+    with pytest.raises(LedgerDecodeError):
         decode_ledger({**of_schema_1(), field: value})
 
 
 def test_a_ledger_keeps_the_last_head_of_each_of_the_last_trails() -> None:
     book = ledger()
     for trail in "abcdea":
-        book = book.with_head(AuditHead(trail, f"{trail}{len(book.audit_heads)}"))
+        book = book.with_audit_head(AuditHead(trail, f"{trail}{len(book.audit_heads)}"))
     assert book.audit_heads == tuple(
         AuditHead(*each) for each in (("c", "c2"), ("d", "d3"), ("e", "e4"), ("a", "a4"))
     )

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rotator.core.ledger.history import remembered, replaced_at
-from rotator.core.ledger.model import Failure, Hold
+from rotator.core.ledger.history import build_ledger_history, find_key_replaced_near
+from rotator.core.ledger.model import FailureRecord, Hold
 from rotator.core.reasons import Reason
 from tests.unit.core.builders import DAY, HOUR, NOW, A, B, h, ledger, retiring, served
 
@@ -20,9 +20,9 @@ def test_versions_tell_since_when_each_key_was_served_and_who_held_the_target() 
         first_seen=NOW - 9 * DAY,
         served=served(A, published_at=NOW - 2 * DAY),
         retiring=(old,),
-        failure=Failure(Reason.UNAVAILABLE, "vault: HTTP 503", NOW - HOUR, 4, NOW),
+        failure=FailureRecord(Reason.UNAVAILABLE, "vault: HTTP 503", NOW - HOUR, 4, NOW),
     )
-    told = remembered("billing", [first, held, now])
+    told = build_ledger_history("billing", [first, held, now])
     assert [(each.at, each.sentence) for each in told] == [
         (NOW - 9 * DAY, "rotator saw it for the first time"),
         (NOW - 8 * DAY, f"now serves {B[:12]}"),
@@ -40,14 +40,14 @@ def test_an_old_key_does_not_tell_which_one_took_its_place() -> None:
     older = retiring(C, since=NOW - 5 * DAY)
     newer = retiring(B, since=NOW - 2 * DAY)
     book = ledger(served=served(A, published_at=NOW - 2 * DAY), retiring=(newer,), deleted=(older,))
-    told = {each.at: each.sentence for each in remembered("billing", [book])}
+    told = {each.at: each.sentence for each in build_ledger_history("billing", [book])}
     assert told[NOW - 5 * DAY] == f"key {C[:12]} went out of use. A newer key replaced it"
     assert told[NOW - 2 * DAY] == f"replaced: {B[:12]} -> {A[:12]}"
 
 
 def test_the_key_that_was_replaced_is_the_nearest_one() -> None:
     book = ledger(retiring=(retiring(B, since=NOW), retiring(C, since=NOW - DAY)))
-    assert replaced_at(book, NOW + HOUR / 60) == B
-    assert replaced_at(book, NOW + HOUR) is None
+    assert find_key_replaced_near(book, NOW + HOUR / 60) == B
+    assert find_key_replaced_near(book, NOW + HOUR) is None
     near = ledger(retiring=(retiring(B, since=NOW), retiring(C, since=NOW + HOUR / 60)))
-    assert replaced_at(near, NOW + HOUR / 3600) == B
+    assert find_key_replaced_near(near, NOW + HOUR / 3600) == B

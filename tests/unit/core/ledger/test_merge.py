@@ -11,9 +11,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from rotator.core.ledger import edits
-from rotator.core.ledger.codec import Undecodable, decode_ledger, encode_ledger
+from rotator.core.ledger.codec import LedgerDecodeError, decode_ledger, encode_ledger
 from rotator.core.ledger.model import ClaimKind, Ledger
-from rotator.core.ledger.unknown_fields import merged
+from rotator.core.ledger.unknown_fields import merge_preserving_unknown_fields
 from rotator.core.reasons import Reason
 from tests.unit.core.builders import A, B, C, claim, ledger, quarantined, retiring, served
 from tests.unit.core.strategies import ledgers
@@ -34,17 +34,17 @@ def plain(book: Ledger) -> Any:
 
 def changed(before: Ledger, after: Ledger) -> Any:
     """What Vault holds after this version changed a ledger that a newer one wrote."""
-    return merged(newer(plain(before)), plain(before), plain(after))
+    return merge_preserving_unknown_fields(newer(plain(before)), plain(before), plain(after))
 
 
 def test_without_a_change_the_document_stays_as_it_is() -> None:
     document = newer(plain(ledger()))
-    assert merged(document, plain(ledger()), plain(ledger())) is document
+    assert merge_preserving_unknown_fields(document, plain(ledger()), plain(ledger())) is document
 
 
 def test_unknown_fields_stay_at_every_depth_beside_what_changes() -> None:
     before = ledger(retiring=(retiring(B), quarantined(C)))
-    after = edits.TakeClaim(claim(ClaimKind.DISABLE, key=B)).apply(before)
+    after = edits.AcquireClaim(claim(ClaimKind.DISABLE, key=B)).apply(before)
     after = replace(after, policy=replace(after.policy, grace=after.policy.grace * 2))
     expected = newer(plain(after))
     del expected["claim"]["brand_new"]  # the claim is ours alone
@@ -53,7 +53,7 @@ def test_unknown_fields_stay_at_every_depth_beside_what_changes() -> None:
 
 def test_what_belongs_to_a_key_that_leaves_goes_with_it() -> None:
     before = ledger(retiring=(retiring(B), quarantined(C)))
-    after = edits.KeyRemoved(B).apply(edits.Promote(served("n" * 64)).apply(before))
+    after = edits.RecordKeyDeleted(B).apply(edits.PromoteKey(served("n" * 64)).apply(before))
     found = changed(before, after)
     assert "brand_new" not in found["served"]
     told = {each["hash"]: "brand_new" in each for each in (*found["retiring"], *found["deleted"])}
@@ -66,19 +66,23 @@ def test_an_unknown_word_stays_unless_this_version_has_another_one_to_say() -> N
     for entry in document["retiring"]:
         entry["why"] = "brand_new"
     before = decode_ledger(document, lenient=True)
-    after = edits.RetireByHand(frozenset({C})).apply(before)
-    found = merged(document, plain(before), plain(after))
+    after = edits.ForceRetireKeys(frozenset({C})).apply(before)
+    found = merge_preserving_unknown_fields(document, plain(before), plain(after))
     assert [each["why"] for each in found["retiring"]] == ["brand_new", Reason.RETIRED]
 
 
 def test_a_field_that_returns_to_its_default_is_left_out_again() -> None:
-    assert merged({"a": 1, "new": 2, "b": 3}, {"a": 1, "b": 3}, {"a": 2}) == {"a": 2, "new": 2}
+    assert merge_preserving_unknown_fields(
+        {"a": 1, "new": 2, "b": 3}, {"a": 1, "b": 3}, {"a": 2}
+    ) == {"a": 2, "new": 2}
 
 
 def test_a_customer_may_be_called_hash() -> None:
     """Only a text is the hash of a key."""
     before, after = {"hash": {"limit": 1}, "x": 1}, {"hash": {"limit": 2}, "x": 1}
-    found = merged({"hash": {"limit": 1, "new": 0}, "x": 1, "y": 2}, before, after)
+    found = merge_preserving_unknown_fields(
+        {"hash": {"limit": 1, "new": 0}, "x": 1, "y": 2}, before, after
+    )
     assert found == {"hash": {"limit": 2, "new": 0}, "x": 1, "y": 2}
 
 
@@ -86,11 +90,11 @@ def test_a_customer_may_be_called_hash() -> None:
 @given(ledgers(), ledgers())
 def test_whatever_changes_is_read_back_from_the_document(before: Ledger, after: Ledger) -> None:
     document = newer(plain(before))
-    with pytest.raises(Undecodable):
+    with pytest.raises(LedgerDecodeError):
         decode_ledger(document)
     assert decode_ledger(document, lenient=True) == before
     untouched = copy.deepcopy(document)
-    found = merged(document, plain(before), plain(after))
+    found = merge_preserving_unknown_fields(document, plain(before), plain(after))
     assert decode_ledger(found, lenient=True) == after
     assert found["brand_new"] == {"deep": [1]}
     assert document == untouched

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from rotator.core.ledger.edits import Adopt, FollowValue
+from rotator.core.ledger.edits import AdoptServedKey, RecordSecretDrift
 from rotator.core.ledger.model import Ledger
-from rotator.core.model.actions import Finding, NeedLook, NeedValue, Plan, Record
-from rotator.core.model.request import Demand
+from rotator.core.model.actions import Finding, NeedKeyLookup, NeedSecretValue, Plan, UpdateLedger
+from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.rotation import due
+from rotator.core.planner.rotation import compute_rotation_due
 from rotator.core.reasons import Reason
 from tests.unit.core.builders import (
     ABSENT,
@@ -35,12 +35,12 @@ from tests.unit.core.builders import (
     the_edit,
 )
 
-ADOPT = Demand(adopt=True)
+ADOPT = OperatorRequest(adopt=True)
 BY_HAND = served(minted_by_us=False, claimed_at=None)
 
 
 def adopting(book: Ledger, **changes: Any) -> Snapshot:
-    return snapshot(book, demand=ADOPT, **changes)
+    return snapshot(book, request=ADOPT, **changes)
 
 
 def of(snapshot: Snapshot) -> Plan:
@@ -50,34 +50,34 @@ def of(snapshot: Snapshot) -> Plan:
 def test_an_overdue_key_that_people_made_ages_from_now_and_is_not_rotated() -> None:
     old = replace(BY_HAND, due_from=NOW - 300 * DAY)
     chosen = of(adopting(ledger(served=old)))
-    assert the_edit(chosen, Adopt) == Adopt(A, NOW)
-    after = the_edit(chosen, Adopt).apply(ledger(served=old))
+    assert the_edit(chosen, AdoptServedKey) == AdoptServedKey(A, NOW)
+    after = the_edit(chosen, AdoptServedKey).apply(ledger(served=old))
     again = of(adopting(after))
-    assert (again.reason, again.change) == (Reason.NOT_DUE, None)
+    assert (again.reason, again.action) == (Reason.NOT_DUE, None)
 
 
 def test_one_that_waits_for_its_turn_since_it_was_first_seen_is_taken_as_well() -> None:
     old = replace(BY_HAND, due_from=NOW - 300 * DAY)
     book = ledger(served=old, first_seen=NOW - HOUR)
-    assert the_edit(of(adopting(book)), Adopt) == Adopt(A, NOW)
+    assert the_edit(of(adopting(book)), AdoptServedKey) == AdoptServedKey(A, NOW)
 
 
 def test_one_that_became_due_after_it_was_first_seen_is_taken_as_well() -> None:
     old = replace(BY_HAND, due_from=NOW - 40 * DAY)
     book = ledger(served=old)
-    when = due(snapshot(book))
+    when = compute_rotation_due(snapshot(book))
     assert when is not None
     assert (when.at, when.reason) == (NOW, Reason.EVERY)
-    assert the_edit(of(adopting(book)), Adopt) == Adopt(A, NOW)
+    assert the_edit(of(adopting(book)), AdoptServedKey) == AdoptServedKey(A, NOW)
 
 
 def test_a_key_that_is_not_overdue_keeps_its_schedule() -> None:
-    assert of(adopting(ledger(served=BY_HAND))).change is None
+    assert of(adopting(ledger(served=BY_HAND))).action is None
 
 
 def test_a_key_of_ours_is_left_to_its_schedule_however_old_it_is() -> None:
     old = served(due_from=NOW - 300 * DAY)
-    assert of(adopting(ledger(served=old))).change is None
+    assert of(adopting(ledger(served=old))).action is None
 
 
 @pytest.mark.parametrize("days", [1, 10, 400])
@@ -85,17 +85,17 @@ def test_an_adoption_never_rotates_and_never_removes(days: int) -> None:
     strict = target(policy=policy(every=timedelta(hours=1)))
     old = replace(BY_HAND, due_from=NOW - days * DAY)
     chosen = of(replace(adopting(ledger(served=old)), target=strict))
-    assert chosen.change is None or isinstance(chosen.change, Record)
+    assert chosen.action is None or isinstance(chosen.action, UpdateLedger)
 
 
 def test_a_foreign_value_is_compared_with_the_account_once_more() -> None:
     book = ledger(served=None, foreign=FOREIGN)
     unread = adopting(book, secret=seen(FOREIGN.secret_version))
-    assert of(unread).needs == (NeedValue(),)
+    assert of(unread).needs == (NeedSecretValue(),)
     read = replace(unread, secret=seen(FOREIGN.secret_version, B))
-    assert of(read).needs == (NeedLook(B),)
+    assert of(read).needs == (NeedKeyLookup(B),)
     explained = the_edit(
-        of(replace(read, looks=looks(issued(B, name="made by hand")))), FollowValue
+        of(replace(read, lookups=looks(issued(B, name="made by hand")))), RecordSecretDrift
     )
     assert explained.served is not None
     assert (explained.served.hash, explained.served.minted_by_us) == (B, False)
@@ -105,21 +105,21 @@ def test_what_no_key_explains_waits_for_one_of_two_things_and_both_are_named() -
     book = ledger(served=None, foreign=FOREIGN)
     created = FOREIGN.secret_created_time
     secret = replace(seen(FOREIGN.secret_version, B), created_time=created)
-    chosen = of(adopting(book, secret=secret, looks=looks(gone=(B,))))
+    chosen = of(adopting(book, secret=secret, lookups=looks(gone=(B,))))
     (finding,) = chosen.findings
     assert (finding.reason, finding.attention) == (Reason.FOREIGN_VALUE, True)
     assert "Put one into " in finding.sentence
     assert "`rotator rotate billing --overwrite-foreign`" in finding.sentence
-    assert chosen.change is None
+    assert chosen.action is None
 
 
 def test_two_targets_that_serve_one_key_are_told_of() -> None:
     book = ledger(served=BY_HAND)
-    twice = adopting(book, shared={A: frozenset({"search"})})
+    twice = adopting(book, served_by_peers={A: frozenset({"search"})})
     assert [each.reason for each in of(twice).findings] == [Reason.SERVED_TWICE]
 
 
 def test_where_nothing_is_served_there_is_nothing_to_adopt() -> None:
     chosen = of(adopting(ledger(served=None), secret=seen(3, value=ABSENT)))
-    assert (chosen.reason, chosen.change) == (Reason.NOTHING_TO_ADOPT, None)
+    assert (chosen.reason, chosen.action) == (Reason.NOTHING_TO_ADOPT, None)
     assert chosen.findings == (Finding(Reason.NOTHING_TO_ADOPT),)

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from rotator.core.ledger.codec import decode_ledger, encode_ledger
-from rotator.core.ledger.edits import FollowValue, Leaked, Promote
-from rotator.core.ledger.model import Ledger, Paused
-from rotator.core.model.actions import Rotate
+from rotator.core.ledger.edits import MarkCompromised, PromoteKey, RecordSecretDrift
+from rotator.core.ledger.model import Deactivation, Ledger
+from rotator.core.model.actions import RotateKey
 from rotator.core.reasons import Reason
-from rotator.core.target import Access
+from rotator.core.target import AccessState
 from tests.unit.core.builders import (
     HELD,
     HOUR,
@@ -46,7 +46,7 @@ ORIGINAL = ledger(
     unexplained=(C,),
     hold=HELD,
 )
-BORROWED = ORIGINAL.of_copy(OWN)
+BORROWED = ORIGINAL.fork_for_copy(OWN)
 
 
 def test_the_copy_takes_over_what_is_served_and_nothing_that_is_under_way() -> None:
@@ -59,40 +59,40 @@ def test_the_copy_takes_over_what_is_served_and_nothing_that_is_under_way() -> N
 
 @pytest.mark.parametrize("key", [issued(), issued(disabled=True)], ids=["works", "disabled"])
 def test_it_is_replaced_at_once_whatever_the_original_did_with_it(key: object) -> None:
-    chosen = plan(snapshot(BORROWED, identity=COPY, looks=looks(key)))  # type: ignore[arg-type]
+    chosen = plan(snapshot(BORROWED, identity=COPY, lookups=looks(key)))  # type: ignore[arg-type]
     assert chosen.reason is Reason.BORROWED
-    the_change(chosen, Rotate)
+    the_change(chosen, RotateKey)
 
 
 def test_then_it_is_forgotten_and_not_removed() -> None:
     new = served(C)
-    assert Promote(new).apply(BORROWED).known_keys() == (new,)
-    followed = FollowValue(None, None, Reason.WITHDRAWN, NOW)
-    assert followed.apply(BORROWED).known_keys() == ()
+    assert PromoteKey(new).apply(BORROWED).list_tracked_keys() == (new,)
+    followed = RecordSecretDrift(None, None, Reason.WITHDRAWN, NOW)
+    assert followed.apply(BORROWED).list_tracked_keys() == ()
 
 
 def test_one_that_leaked_is_disabled_all_the_same() -> None:
-    book = Promote(served(C)).apply(Leaked().apply(BORROWED))
+    book = PromoteKey(served(C)).apply(MarkCompromised().apply(BORROWED))
     assert [each.hash for each in book.retiring] == [A]
 
 
 def test_nothing_else_is_done_to_it() -> None:
     limited = replace(target(), key=replace(target().key, limit=1.0, limit_reset="daily"))
-    suspended = target(access=Access.SUSPENDED)
-    off = replace(BORROWED, paused=Paused(Reason.SUSPENDED, NOW - HOUR))
+    suspended = target(access=AccessState.SUSPENDED)
+    off = replace(BORROWED, paused=Deactivation(Reason.SUSPENDED, NOW - HOUR))
     key = issued(limit=50.0)
-    seen_key = {"identity": COPY, "listing": listing(key), "looks": looks(key)}
-    the_change(plan(snapshot(BORROWED, target=limited, **seen_key)), Rotate)
-    assert plan(snapshot(off, target=suspended, **seen_key)).change is None
+    seen_key = {"identity": COPY, "listing": listing(key), "lookups": looks(key)}
+    the_change(plan(snapshot(BORROWED, target=limited, **seen_key)), RotateKey)
+    assert plan(snapshot(off, target=suspended, **seen_key)).action is None
 
 
 def test_one_that_a_person_puts_there_again_waits_for_its_turn() -> None:
     """Otherwise each run of a pipeline that does so would have a key made."""
     book = ledger(installation=OWN, served=served(C))
     keys = looks(issued(A, name=marked()), issued(C, usage=0.0))
-    observed = snapshot(book, identity=COPY, secret=seen(4, A), looks=keys)
-    followed = the_edit(plan(observed), FollowValue)
+    observed = snapshot(book, identity=COPY, secret=seen(4, A), lookups=keys)
+    followed = the_edit(plan(observed), RecordSecretDrift)
     assert followed.served is not None
     assert followed.served.borrowed
-    again = snapshot(followed.apply(book), identity=COPY, secret=seen(4, A), looks=keys)
-    assert plan(again).change is None
+    again = snapshot(followed.apply(book), identity=COPY, secret=seen(4, A), lookups=keys)
+    assert plan(again).action is None

@@ -7,27 +7,33 @@ from typing import Any
 
 import pytest
 
-from rotator.core.keys.model import KeyLimit, NewKey
-from rotator.core.ledger.edits import Abandon, DropClaim, FirstLedger, Promote, set_hold
+from rotator.core.keys.model import KeyLimit, NewKeySpec
+from rotator.core.ledger.edits import (
+    AbandonAttempt,
+    CreateLedger,
+    PromoteKey,
+    ReleaseClaim,
+    set_hold,
+)
 from rotator.core.ledger.model import ClaimKind
 from rotator.core.model.actions import (
-    Change,
-    Delete,
-    Disable,
-    Enable,
-    Fence,
-    Record,
-    RollBack,
-    Rotate,
-    SetLimit,
-    Settle,
+    Action,
+    DeleteOldKey,
+    DisableOldKey,
+    EnableServedKey,
+    FenceSecret,
+    RecoverClaim,
+    RollBackKey,
+    RotateKey,
+    SetKeyLimit,
+    UpdateLedger,
 )
-from rotator.core.model.request import Demand
-from rotator.core.model.snapshot import LedgerSeen, Snapshot
-from rotator.core.planner.invariants import assert_safe
+from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import ObservedLedger, Snapshot
+from rotator.core.planner.invariants import assert_invariants
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
-from rotator.errors import InvariantViolation
+from rotator.errors import InvariantViolationError
 from tests.unit.core.builders import (
     DAY,
     DELETED,
@@ -58,25 +64,25 @@ from tests.unit.core.builders import (
 )
 
 CALM = snapshot()
-ROTATE = Rotate(claim(), NewKey("name"))
-FENCE = Fence(claim(ClaimKind.FENCE), DropClaim())
-DISABLE_B = Disable(claim(ClaimKind.DISABLE), PATH)
-DELETE_B = Delete(claim(ClaimKind.DELETE), PATH)
-ROLL_BACK = RollBack(claim(ClaimKind.ROLLBACK), version=2, enable=False)
-ABANDON = Settle(claim(), Abandon(NONCE), fence=True)
+ROTATE = RotateKey(claim(), NewKeySpec("name"))
+FENCE = FenceSecret(claim(ClaimKind.FENCE), ReleaseClaim())
+DISABLE_B = DisableOldKey(claim(ClaimKind.DISABLE), PATH)
+DELETE_B = DeleteOldKey(claim(ClaimKind.DELETE), PATH)
+ROLL_BACK = RollBackKey(claim(ClaimKind.ROLLBACK), version=2, enable=False)
+ABANDON = RecoverClaim(claim(), AbandonAttempt(NONCE), fence=True)
 
-OLD = snapshot(ledger(retiring=(retiring(),)), looks=looks(issued(B)))
+OLD = snapshot(ledger(retiring=(retiring(),)), lookups=looks(issued(B)))
 """B is retiring, its grace is over, and a look shows it quiet."""
 OVER = snapshot(
     ledger(retiring=(quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY),)),
-    looks=looks(issued(B, disabled=True)),
+    lookups=looks(issued(B, disabled=True)),
 )
 """B's quarantine is over, and a look shows it disabled."""
-BACK = replace(OLD, versions={2: B})
+BACK = replace(OLD, version_digests={2: B})
 """B could be served again: version 2 holds it."""
 EXPIRED = snapshot(ledger(claim=claim()))
-LIVE = snapshot(stored=LedgerSeen(7, NOW, ledger(claim=claim())))
-ENDING = snapshot(stored=LedgerSeen(7, NOW - TIMEOUT, ledger(claim=claim())))
+LIVE = snapshot(observed_ledger=ObservedLedger(7, NOW, ledger(claim=claim())))
+ENDING = snapshot(observed_ledger=ObservedLedger(7, NOW - TIMEOUT, ledger(claim=claim())))
 """The claim ends this very moment."""
 
 
@@ -94,33 +100,63 @@ def foreign(base: Snapshot) -> Snapshot:
 FIVE = KeyLimit(5.0, None, include_byok=False)
 LIMITED = replace(CALM, target=target(key=KeySettings(limit=5.0)))
 PAYROLL = {B: frozenset({"payroll"})}
-BROKEN: list[tuple[str, Snapshot, Change, str]] = [
+BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     (
         "a change of an unusable ledger",
-        snapshot(stored=LedgerSeen(7, NOW, None, Reason.LEDGER_NEWER, "")),
-        Record(set_hold(HELD)),
+        snapshot(observed_ledger=ObservedLedger(7, NOW, None, Reason.LEDGER_NEWER, "")),
+        UpdateLedger(set_hold(HELD)),
         "the ledger cannot be used",
     ),
     ("a second claim", LIVE, ROTATE, "another change is in progress"),
     ("a claim over one that is over", EXPIRED, ROTATE, "another change is in progress"),
-    ("a record that would end another's claim", LIVE, Record(DropClaim()), "is in progress"),
-    ("a rotation under a fence's claim", CALM, Rotate(FENCE.claim, ROTATE.new), "cannot claim"),
-    ("a rollback under a rotation's claim", BACK, RollBack(claim(), 2, enable=False), "cannot"),
-    ("a disable under a delete's claim", OLD, Disable(DELETE_B.claim, PATH), "cannot claim it"),
-    ("a delete under a disable's claim", OVER, Delete(DISABLE_B.claim, PATH), "cannot claim it"),
-    ("a fence under a rotation's claim", CALM, Fence(claim(), DropClaim()), "cannot claim it"),
+    (
+        "a record that would end another's claim",
+        LIVE,
+        UpdateLedger(ReleaseClaim()),
+        "is in progress",
+    ),
+    (
+        "a rotation under a fence's claim",
+        CALM,
+        RotateKey(FENCE.claim, ROTATE.new_key),
+        "cannot claim",
+    ),
+    ("a rollback under a rotation's claim", BACK, RollBackKey(claim(), 2, enable=False), "cannot"),
+    (
+        "a disable under a delete's claim",
+        OLD,
+        DisableOldKey(DELETE_B.claim, PATH),
+        "cannot claim it",
+    ),
+    (
+        "a delete under a disable's claim",
+        OVER,
+        DeleteOldKey(DISABLE_B.claim, PATH),
+        "cannot claim it",
+    ),
+    (
+        "a fence under a rotation's claim",
+        CALM,
+        FenceSecret(claim(), ReleaseClaim()),
+        "cannot claim it",
+    ),
     ("a live claim settled", LIVE, ABANDON, "the claim is not over"),
     ("no claim settled", CALM, ABANDON, "the claim is not over"),
     (
         "a rollback's live claim settled in an emergency",
         replace(
             with_ledger(LIVE, claim=claim(ClaimKind.ROLLBACK)),
-            demand=Demand(compromised=True, takes_over=True),
+            request=OperatorRequest(compromised=True, preempts_claim=True),
         ),
-        Settle(claim(ClaimKind.ROLLBACK), DropClaim()),
+        RecoverClaim(claim(ClaimKind.ROLLBACK), ReleaseClaim()),
         "the claim is not over",
     ),
-    ("a ledger over a ledger", CALM, Record(FirstLedger(ledger())), "there is a ledger already"),
+    (
+        "a ledger over a ledger",
+        CALM,
+        UpdateLedger(CreateLedger(ledger())),
+        "there is a ledger already",
+    ),
     (
         "a rotation for its age right after the last one",
         with_ledger(CALM, served=served(published_at=NOW - MINUTE)),
@@ -135,39 +171,49 @@ BROKEN: list[tuple[str, Snapshot, Change, str]] = [
         "no live version to write again",
     ),
     ("a nonce abandoned without a fence", EXPIRED, replace(ABANDON, fence=False), "behind a fence"),
-    ("a nonce abandoned by a mere record", CALM, Record(Abandon(NONCE)), "only behind a fence"),
+    (
+        "a nonce abandoned by a mere record",
+        CALM,
+        UpdateLedger(AbandonAttempt(NONCE)),
+        "only behind a fence",
+    ),
     # What is served.
-    ("an old key enabled", OLD, Enable(B), "only a served key is enabled"),
-    ("an unknown key enabled", CALM, Enable(C), "only a served key is enabled"),
-    ("an unknown key's limit", LIMITED, SetLimit(C, FIVE), "the target's own keys"),
+    ("an old key enabled", OLD, EnableServedKey(B), "only a served key is enabled"),
+    ("an unknown key enabled", CALM, EnableServedKey(C), "only a served key is enabled"),
+    ("an unknown key's limit", LIMITED, SetKeyLimit(C, FIVE), "the target's own keys"),
     (
         "the limit of a key that another target serves",
-        replace(LIMITED, shared={A: frozenset({"payroll"})}),
-        SetLimit(A, FIVE),
+        replace(LIMITED, served_by_peers={A: frozenset({"payroll"})}),
+        SetKeyLimit(A, FIVE),
         "the target's own keys",
     ),
-    ("a limit that nobody configured", CALM, SetLimit(A, FIVE), "above the configured one"),
-    ("a higher limit", LIMITED, SetLimit(A, replace(FIVE, amount=5.01)), "above the configured"),
-    ("a limit lifted", LIMITED, SetLimit(A, replace(FIVE, amount=None)), "above the configured"),
+    ("a limit that nobody configured", CALM, SetKeyLimit(A, FIVE), "above the configured one"),
+    ("a higher limit", LIMITED, SetKeyLimit(A, replace(FIVE, amount=5.01)), "above the configured"),
+    ("a limit lifted", LIMITED, SetKeyLimit(A, replace(FIVE, amount=None)), "above the configured"),
     (
         "a limit of a key that keeps its own",
         with_ledger(LIMITED, served=served(limit_kept=True)),
-        SetLimit(A, FIVE),
+        SetKeyLimit(A, FIVE),
         "keeps its limit",
     ),
-    ("a limit under a claim", EXPIRED, SetLimit(A, FIVE), "another change is in progress"),
-    ("a key enabled without a ledger", without_ledger(), Enable(A), "only a served key"),
-    ("a promotion of what is not read", CALM, Record(Promote(served(B))), "was seen to hold"),
+    ("a limit under a claim", EXPIRED, SetKeyLimit(A, FIVE), "another change is in progress"),
+    ("a key enabled without a ledger", without_ledger(), EnableServedKey(A), "only a served key"),
+    (
+        "a promotion of what is not read",
+        CALM,
+        UpdateLedger(PromoteKey(served(B))),
+        "was seen to hold",
+    ),
     (
         "a promotion of another value",
         replace(CALM, secret=seen(4, C)),
-        Record(Promote(served(B))),
+        UpdateLedger(PromoteKey(served(B))),
         "only a key that the secret was seen to hold",
     ),
     (
         "a promotion of another value at the end of a claim",
         replace(EXPIRED, secret=seen(4, C)),
-        Settle(claim(), Promote(served(B))),
+        RecoverClaim(claim(), PromoteKey(served(B))),
         "only a key that the secret was seen to hold",
     ),
     # The way back.
@@ -175,7 +221,12 @@ BROKEN: list[tuple[str, Snapshot, Change, str]] = [
     ("a version not read", OLD, ROLL_BACK, "not seen to hold the key"),
     ("another version", BACK, replace(ROLL_BACK, version=1), "not seen to hold the key"),
     ("a key whose delete was claimed", entry(BACK, delete_claimed=True), ROLL_BACK, "claimed once"),
-    ("a key that serves elsewhere", replace(BACK, shared=PAYROLL), ROLL_BACK, "another target"),
+    (
+        "a key that serves elsewhere",
+        replace(BACK, served_by_peers=PAYROLL),
+        ROLL_BACK,
+        "another target",
+    ),
     ("a rollback over a foreign value", foreign(BACK), ROLL_BACK, "over a foreign value"),
     (
         "a rollback without a live version",
@@ -185,14 +236,14 @@ BROKEN: list[tuple[str, Snapshot, Change, str]] = [
     ),
     (
         "a disabled key published",
-        replace(BACK, looks=looks(issued(B, disabled=True))),
+        replace(BACK, lookups=looks(issued(B, disabled=True))),
         ROLL_BACK,
         "only an enabled key is published",
     ),
-    ("a key published without a look", replace(BACK, looks={}), ROLL_BACK, "only an enabled key"),
+    ("a key published without a look", replace(BACK, lookups={}), ROLL_BACK, "only an enabled key"),
     (
         "a key published that is gone",
-        replace(BACK, looks=looks(gone=(B,))),
+        replace(BACK, lookups=looks(gone=(B,))),
         replace(ROLL_BACK, enable=True),
         "only an enabled key is published",
     ),
@@ -200,7 +251,7 @@ BROKEN: list[tuple[str, Snapshot, Change, str]] = [
     (
         "the served key",
         CALM,
-        Disable(claim(ClaimKind.DISABLE, key=A), PATH),
+        DisableOldKey(claim(ClaimKind.DISABLE, key=A), PATH),
         "only a retiring key is removed",
     ),
     ("a key in no entry", CALM, DISABLE_B, "only a retiring key is removed"),
@@ -213,7 +264,7 @@ BROKEN: list[tuple[str, Snapshot, Change, str]] = [
     ("a value that is it", replace(OLD, secret=seen(4, B)), DISABLE_B, "the target serves this"),
     (
         "another target serves it",
-        replace(OLD, shared=PAYROLL),
+        replace(OLD, served_by_peers=PAYROLL),
         DISABLE_B,
         "another target serves this key",
     ),
@@ -232,16 +283,16 @@ BROKEN: list[tuple[str, Snapshot, Change, str]] = [
         DISABLE_B,
         "its grace period is not over",
     ),
-    ("no look", replace(OLD, looks={}), DISABLE_B, "no proof that it is no longer used"),
+    ("no look", replace(OLD, lookups={}), DISABLE_B, "no proof that it is no longer used"),
     (
         "a key in use",
-        replace(OLD, looks=looks(issued(B, last_used_at=NOW))),
+        replace(OLD, lookups=looks(issued(B, last_used_at=NOW))),
         DISABLE_B,
         "no proof that it is no longer used",
     ),
     (
         "a key that is gone",
-        replace(OLD, looks=looks(gone=(B,))),
+        replace(OLD, lookups=looks(gone=(B,))),
         DISABLE_B,
         "no proof that it is no longer used",
     ),
@@ -251,10 +302,10 @@ BROKEN: list[tuple[str, Snapshot, Change, str]] = [
         DISABLE_B,
         "no proof that it is no longer used",
     ),
-    ("a delete without a look", replace(OVER, looks={}), DELETE_B, "that a look shows disabled"),
+    ("a delete without a look", replace(OVER, lookups={}), DELETE_B, "that a look shows disabled"),
     (
         "a delete of an enabled key",
-        replace(OVER, looks=looks(issued(B))),
+        replace(OVER, lookups=looks(issued(B))),
         DELETE_B,
         "only a key that a look shows disabled is deleted",
     ),
@@ -283,20 +334,20 @@ BROKEN: list[tuple[str, Snapshot, Change, str]] = [
 @pytest.mark.parametrize(
     ("observed", "change", "promise"), [row[1:] for row in BROKEN], ids=[row[0] for row in BROKEN]
 )
-def test_a_broken_promise_is_named(observed: Snapshot, change: Change, promise: str) -> None:
-    with pytest.raises(InvariantViolation) as raised:
-        assert_safe(observed, change)
+def test_a_broken_promise_is_named(observed: Snapshot, change: Action, promise: str) -> None:
+    with pytest.raises(InvariantViolationError) as raised:
+        assert_invariants(observed, change)
     assert promise in str(raised.value)
     assert str(raised.value).startswith(f"billing: {change.code}: ")
 
 
-KEPT: list[tuple[str, Snapshot, Change | None]] = [
+KEPT: list[tuple[str, Snapshot, Action | None]] = [
     ("nothing", CALM, None),
     ("a rotation", CALM, ROTATE),
     ("a claim settled at its end", ENDING, ABANDON),
     (
         "a live claim settled in an emergency",
-        replace(LIVE, demand=Demand(compromised=True, takes_over=True)),
+        replace(LIVE, request=OperatorRequest(compromised=True, preempts_claim=True)),
         ABANDON,
     ),
     (
@@ -308,22 +359,22 @@ KEPT: list[tuple[str, Snapshot, Change | None]] = [
     ("a rollback", BACK, ROLL_BACK),
     (
         "a rollback out of quarantine",
-        replace(BACK, looks=looks(issued(B, disabled=True))),
+        replace(BACK, lookups=looks(issued(B, disabled=True))),
         replace(ROLL_BACK, enable=True),
     ),
     ("a disable", OLD, DISABLE_B),
     ("a delete", OVER, DELETE_B),
-    ("a served key enabled", CALM, Enable(A)),
-    ("a limit", LIMITED, SetLimit(A, FIVE)),
+    ("a served key enabled", CALM, EnableServedKey(A)),
+    ("a limit", LIMITED, SetKeyLimit(A, FIVE)),
     (
         "a key promoted that the secret holds",
         with_ledger(replace(OLD, secret=seen(4, B)), claim=claim(ClaimKind.DISABLE)),
-        Settle(claim(ClaimKind.DISABLE), Promote(served(B))),
+        RecoverClaim(claim(ClaimKind.DISABLE), PromoteKey(served(B))),
     ),
-    ("a first ledger", without_ledger(), Record(FirstLedger(ledger()))),
+    ("a first ledger", without_ledger(), UpdateLedger(CreateLedger(ledger()))),
     (
         "a compromised key without a grace",
-        entry(replace(OLD, looks={}), since=NOW, **goes(Reason.COMPROMISED)),
+        entry(replace(OLD, lookups={}), since=NOW, **goes(Reason.COMPROMISED)),
         DISABLE_B,
     ),
 ]
@@ -332,5 +383,5 @@ KEPT: list[tuple[str, Snapshot, Change | None]] = [
 @pytest.mark.parametrize(
     ("observed", "change"), [row[1:] for row in KEPT], ids=[row[0] for row in KEPT]
 )
-def test_what_keeps_every_promise_passes(observed: Snapshot, change: Change | None) -> None:
-    assert_safe(observed, change)
+def test_what_keeps_every_promise_passes(observed: Snapshot, change: Action | None) -> None:
+    assert_invariants(observed, change)

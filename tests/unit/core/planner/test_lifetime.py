@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from rotator.core.ledger.edits import FirstLedger
+from rotator.core.ledger.edits import CreateLedger
 from rotator.core.ledger.model import Ledger
-from rotator.core.model.actions import Rotate
-from rotator.core.model.request import Before, Demand
-from rotator.core.model.snapshot import Look, Snapshot
-from rotator.core.planner.status import view
-from rotator.core.reasons import Reason, State
-from rotator.core.target import NO_END, Access, KeySettings, Target
+from rotator.core.model.actions import RotateKey
+from rotator.core.model.request import OperatorRequest, RequestBaseline
+from rotator.core.model.snapshot import KeyLookupResult, Snapshot
+from rotator.core.planner.status import build_target_status
+from rotator.core.reasons import Reason, TargetState
+from rotator.core.target import NO_EXPIRY, AccessState, KeySettings, Target
 from tests.unit.core.builders import (
     DAY,
     MINUTE,
@@ -44,7 +44,7 @@ def ending(after: timedelta, **changes: Any) -> Ledger:
 def looked_at(book: Ledger, **changes: Any) -> Snapshot:
     assert book.served is not None
     key = issued(A, expires_at=book.served.expires_at)
-    return snapshot(book, **{"looks": looks(key), **changes})
+    return snapshot(book, **{"lookups": looks(key), **changes})
 
 
 def until(day: datetime, **changes: Any) -> Target:
@@ -54,8 +54,8 @@ def until(day: datetime, **changes: Any) -> Target:
 def test_the_end_of_a_key_is_known_from_the_first_look_on() -> None:
     ends = NOW + 2 * DAY
     key = issued(A, name="contractor", expires_at=ends)
-    first = without_ledger(secret=seen(digest=A), looks=looks(key))
-    book = the_edit(plan(first), FirstLedger).ledger
+    first = without_ledger(secret=seen(digest=A), lookups=looks(key))
+    book = the_edit(plan(first), CreateLedger).ledger
     assert book.served is not None
     assert (book.served.expires_at, book.served.lifetime_kept) == (ends, True)
 
@@ -67,22 +67,22 @@ def test_the_end_of_a_key_is_known_from_the_first_look_on() -> None:
 )
 def test_the_next_key_is_made_in_time_and_lives_as_long(life: timedelta, age: timedelta) -> None:
     before, at = WRITTEN + age - MINUTE, WRITTEN + age + MINUTE
-    assert plan(looked_at(ending(life), vault_now=before), before).change is None
-    rotate = the_change(plan(looked_at(ending(life), vault_now=at), at), Rotate)
-    assert rotate.new.expires_at == at + life
+    assert plan(looked_at(ending(life), vault_now=before), before).action is None
+    rotate = the_change(plan(looked_at(ending(life), vault_now=at), at), RotateKey)
+    assert rotate.new_key.expires_at == at + life
 
 
 @pytest.mark.parametrize("seconds", [-20, 20])
 def test_a_lifetime_does_not_drift_with_clocks_that_differ(seconds: int) -> None:
     """The key was made by a clock of which OpenRouter's differs."""
-    rotate = the_change(plan(looked_at(ending(22 * DAY + timedelta(seconds=seconds)))), Rotate)
-    assert rotate.new.expires_at == NOW + 22 * DAY
+    rotate = the_change(plan(looked_at(ending(22 * DAY + timedelta(seconds=seconds)))), RotateKey)
+    assert rotate.new_key.expires_at == NOW + 22 * DAY
 
 
-@pytest.mark.parametrize(("life", "ends"), [(60 * DAY, NOW + 60 * DAY), (NO_END, None)])
+@pytest.mark.parametrize(("life", "ends"), [(60 * DAY, NOW + 60 * DAY), (NO_EXPIRY, None)])
 def test_a_configured_lifetime_decides(life: timedelta, ends: Any) -> None:
     observed = looked_at(ending(22 * DAY), target=target(key=KeySettings(expires_in=life)))
-    assert the_change(plan(observed), Rotate).new.expires_at == ends
+    assert the_change(plan(observed), RotateKey).new_key.expires_at == ends
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_a_configured_lifetime_decides(life: timedelta, ends: Any) -> None:
 def test_a_key_that_rotator_made_to_end_on_a_day_tells_no_lifetime(made: dict[str, Any]) -> None:
     """So keys have no end any more once that is taken out of the configuration."""
     key = served(expires_at=WRITTEN + 22 * DAY, **made)
-    assert the_change(plan(looked_at(ledger(served=key))), Rotate).new.expires_at is None
+    assert the_change(plan(looked_at(ledger(served=key))), RotateKey).new_key.expires_at is None
 
 
 @pytest.mark.parametrize(
@@ -107,46 +107,48 @@ def test_access_that_has_ended_stays_ended_and_is_reported(
     key = served(expires_at=NOW - DAY, **{"minted_by_us": False} | found)
     observed = looked_at(ledger(served=key, first_seen=NOW))
     if gone:
-        observed = replace(observed, looks={A: Look(None)})
+        observed = replace(observed, lookups={A: KeyLookupResult(None)})
     chosen = plan(observed)
-    assert (chosen.reason, chosen.change, chosen.needs) == (Reason.ACCESS_OVER, None, ())
+    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.ACCESS_OVER, None, ())
     assert chosen.findings[0].attention
-    assert view(observed, chosen).state is State.REFUSED
+    assert build_target_status(observed, chosen).state is TargetState.REFUSED
     for compromised in (False, True):
-        demand = Demand(named=True, compromised=compromised, before=Before(A))
-        the_change(plan(replace(observed, demand=demand)), Rotate)
+        demand = OperatorRequest(
+            names_target=True, compromised=compromised, baseline=RequestBaseline(A)
+        )
+        the_change(plan(replace(observed, request=demand)), RotateKey)
     assert plan(replace(observed, target=until(NOW + 9 * DAY))).reason is not Reason.ACCESS_OVER
 
 
 def test_a_key_that_ended_while_rotator_was_away_is_replaced_at_once() -> None:
-    dead = looked_at(ending(19 * DAY), secret=seen(digest=A), served_works=False)
+    dead = looked_at(ending(19 * DAY), secret=seen(digest=A), served_key_accepted=False)
     chosen = plan(dead)
     assert chosen.reason is Reason.EXPIRED
-    assert the_change(chosen, Rotate).new.expires_at == NOW + 19 * DAY
+    assert the_change(chosen, RotateKey).new_key.expires_at == NOW + 19 * DAY
 
 
 @pytest.mark.parametrize("lifetime", [None, 60 * DAY])
 def test_no_key_lives_longer_than_access(lifetime: timedelta | None) -> None:
     aim = until(NOW + 9 * DAY, expires_in=lifetime)
-    rotate = the_change(plan(looked_at(ledger(), target=aim, demand=Demand())), Rotate)
-    assert rotate.new.expires_at == NOW + 9 * DAY
+    rotate = the_change(plan(looked_at(ledger(), target=aim, request=OperatorRequest())), RotateKey)
+    assert rotate.new_key.expires_at == NOW + 9 * DAY
 
 
 def test_a_key_that_ends_with_access_is_not_replaced_for_that() -> None:
     ends = NOW + DAY
     observed = looked_at(ledger(served=served(expires_at=ends)), target=until(ends))
     chosen = plan(observed)
-    assert chosen.change is None
+    assert chosen.action is None
     assert chosen.wake_at == ends + timedelta(seconds=1)
     assert [each.reason for each in chosen.findings] == [Reason.TEMPORARY]
-    told = view(observed, chosen)
-    assert (told.state, told.next_due) == (State.OK, None)
+    told = build_target_status(observed, chosen)
+    assert (told.state, told.next_due) == (TargetState.OK, None)
 
 
 def test_a_clock_that_leapt_ahead_ends_no_access() -> None:
     observed = snapshot(target=until(NOW + DAY))
-    assert observed.access is Access.ACTIVE
-    assert replace(observed, now=NOW + 2 * DAY).access is Access.ACTIVE
+    assert observed.access is AccessState.ACTIVE
+    assert replace(observed, now=NOW + 2 * DAY).access is AccessState.ACTIVE
     both = replace(observed, now=NOW + DAY, vault_now=NOW + DAY)
-    assert both.access is Access.ENDED
+    assert both.access is AccessState.ENDED
     assert plan(both, NOW + DAY).reason is Reason.ENDED

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from hypothesis import HealthCheck, given, settings
 
-from rotator.core.ledger.edits import FirstLedger
+from rotator.core.ledger.edits import CreateLedger
 from rotator.core.model.actions import (
-    Enable,
-    Fence,
-    NeedListing,
-    NeedLook,
-    NeedProbe,
-    NeedValue,
-    NeedVersions,
-    RollBack,
-    Settle,
+    EnableServedKey,
+    FenceSecret,
+    NeedKeyListing,
+    NeedKeyLookup,
+    NeedSecretValue,
+    NeedSecretVersions,
+    NeedServedKeyProbe,
+    RecoverClaim,
+    RollBackKey,
 )
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.plan import plan
+from rotator.core.planner.plan import plan_target
 from rotator.core.reasons import Reason
 from tests.support.tiers import FULL
 from tests.unit.core.builders import NOW, edit_of
@@ -25,70 +25,75 @@ from tests.unit.core.strategies import snapshots
 
 
 def every_snapshot_has_a_plan_that_breaks_no_promise(snapshot: Snapshot) -> None:
-    chosen = plan(snapshot)
+    chosen = plan_target(snapshot)
     assert isinstance(chosen.reason, Reason)
-    assert not (chosen.needs and chosen.change is not None)
-    assert plan(snapshot) == chosen  # nothing is drawn
+    assert not (chosen.needs and chosen.action is not None)
+    assert plan_target(snapshot) == chosen  # nothing is drawn
 
 
 def only_what_was_not_observed_is_asked_for(snapshot: Snapshot) -> None:
-    for need in plan(snapshot).needs:
+    for need in plan_target(snapshot).needs:
         match need:
-            case NeedValue():
+            case NeedSecretValue():
                 assert snapshot.secret.live
                 assert snapshot.secret.value is None
-            case NeedVersions(versions):
+            case NeedSecretVersions(versions):
                 assert versions
-                assert not set(versions) & set(snapshot.versions)
-            case NeedLook(key):
-                assert key not in snapshot.looks
-            case NeedListing():
+                assert not set(versions) & set(snapshot.version_digests)
+            case NeedKeyLookup(key):
+                assert key not in snapshot.lookups
+            case NeedKeyListing():
                 assert snapshot.listing is not None
-                assert not snapshot.listing.fresh
-            case NeedProbe():
-                assert snapshot.served_works is None
+                assert not snapshot.listing.is_fresh
+            case NeedServedKeyProbe():
+                assert snapshot.served_key_accepted is None
 
 
 def where_no_value_may_be_read_none_is_asked_for(snapshot: Snapshot) -> None:
-    chosen = plan(snapshot)
+    chosen = plan_target(snapshot)
     if not snapshot.may_read_values:
-        assert not any(isinstance(n, NeedValue | NeedVersions | NeedProbe) for n in chosen.needs)
+        assert not any(
+            isinstance(n, NeedSecretValue | NeedSecretVersions | NeedServedKeyProbe)
+            for n in chosen.needs
+        )
 
 
 def under_anothers_claim_a_served_key_is_enabled_and_nothing_else_is_done(
     snapshot: Snapshot,
 ) -> None:
     if snapshot.claim is not None:
-        allowed = Enable | Settle if snapshot.claim_is_over() else Enable
-        change = plan(snapshot).change
+        allowed = (
+            EnableServedKey | RecoverClaim if snapshot.is_claim_recoverable() else EnableServedKey
+        )
+        change = plan_target(snapshot).action
         assert change is None or isinstance(change, allowed)
 
 
 def nothing_is_written_to_a_secret_in_a_plan_that_may_not_read_it(snapshot: Snapshot) -> None:
-    change = plan(snapshot).change
-    if isinstance(change, Fence | RollBack | Settle):
+    change = plan_target(snapshot).action
+    if isinstance(change, FenceSecret | RollBackKey | RecoverClaim):
         assert snapshot.may_read_values
 
 
 def a_ledger_that_cannot_be_used_stays_as_it_is(snapshot: Snapshot) -> None:
-    if snapshot.stored.trouble is not None:
-        chosen = plan(snapshot)
-        assert (chosen.change, chosen.needs) == (None, ())
+    if snapshot.observed_ledger.error is not None:
+        chosen = plan_target(snapshot)
+        assert (chosen.action, chosen.needs) == (None, ())
         assert chosen.findings[0].attention
 
 
 def a_plan_without_a_change_that_waits_says_until_when_in_the_future(
     snapshot: Snapshot,
 ) -> None:
-    chosen = plan(snapshot)
-    if chosen.change is None and not chosen.needs and chosen.wake_at is not None:
+    chosen = plan_target(snapshot)
+    if chosen.action is None and not chosen.needs and chosen.wake_at is not None:
         assert chosen.wake_at > NOW
 
 
 def what_a_plan_records_can_be_applied_and_applied_again(snapshot: Snapshot) -> None:
-    edit = edit_of(plan(snapshot).change)
-    if isinstance(edit, FirstLedger):
-        assert snapshot.stored.ledger is None
+    edit = edit_of(plan_target(snapshot).action)
+    if isinstance(edit, CreateLedger):
+        assert snapshot.observed_ledger.ledger is None
     elif edit is not None:
         book = edit.apply(snapshot.ledger)
         hashes = [each.hash for each in book.retiring]

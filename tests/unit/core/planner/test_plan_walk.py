@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from rotator.core.keys.model import IssuedKey
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import Hold, Ledger
-from rotator.core.model.request import Demand, Rollback
+from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
 from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, h, policy, target
 from tests.unit.core.planner_model import Cut, World, ours
@@ -114,7 +114,7 @@ class Life:
             case "die":
                 world.writes_left = event.which
             case "die rotating":
-                world.demand = Demand()
+                world.demand = OperatorRequest()
                 world.writes_left = event.which
             case "paste back" if key is not None and seen:
                 world.write_secret(key)
@@ -153,18 +153,18 @@ class Life:
         world = self.world
         match event.what:
             case "rotate":
-                world.demand = Demand()
+                world.demand = OperatorRequest()
             case "compromised":
-                world.demand = Demand(named=False, compromised=True)
+                world.demand = OperatorRequest(names_target=False, compromised=True)
             case "emergency":
-                world.demand = Demand(compromised=True, takes_over=True)
+                world.demand = OperatorRequest(compromised=True, preempts_claim=True)
             case "roll back" | "roll back and die" if world.ledger and world.ledger.retiring:
                 old = world.ledger.retiring[event.which % len(world.ledger.retiring)]
-                world.demand = Demand(rollback=Rollback(old.hash))
+                world.demand = OperatorRequest(rollback=RollbackSelection(old.hash))
                 if event.what == "roll back and die":
                     world.writes_left = event.which
             case "overwrite foreign":
-                world.demand = Demand(overwrite_foreign=True)
+                world.demand = OperatorRequest(overwrite_foreign=True)
             case "lose ledger":
                 world.write_ledger(None)
                 world.memory_lost = True
@@ -174,10 +174,10 @@ class Life:
             case "hold" if world.ledger is not None:
                 world.record(edits.set_hold(Hold(Reason.HELD, "why", "ops", world.now)))
             case "release" if world.ledger is not None:
-                world.record(edits.RELEASE)
+                world.record(edits.RELEASE_HOLD)
             case "retire" if world.ledger is not None:
                 hashes = frozenset(each.hash for each in world.ledger.retiring)
-                world.record(edits.RetireByHand(hashes))
+                world.record(edits.ForceRetireKeys(hashes))
             case _:
                 pass
 
@@ -201,7 +201,7 @@ def test_whatever_happens_the_planner_comes_to_rest_and_what_it_remembers_is_so(
     story: list[Event],
 ) -> None:
     world = lived(story)
-    assert world.run(listing=True).change is None
+    assert world.run(listing=True).action is None
     book = world.ledger
     assert book is not None
     assert book.claim is None
@@ -216,7 +216,7 @@ def test_whatever_happens_the_planner_comes_to_rest_and_what_it_remembers_is_so(
 def test_whatever_happens_no_key_of_ours_is_forgotten(story: list[Event]) -> None:
     world = lived(story)
     assert world.ledger is not None
-    forgotten = [each for each in ours(world) if not world.ledger.knows(each.hash)]
+    forgotten = [each for each in ours(world) if not world.ledger.tracks_key(each.hash)]
     assert not forgotten
 
 

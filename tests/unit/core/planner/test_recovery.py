@@ -9,33 +9,40 @@ import pytest
 
 from rotator.core.ledger import edits
 from rotator.core.ledger.edits import (
-    Abandon,
-    DropClaim,
-    FollowValue,
-    GraceAfresh,
-    Promote,
-    RetireKeys,
+    AbandonAttempt,
+    AddRetiringKeys,
+    PromoteKey,
+    RecordSecretDrift,
+    ReleaseClaim,
+    RestartGrace,
 )
-from rotator.core.ledger.model import ClaimKind, KeyTerms, Ledger, Removal, RetiringKey, ServedKey
+from rotator.core.ledger.model import (
+    ClaimKind,
+    KeyTerms,
+    Ledger,
+    RemovalMode,
+    RetiringKey,
+    ServedKey,
+)
 from rotator.core.model.actions import (
-    Delete,
-    Disable,
-    Enable,
-    Fence,
+    DeleteOldKey,
+    DisableOldKey,
+    EnableServedKey,
+    FenceSecret,
     Finding,
-    NeedListing,
-    NeedLook,
-    NeedValue,
-    NeedVersions,
-    Record,
-    Rotate,
-    Settle,
+    NeedKeyListing,
+    NeedKeyLookup,
+    NeedSecretValue,
+    NeedSecretVersions,
+    RecoverClaim,
+    RotateKey,
+    UpdateLedger,
 )
-from rotator.core.model.request import Demand
-from rotator.core.model.snapshot import LedgerSeen, Look, Snapshot
-from rotator.core.planner.recovery import retiring_from, served_again, served_from
+from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import KeyLookupResult, ObservedLedger, Snapshot
+from rotator.core.planner.recovery import build_restored_key, build_retiring_key, build_served_key
 from rotator.core.reasons import Reason
-from rotator.core.rules.drain import Stage, stage_of
+from rotator.core.rules.drain import RetirementStage, compute_stage
 from tests.unit.core.builders import (
     ABSENT,
     DAY,
@@ -93,12 +100,12 @@ def claimed(kind: ClaimKind, **changes: object) -> Snapshot:
 
 
 def test_while_a_live_claim_stands_nothing_is_done_until_it_expires() -> None:
-    seen_ledger = LedgerSeen(7, NOW - MINUTE, ROTATING)
-    chosen = plan(snapshot(stored=seen_ledger, secret=seen(4)))
+    seen_ledger = ObservedLedger(7, NOW - MINUTE, ROTATING)
+    chosen = plan(snapshot(observed_ledger=seen_ledger, secret=seen(4)))
     assert chosen.reason is Reason.CLAIMED
-    assert (chosen.change, chosen.needs) == (None, ())
-    rollback = LedgerSeen(7, NOW - MINUTE, ledger(claim=claim(ClaimKind.ROLLBACK)))
-    assert plan(snapshot(stored=rollback)).findings == (
+    assert (chosen.action, chosen.needs) == (None, ())
+    rollback = ObservedLedger(7, NOW - MINUTE, ledger(claim=claim(ClaimKind.ROLLBACK)))
+    assert plan(snapshot(observed_ledger=rollback)).findings == (
         Finding(
             Reason.CLAIMED,
             "It is replica-2 (rollback). If it is dead, another one takes over at 12:04:00 UTC.",
@@ -112,41 +119,43 @@ def test_while_a_live_claim_stands_nothing_is_done_until_it_expires() -> None:
 @pytest.mark.parametrize("holder", ["replica-2", "replica-1"])
 def test_even_our_own_live_claim_is_left_alone_after_a_restart(holder: str) -> None:
     book = ledger(claim=claim(holder=holder))
-    chosen = plan(snapshot(stored=LedgerSeen(7, NOW - MINUTE, book)))
+    chosen = plan(snapshot(observed_ledger=ObservedLedger(7, NOW - MINUTE, book)))
     assert chosen.reason is Reason.CLAIMED
 
 
 def test_a_claim_ends_by_vaults_clock_and_not_by_ours() -> None:
-    fresh = LedgerSeen(7, NOW - MINUTE, ROTATING)
-    assert plan(snapshot(stored=fresh), NOW + HOUR).reason is Reason.CLAIMED
-    old = LedgerSeen(7, NOW - SETTINGS.claim_timeout, ROTATING)
-    assert plan(snapshot(stored=old), NOW - HOUR).reason is Reason.CLAIM_EXPIRED
+    fresh = ObservedLedger(7, NOW - MINUTE, ROTATING)
+    assert plan(snapshot(observed_ledger=fresh), NOW + HOUR).reason is Reason.CLAIMED
+    old = ObservedLedger(7, NOW - SETTINGS.claim_timeout, ROTATING)
+    assert plan(snapshot(observed_ledger=old), NOW - HOUR).reason is Reason.CLAIM_EXPIRED
 
 
 def test_while_a_live_claim_stands_a_served_key_disabled_by_us_is_enabled_all_the_same() -> None:
     book = ledger(claim=claim(ClaimKind.DISABLE), served=served(disable_claimed=True))
     observed = snapshot(
-        stored=LedgerSeen(7, NOW, book), looks=looks(issued(A, disabled=True)), secret=seen(3, A)
+        observed_ledger=ObservedLedger(7, NOW, book),
+        lookups=looks(issued(A, disabled=True)),
+        secret=seen(3, A),
     )
-    assert plan(observed).change == Enable(A)
+    assert plan(observed).action == EnableServedKey(A)
 
 
 def test_a_workspace_that_the_account_lacks_is_told_of_at_the_targets_that_name_it() -> None:
     book = ledger(served=served(workspace="work-1"))
-    observed = snapshot(book, unlisted=frozenset({"work-1", "work-2"}))
+    observed = snapshot(book, unknown_workspaces=frozenset({"work-1", "work-2"}))
     (finding,) = plan(observed).findings
     assert finding == Finding(Reason.WORKSPACE_UNKNOWN, "It is work-1.")
-    assert plan(replace(observed, demand=Demand())).findings == ()
-    assert plan(replace(observed, unlisted=frozenset({"work-2"}))).findings == ()
+    assert plan(replace(observed, request=OperatorRequest())).findings == ()
+    assert plan(replace(observed, unknown_workspaces=frozenset({"work-2"}))).findings == ()
 
 
 def test_a_rotation_is_settled_only_once_the_secret_was_read() -> None:
-    assert plan(snapshot(ROTATING, listing=listing())).needs == (NeedValue(),)
+    assert plan(snapshot(ROTATING, listing=listing())).needs == (NeedSecretValue(),)
 
 
 def test_where_no_value_may_be_read_an_expired_claim_is_only_told_of() -> None:
     chosen = plan(snapshot(ROTATING, may_read_values=False))
-    assert (chosen.reason, chosen.change, chosen.needs) == (Reason.CLAIM_EXPIRED, None, ())
+    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.CLAIM_EXPIRED, None, ())
     assert chosen.findings == (Finding(Reason.CLAIM_EXPIRED, "It was replica-2 (rotate)."),)
     told = plan(claimed(ClaimKind.DISABLE, may_read_values=False)).findings
     assert told == (Finding(Reason.CLAIM_EXPIRED, "It was replica-2 (disable).", B),)
@@ -160,15 +169,15 @@ def test_no_key_with_the_nonce_and_the_secret_moved_it_may_have_been_served() ->
     rotating = ledger(served=None, claim=claim())
     observed = snapshot(rotating, secret=seen(5, value=ABSENT), listing=listing())
     chosen = plan(observed)
-    assert the_change(chosen, Settle).fence
+    assert the_change(chosen, RecoverClaim).fence
     book = after(observed, chosen)
     assert (book.claim, book.abandoned) == (None, (f"?{NONCE}",))
     late = snapshot(book, secret=seen(6, value=ABSENT), listing=listing(NEW))
-    (entry,) = the_edit(plan(late), RetireKeys).keys
+    (entry,) = the_edit(plan(late), AddRetiringKeys).keys
     assert (entry.why, entry.never_served, entry.removal) == (
         Reason.ORPHANED,
         False,
-        Removal.AFTER_GRACE,
+        RemovalMode.AFTER_GRACE,
     )
 
 
@@ -189,15 +198,15 @@ def test_a_key_of_another_nonce_target_or_installation_is_not_the_claims(
         marker = marked(nonce, installation=installation)
     found = listing(SERVED, issued(C, name=marker))
     chosen = plan(snapshot(ROTATING, secret=seen(3, A), listing=found))
-    assert the_edit(chosen, Abandon).key is None
+    assert the_edit(chosen, AbandonAttempt).key is None
 
 
 @pytest.mark.parametrize("secret", [NO_SECRET, DELETED], ids=["never one", "deleted"])
 def test_no_key_with_the_nonce_and_no_live_version_abandons_nothing(secret: object) -> None:
     observed = replace(snapshot(ROTATING, listing=listing(SERVED)), secret=secret)  # type: ignore[arg-type]
     chosen = plan(observed)
-    assert not the_change(chosen, Settle).fence
-    assert isinstance(the_edit(chosen, DropClaim), DropClaim)
+    assert not the_change(chosen, RecoverClaim).fence
+    assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
     assert after(observed, chosen).abandoned == (f"?{NONCE}",)
 
 
@@ -217,9 +226,9 @@ def test_a_listing_is_not_doubted_where_no_value_could_be_asked_about_itself(
     value: object,
 ) -> None:
     secret = DELETED if value is None else seen(3, value=value)
-    observed = snapshot(ROTATING, secret=secret, listing=listing(), looks=looks(gone=(A,)))
+    observed = snapshot(ROTATING, secret=secret, listing=listing(), lookups=looks(gone=(A,)))
     chosen = plan(observed)
-    assert isinstance(chosen.change, Settle)
+    assert isinstance(chosen.action, RecoverClaim)
 
 
 def test_a_listing_with_the_key_whose_value_is_served_is_ours_whatever_the_ledger_remembers() -> (
@@ -227,7 +236,7 @@ def test_a_listing_with_the_key_whose_value_is_served_is_ours_whatever_the_ledge
 ):
     found = listing(issued(B, name=marked("b2" * 8)))
     chosen = plan(snapshot(ROTATING, secret=seen(4, B), listing=found))
-    assert isinstance(the_edit(chosen, DropClaim), DropClaim)
+    assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
 
 
 # A key that was made and is served.
@@ -236,7 +245,7 @@ def test_a_listing_with_the_key_whose_value_is_served_is_ours_whatever_the_ledge
 def test_died_between_publish_and_promote_promotes() -> None:
     observed = snapshot(ROTATING, secret=seen(4, B), listing=listing(NEW))
     chosen = plan(observed)
-    assert not the_change(chosen, Settle).fence
+    assert not the_change(chosen, RecoverClaim).fence
     book = after(observed, chosen)
     assert book.served is not None
     assert (book.served.hash, book.served.minted_by_us, book.claim) == (B, True, None)
@@ -260,9 +269,9 @@ def test_an_old_key_served_between_publish_and_recovery_gets_its_grace_afresh() 
     observed = snapshot(book, secret=seen(6, B), listing=listing(NEW))
     promoted = after(observed, plan(observed))
     again = snapshot(promoted, secret=seen(6, B))
-    assert plan(again).needs == (NeedVersions((4, 5)),)
-    again = replace(again, versions={4: B, 5: C})
-    entry = after(again, plan(again)).entry(C)
+    assert plan(again).needs == (NeedSecretVersions((4, 5)),)
+    again = replace(again, version_digests={4: B, 5: C})
+    entry = after(again, plan(again)).find_retiring_key(C)
     assert entry is not None
     assert entry.since == NOW
 
@@ -276,7 +285,9 @@ def test_died_between_publish_and_promote_of_a_first_key_promotes() -> None:
 
 
 def test_died_between_publish_and_promote_of_a_compromised_key_dooms_all_predecessors() -> None:
-    emergency = edits.TakeClaim(claim(reason=Reason.COMPROMISED), leaked=edits.Leaked())
+    emergency = edits.AcquireClaim(
+        claim(reason=Reason.COMPROMISED), mark_compromised=edits.MarkCompromised()
+    )
     book = emergency.apply(ledger(retiring=(retiring(C),)))
     observed = snapshot(book, secret=seen(4, B), listing=listing(NEW))
     promoted = after(observed, plan(observed))
@@ -313,7 +324,9 @@ RECREATED = seen(7, B, created_time=NOW - HOUR)
 
 
 def test_all_that_is_known_of_a_key_is_remembered_when_it_is_served() -> None:
-    assert served_from(snapshot(secret=RECREATED), FULL, claimed_at=NOW - 2 * DAY) == ServedKey(
+    assert build_served_key(
+        snapshot(secret=RECREATED), FULL, claimed_at=NOW - 2 * DAY
+    ) == ServedKey(
         hash=B,
         value_sha256=B,
         minted_by_us=True,
@@ -334,7 +347,7 @@ def test_all_that_is_known_of_a_key_is_remembered_when_it_is_served() -> None:
 def test_all_that_is_known_of_a_key_is_remembered_when_it_retires_and_when_it_returns(
     disabled: bool,
 ) -> None:
-    entry = retiring_from(
+    entry = build_retiring_key(
         replace(FULL, disabled=disabled), PATH, since=NOW, why=Reason.ORPHANED, value_sha256=C
     )
     assert entry == RetiringKey(
@@ -350,7 +363,7 @@ def test_all_that_is_known_of_a_key_is_remembered_when_it_retires_and_when_it_re
         terms=FULL_TERMS,
         expires_at=NOW + 30 * DAY,
     )
-    assert served_again(snapshot(secret=RECREATED), entry) == ServedKey(
+    assert build_restored_key(snapshot(secret=RECREATED), entry) == ServedKey(
         hash=B,
         value_sha256=C,
         minted_by_us=True,
@@ -397,93 +410,95 @@ def test_a_lost_attempt_is_remembered_as_one_more_failure(observed: Snapshot) ->
 def test_a_key_that_was_made_and_never_served_is_found_by_the_next_listing() -> None:
     observed = snapshot(ROTATING, secret=seen(3, A))
     chosen = plan(observed)
-    assert the_change(chosen, Settle).fence
+    assert the_change(chosen, RecoverClaim).fence
     book = after(observed, chosen)
     assert (book.claim, book.abandoned) == (None, (NONCE,))
     listed = snapshot(book, secret=seen(3, A), listing=listing(SERVED, NEW))
-    assert the_edit(plan(listed), RetireKeys).keys[0].why is Reason.NEVER_SERVED
+    assert the_edit(plan(listed), AddRetiringKeys).keys[0].why is Reason.NEVER_SERVED
 
 
 def test_it_is_found_also_if_its_target_has_left_the_configuration() -> None:
     book = ledger(abandoned=(NONCE,))
-    gone = snapshot(book, secret=seen(4, A), listing=listing(NEW), target=target(configured=False))
-    assert [each.hash for each in the_edit(plan(gone), RetireKeys).keys] == [B]
+    gone = snapshot(
+        book, secret=seen(4, A), listing=listing(NEW), target=target(is_configured=False)
+    )
+    assert [each.hash for each in the_edit(plan(gone), AddRetiringKeys).keys] == [B]
 
 
 def test_a_lost_key_is_disabled_and_deleted_without_a_grace() -> None:
     lost = retiring(why=Reason.NEVER_SERVED, since=NOW)
-    observed = snapshot(ledger(retiring=(lost,)), looks=looks(issued(B, last_used_at=None)))
-    assert isinstance(plan(observed).change, Disable)
+    observed = snapshot(ledger(retiring=(lost,)), lookups=looks(issued(B, last_used_at=None)))
+    assert isinstance(plan(observed).action, DisableOldKey)
     gone = replace(lost, disabled_at=NOW, disable_claimed=True)
     observed = snapshot(
-        ledger(retiring=(gone,)), looks=looks(issued(B, disabled=True, last_used_at=None))
+        ledger(retiring=(gone,)), lookups=looks(issued(B, disabled=True, last_used_at=None))
     )
-    assert isinstance(plan(observed).change, Delete)
+    assert isinstance(plan(observed).action, DeleteOldKey)
 
 
 # An emergency: the claim's holder may hang, and nobody waits for it or for a listing.
 
-EMERGENCY = Demand(named=False, compromised=True, takes_over=True)
+EMERGENCY = OperatorRequest(names_target=False, compromised=True, preempts_claim=True)
 
 
 def hurried(book: Ledger = ROTATING, **changes: Any) -> Snapshot:
     """A target with a claim written just now, whose key leaked."""
-    return snapshot(stored=LedgerSeen(7, NOW, book), demand=EMERGENCY, **changes)
+    return snapshot(observed_ledger=ObservedLedger(7, NOW, book), request=EMERGENCY, **changes)
 
 
 def test_the_key_that_an_emergency_gave_up_is_found_later_and_goes() -> None:
     observed = hurried(secret=seen(3, A))
     book = after(observed, plan(observed))
     listed = snapshot(book, secret=seen(3, A), listing=listing(SERVED, NEW))
-    assert after(listed, plan(listed)).entry(B) == retiring_from(
+    assert after(listed, plan(listed)).find_retiring_key(B) == build_retiring_key(
         NEW, PATH, since=NOW, why=Reason.NEVER_SERVED
     )
 
 
 def test_an_emergency_does_not_give_up_a_key_that_is_served_by_now() -> None:
     observed = hurried(secret=seen(4, B))
-    assert plan(observed).needs == (NeedLook(B),)
-    published = replace(observed, looks=looks(NEW))
+    assert plan(observed).needs == (NeedKeyLookup(B),)
+    published = replace(observed, lookups=looks(NEW))
     book = after(published, plan(published))
     assert book.served is not None
     assert (book.served.hash, book.served.claimed_at, book.claim) == (B, NOW - HOUR, None)
-    strange = replace(observed, looks=looks(issued(B, name="by hand")))
-    assert isinstance(the_edit(plan(strange), Abandon), Abandon)
+    strange = replace(observed, lookups=looks(issued(B, name="by hand")))
+    assert isinstance(the_edit(plan(strange), AbandonAttempt), AbandonAttempt)
 
 
 def test_an_emergency_finds_a_served_key_whose_digest_is_not_its_hash() -> None:
     book = ledger(claim=claim(key=B, value_sha256=C))
     observed = hurried(book, secret=seen(4, C))
-    assert plan(observed).needs == (NeedLook(B),)
-    promoted = the_edit(plan(replace(observed, looks=looks(NEW))), Promote)
+    assert plan(observed).needs == (NeedKeyLookup(B),)
+    promoted = the_edit(plan(replace(observed, lookups=looks(NEW))), PromoteKey)
     assert (promoted.served.hash, promoted.served.value_sha256) == (B, C)
 
 
 def test_an_emergency_without_a_live_version_has_nothing_to_fence() -> None:
     chosen = plan(hurried(secret=DELETED))
-    assert not the_change(chosen, Settle).fence
-    assert isinstance(the_edit(chosen, DropClaim), DropClaim)
+    assert not the_change(chosen, RecoverClaim).fence
+    assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
 
 
 @pytest.mark.parametrize("kind", [ClaimKind.DISABLE, ClaimKind.DELETE, ClaimKind.FENCE])
 def test_an_emergency_settles_any_other_claim_by_the_secret_and_a_look(kind: ClaimKind) -> None:
     book = ledger(claim=claim(kind), retiring=(retiring(),))
-    observed = hurried(book, secret=seen(3, A), looks=looks(issued(B)))
-    assert isinstance(plan(observed).change, Settle)
+    observed = hurried(book, secret=seen(3, A), lookups=looks(issued(B)))
+    assert isinstance(plan(observed).action, RecoverClaim)
 
 
 def test_an_emergency_waits_for_the_end_of_a_rollback() -> None:
     """Its late "enable" could revive the leaked key."""
     book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(),))
     chosen = plan(hurried(book, secret=seen(3, A)))
-    assert (chosen.reason, chosen.change) == (Reason.CLAIMED, None)
+    assert (chosen.reason, chosen.action) == (Reason.CLAIMED, None)
 
 
 # A rollback that was claimed.
 
 
 def test_a_claimed_rollback_reads_the_secret_first() -> None:
-    assert plan(claimed(ClaimKind.ROLLBACK)).needs == (NeedValue(),)
+    assert plan(claimed(ClaimKind.ROLLBACK)).needs == (NeedSecretValue(),)
 
 
 def test_a_claimed_rollback_whose_key_is_served_is_promoted_and_the_schedule_restarts() -> None:
@@ -502,26 +517,26 @@ def test_a_claimed_rollback_whose_key_is_not_served_is_fenced_and_its_key_gets_a
     book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(old,))
     observed = snapshot(book, secret=seen(3, A))
     chosen = plan(observed)
-    assert the_change(chosen, Settle).fence
+    assert the_change(chosen, RecoverClaim).fence
     settled = after(observed, chosen)
     (entry,) = settled.retiring
-    assert stage_of(entry, settled.policy, NOW + DAY - MINUTE).stage is Stage.GRACE
-    assert stage_of(entry, settled.policy, NOW + DAY).stage is Stage.LOOK
+    assert compute_stage(entry, settled.policy, NOW + DAY - MINUTE).stage is RetirementStage.GRACE
+    assert compute_stage(entry, settled.policy, NOW + DAY).stage is RetirementStage.LOOK
     assert entry.disable_claimed  # that stays with the key
     assert settled.claim is None
 
 
 def test_a_claimed_rollback_without_a_live_version_is_not_fenced() -> None:
     chosen = plan(claimed(ClaimKind.ROLLBACK, secret=DELETED))
-    assert not the_change(chosen, Settle).fence
-    assert isinstance(the_edit(chosen, GraceAfresh), GraceAfresh)
+    assert not the_change(chosen, RecoverClaim).fence
+    assert isinstance(the_edit(chosen, RestartGrace), RestartGrace)
 
 
 def test_a_claimed_rollback_of_a_key_that_no_entry_knows_is_dropped_behind_a_fence() -> None:
     book = ledger(claim=claim(ClaimKind.ROLLBACK))
     chosen = plan(snapshot(book, secret=seen(3, A)))
-    assert the_change(chosen, Settle).fence
-    assert isinstance(the_edit(chosen, DropClaim), DropClaim)
+    assert the_change(chosen, RecoverClaim).fence
+    assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
 
 
 # A disable or delete that was claimed.
@@ -534,13 +549,13 @@ def test_a_claimed_removal_is_dropped_and_the_next_look_shows_what_was_done(
     kind: ClaimKind,
 ) -> None:
     served_again = ledger(claim=claim(kind, key=A), served=served(disable_claimed=True))
-    observed = snapshot(served_again, looks=looks(issued(A, disabled=True)), secret=seen(3, A))
-    assert plan(observed).change == Enable(A)
-    off = claimed(kind, looks=looks(issued(B, disabled=True)), secret=seen(3, A))
+    observed = snapshot(served_again, lookups=looks(issued(A, disabled=True)), secret=seen(3, A))
+    assert plan(observed).action == EnableServedKey(A)
+    off = claimed(kind, lookups=looks(issued(B, disabled=True)), secret=seen(3, A))
     book = after(off, plan(off))
     assert book.claim is None
-    noted = replace(off, stored=LedgerSeen(8, NOW, book))
-    entry = after(noted, plan(noted)).entry(B)
+    noted = replace(off, observed_ledger=ObservedLedger(8, NOW, book))
+    entry = after(noted, plan(noted)).find_retiring_key(B)
     assert entry is not None
     assert entry.disabled_at == NOW
 
@@ -554,24 +569,24 @@ def test_who_settles_a_rollback_cannot_know_that_a_leak_was_meant() -> None:
 
 
 def test_a_claimed_disable_that_is_found_undone_drops_the_claim() -> None:
-    observed = claimed(ClaimKind.DISABLE, secret=seen(3, A), looks=looks(issued(B)))
-    assert isinstance(the_edit(plan(observed), DropClaim), DropClaim)
+    observed = claimed(ClaimKind.DISABLE, secret=seen(3, A), lookups=looks(issued(B)))
+    assert isinstance(the_edit(plan(observed), ReleaseClaim), ReleaseClaim)
 
 
 def test_a_claimed_delete_that_is_found_undone_drops_the_claim_though_the_key_is_disabled() -> None:
-    observed = claimed(ClaimKind.DELETE, secret=seen(3, A), looks=looks(issued(B, disabled=True)))
-    assert isinstance(the_edit(plan(observed), DropClaim), DropClaim)
+    observed = claimed(ClaimKind.DELETE, secret=seen(3, A), lookups=looks(issued(B, disabled=True)))
+    assert isinstance(the_edit(plan(observed), ReleaseClaim), ReleaseClaim)
 
 
 @REMOVALS
 def test_a_claimed_removal_of_an_absent_key_removes_the_entry_once_another_key_answers(
     kind: ClaimKind,
 ) -> None:
-    observed = claimed(kind, secret=seen(3, A), looks=looks(gone=(B,)))
+    observed = claimed(kind, secret=seen(3, A), lookups=looks(gone=(B,)))
     chosen = plan(observed)
     dropped = after(observed, chosen)
     assert dropped.claim is None
-    again = snapshot(dropped, secret=seen(3, A), looks=looks(issued(A), gone=(B,)))
+    again = snapshot(dropped, secret=seen(3, A), lookups=looks(issued(A), gone=(B,)))
     assert after(again, plan(again)).retiring == ()
 
 
@@ -589,21 +604,21 @@ def test_a_marked_key_with_an_abandoned_nonce_was_born_late_and_goes_without_a_g
     book = ledger(abandoned=(NONCE,))
     observed = snapshot(book, secret=seen(3, A), listing=listing(NEW))
     chosen = plan(observed)
-    assert isinstance(chosen.change, Record)
+    assert isinstance(chosen.action, UpdateLedger)
     (entry,) = after(observed, chosen).retiring
     assert (entry.hash, entry.why) == (B, Reason.NEVER_SERVED)
 
 
 def test_a_born_late_key_is_judged_only_after_a_read_of_the_secret() -> None:
     observed = snapshot(ledger(abandoned=(NONCE,)), listing=listing(NEW))
-    assert plan(observed).needs == (NeedValue(),)
+    assert plan(observed).needs == (NeedSecretValue(),)
 
 
 def test_a_born_late_key_that_is_served_leaves_the_abandoned_nonces() -> None:
     book = ledger(abandoned=(OTHER_NONCE, NONCE))
     observed = snapshot(book, secret=seen(4, B), listing=listing(NEW, issued(A)))
     chosen = plan(observed)
-    assert isinstance(the_edit(chosen, FollowValue), FollowValue)
+    assert isinstance(the_edit(chosen, RecordSecretDrift), RecordSecretDrift)
     follows = after(observed, chosen)
     assert follows.served is not None
     assert (follows.served.hash, follows.served.minted_by_us) == (B, True)
@@ -614,7 +629,7 @@ def test_a_marked_key_in_no_ledger_is_fenced_and_retires_with_a_full_grace() -> 
     keys = listing(NEW, issued(C, name=marked(OTHER_NONCE)))
     observed = replace(with_ledger(CALM, first_seen=NOW - HOUR), listing=keys)
     chosen = plan(observed)
-    made = the_change(chosen, Fence).claim
+    made = the_change(chosen, FenceSecret).claim
     assert made.kind is ClaimKind.FENCE
     assert (made.base_version, made.base_created_time) == (3, WRITTEN)
     book = after(observed, chosen)
@@ -622,28 +637,28 @@ def test_a_marked_key_in_no_ledger_is_fenced_and_retires_with_a_full_grace() -> 
         (B, Reason.ORPHANED, NOW),
         (C, Reason.ORPHANED, NOW),
     ]
-    assert stage_of(book.retiring[0], book.policy, NOW).stage is Stage.GRACE
+    assert compute_stage(book.retiring[0], book.policy, NOW).stage is RetirementStage.GRACE
 
 
 def test_an_orphan_without_a_live_version_retires_without_a_fence() -> None:
     book = ledger(served=None, first_seen=NOW - HOUR)
     observed = snapshot(book, secret=NO_SECRET, listing=listing(NEW))
     chosen = plan(observed)
-    assert isinstance(chosen.change, Record)
-    assert the_edit(chosen, RetireKeys).keys[0].why is Reason.ORPHANED
+    assert isinstance(chosen.action, UpdateLedger)
+    assert the_edit(chosen, AddRetiringKeys).keys[0].why is Reason.ORPHANED
 
 
 def test_an_orphan_that_is_disabled_already_still_waits_its_quarantine() -> None:
     lost = with_ledger(CALM, first_seen=NOW - HOUR)
     observed = replace(lost, listing=listing(replace(NEW, disabled=True)))
     (entry,) = after(observed, plan(observed)).retiring
-    place = stage_of(entry, ledger().policy, NOW)
-    assert (place.stage, place.until) == (Stage.QUARANTINE, NOW + 3 * DAY)
+    place = compute_stage(entry, ledger().policy, NOW)
+    assert (place.stage, place.until) == (RetirementStage.QUARANTINE, NOW + 3 * DAY)
 
 
 def test_a_listing_begun_before_the_ledger_was_read_makes_no_orphan() -> None:
     observed = replace(CALM, listing=listing(NEW, fresh=False))
-    assert plan(observed).needs == (NeedListing(),)
+    assert plan(observed).needs == (NeedKeyListing(),)
 
 
 @pytest.mark.parametrize(
@@ -661,28 +676,28 @@ def test_a_listing_begun_before_the_ledger_was_read_makes_no_orphan() -> None:
 def test_foreign_keys_are_never_touched(key: object) -> None:
     observed = replace(CALM, listing=listing(key, issued(A)))  # type: ignore[arg-type]
     chosen = plan(observed)
-    assert (chosen.reason, chosen.change, chosen.needs) == (Reason.NOT_DUE, None, ())
+    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.NOT_DUE, None, ())
 
 
 def test_a_marked_key_that_another_target_serves_is_no_orphan() -> None:
-    observed = replace(CALM, listing=listing(NEW), shared={B: frozenset({"payroll"})})
-    assert plan(observed).change is None
+    observed = replace(CALM, listing=listing(NEW), served_by_peers={B: frozenset({"payroll"})})
+    assert plan(observed).action is None
 
 
 def test_a_key_in_the_ledger_is_no_orphan() -> None:
     book = ledger(retiring=(quarantined(),))
     observed = snapshot(book, secret=seen(3, A), listing=listing(NEW, issued(A)))
-    assert plan(observed).change is None
+    assert plan(observed).action is None
 
 
 def test_where_no_value_may_be_read_no_orphan_is_looked_for() -> None:
     chosen = plan(snapshot(listing=listing(NEW, issued(A)), may_read_values=False))
-    assert (chosen.reason, chosen.change, chosen.needs) == (Reason.NOT_DUE, None, ())
+    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.NOT_DUE, None, ())
 
 
 def test_an_orphan_of_a_target_that_is_configured_no_more_is_left_alone() -> None:
-    observed = replace(CALM, listing=listing(NEW), target=target(configured=False))
-    assert plan(observed).change is None
+    observed = replace(CALM, listing=listing(NEW), target=target(is_configured=False))
+    assert plan(observed).action is None
 
 
 def test_an_orphan_is_taken_up_even_while_the_value_is_foreign() -> None:
@@ -691,9 +706,9 @@ def test_an_orphan_is_taken_up_even_while_the_value_is_foreign() -> None:
         book,
         secret=seen(3, h("nobody's")),
         listing=listing(NEW),
-        looks=looks(gone=(h("nobody's"),)),
+        lookups=looks(gone=(h("nobody's"),)),
     )
-    assert isinstance(plan(observed).change, Fence)
+    assert isinstance(plan(observed).action, FenceSecret)
 
 
 # Let go: a target that is configured no more, or at another path or field.
@@ -701,27 +716,29 @@ def test_an_orphan_is_taken_up_even_while_the_value_is_foreign() -> None:
 
 def test_a_served_key_of_a_target_that_is_configured_no_more_is_left_alone_and_reported() -> None:
     book = ledger(served=served(due_from=NOW - 900 * DAY))
-    chosen = plan(snapshot(book, target=target(configured=False)))
-    assert (chosen.change, chosen.needs) == (None, ())
-    assert chosen.findings == (Finding(Reason.LEFT_BEHIND, "", A, expected=True),)
+    chosen = plan(snapshot(book, target=target(is_configured=False)))
+    assert (chosen.action, chosen.needs) == (None, ())
+    assert chosen.findings == (Finding(Reason.LEFT_BEHIND, "", A, is_expected=True),)
 
 
 def test_retiring_keys_of_a_target_let_go_are_finished_by_the_ledgers_durations() -> None:
     long_grace = replace(ledger().policy, grace=9 * DAY)
-    let_go = target(configured=False, policy=policy(grace=HOUR))
+    let_go = target(is_configured=False, policy=policy(grace=HOUR))
     waiting = ledger(policy=long_grace, retiring=(retiring(),))
-    observed = snapshot(waiting, target=let_go, looks=looks(issued(B)))
-    assert plan(observed).change is None
+    observed = snapshot(waiting, target=let_go, lookups=looks(issued(B)))
+    assert plan(observed).action is None
     finished = ledger(retiring=(retiring(),))
-    observed = snapshot(finished, target=target(configured=False, policy=policy(grace=9 * DAY)))
-    observed = replace(observed, looks=looks(issued(B)))
-    assert isinstance(plan(observed).change, Disable)
+    observed = snapshot(finished, target=target(is_configured=False, policy=policy(grace=9 * DAY)))
+    observed = replace(observed, lookups=looks(issued(B)))
+    assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_target_let_go_whose_ledger_is_gone_gets_no_new_one() -> None:
-    observed = snapshot(stored=LedgerSeen(9, NOW, None), target=target(configured=False))
+    observed = snapshot(
+        observed_ledger=ObservedLedger(9, NOW, None), target=target(is_configured=False)
+    )
     chosen = plan(observed)
-    assert (chosen.change, chosen.needs) == (None, ())
+    assert (chosen.action, chosen.needs) == (None, ())
 
 
 @pytest.mark.parametrize("place", [OTHER_PATH, replace(PATH, field="OTHER")], ids=["path", "field"])
@@ -736,18 +753,18 @@ def test_a_new_path_or_field_starts_as_a_first_key_and_the_old_one_is_left_behin
     by_hash = {each.hash: each for each in book.retiring}
     assert (by_hash[A].why, by_hash[A].secret) == (Reason.LEFT_BEHIND, PATH)
     assert by_hash[B].secret == PATH
-    moved = replace(observed, stored=LedgerSeen(8, NOW, book))
-    assert plan(moved).needs == (NeedLook(A),), "its cap goes along"
-    nexts = plan(replace(moved, looks=looks(issued(A))))
+    moved = replace(observed, observed_ledger=ObservedLedger(8, NOW, book))
+    assert plan(moved).needs == (NeedKeyLookup(A),), "its cap goes along"
+    nexts = plan(replace(moved, lookups=looks(issued(A))))
     assert nexts.reason is Reason.FIRST_KEY
-    assert isinstance(nexts.change, Rotate)
+    assert isinstance(nexts.action, RotateKey)
 
 
 def test_a_key_left_behind_is_reported_and_never_removed() -> None:
     left = retiring(why=Reason.LEFT_BEHIND, since=NOW - 900 * DAY, secret=OTHER_PATH)
-    observed = snapshot(ledger(retiring=(left,)), looks=looks(issued(B)))
+    observed = snapshot(ledger(retiring=(left,)), lookups=looks(issued(B)))
     chosen = plan(observed)
-    assert chosen.change is None
+    assert chosen.action is None
     (found,) = chosen.findings
     assert (found.reason, found.key, found.attention) == (Reason.LEFT_BEHIND, B, True)
     assert f"remove it from {OTHER_PATH}, then `rotator retire" in found.detail
@@ -755,12 +772,12 @@ def test_a_key_left_behind_is_reported_and_never_removed() -> None:
 
 def test_a_look_in_a_listing_is_enough_to_settle_a_removal() -> None:
     observed = claimed(ClaimKind.DISABLE, secret=seen(3, A), listing=listing(issued(B)))
-    assert isinstance(the_edit(plan(observed), DropClaim), DropClaim)
-    assert observed.look(B) == Look(issued(B))
+    assert isinstance(the_edit(plan(observed), ReleaseClaim), ReleaseClaim)
+    assert observed.find_lookup(B) == KeyLookupResult(issued(B))
 
 
 def test_a_recovered_promotion_takes_the_key_out_of_retiring() -> None:
     book = ledger(claim=claim(), retiring=(retiring(B, why=Reason.MAYBE_SERVED),))
     observed = snapshot(book, secret=seen(4, B), listing=listing(NEW))
-    promoted = the_edit(plan(observed), Promote)
+    promoted = the_edit(plan(observed), PromoteKey)
     assert [each.hash for each in promoted.apply(book).retiring] == [A]

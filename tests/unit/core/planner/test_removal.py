@@ -9,20 +9,40 @@ from typing import Any
 import pytest
 
 from rotator.core.ledger.edits import (
-    KeyDisabled,
-    KeyRemoved,
-    Note,
-    RetireByHand,
-    ServedThere,
-    enabled_by_hand,
-    look_recorded,
+    ForceRetireKeys,
+    MarkLeftBehind,
+    RecordKeyDeleted,
+    RecordKeyDisabled,
+    SetFields,
+    mark_manually_enabled,
+    record_usage_reading,
 )
-from rotator.core.ledger.model import ClaimKind, Paused, PolicyDurations, Removal, RetiringKey
-from rotator.core.model.actions import Delete, Disable, Finding, NeedLook, Plan, Record
-from rotator.core.model.snapshot import Outside, Snapshot, ValueSeen
+from rotator.core.ledger.model import (
+    ClaimKind,
+    Deactivation,
+    RemovalMode,
+    RetirementPolicy,
+    RetiringKey,
+)
+from rotator.core.model.actions import (
+    DeleteOldKey,
+    DisableOldKey,
+    Finding,
+    NeedKeyLookup,
+    Plan,
+    UpdateLedger,
+)
+from rotator.core.model.snapshot import ObservedValue, Snapshot, UnmanagedRef
 from rotator.core.reasons import Reason
-from rotator.core.rules.drain import CurrentStage, Should, Stage, stage_of
-from rotator.core.target import Access, AfterDeadline, Blackout, Evidence, SecretRef, Window
+from rotator.core.rules.drain import KeyState, RetirementProgress, RetirementStage, compute_stage
+from rotator.core.target import (
+    AccessState,
+    Blackout,
+    DeadlineAction,
+    DrainEvidence,
+    RotationWindow,
+    SecretRef,
+)
 from tests.unit.core.builders import (
     DAY,
     DELETED,
@@ -57,7 +77,7 @@ from tests.unit.core.builders import (
     the_edit,
 )
 
-POLICY = PolicyDurations.of(policy())
+POLICY = RetirementPolicy.from_policy(policy())
 SECOND = timedelta(seconds=1)
 SILENCE = 25 * HOUR
 """How long a key must be quiet that was used after its successor was published."""
@@ -72,13 +92,13 @@ def still_used(used: datetime | None = None) -> Finding:
 
 def old(*entries: RetiringKey, **changes: Any) -> Snapshot:
     """A target with retiring keys; B was looked at, and is quiet, unless told otherwise."""
-    base = snapshot(ledger(retiring=entries), looks=looks(issued(B)))
+    base = snapshot(ledger(retiring=entries), lookups=looks(issued(B)))
     return replace(base, **changes)
 
 
 def used(minutes: int = 1, key_hash: str = B, **changes: Any) -> dict[str, Any]:
     """A look at a key that was used some minutes ago."""
-    return {"looks": looks(issued(key_hash, last_used_at=NOW - minutes * MINUTE, **changes))}
+    return {"lookups": looks(issued(key_hash, last_used_at=NOW - minutes * MINUTE, **changes))}
 
 
 # Grace.
@@ -87,15 +107,15 @@ def used(minutes: int = 1, key_hash: str = B, **changes: Any) -> dict[str, Any]:
 def test_grace_counts_from_the_publish_and_gives_consumers_time() -> None:
     waiting = old(retiring(since=NOW - DAY + SECOND))
     chosen = plan(waiting)
-    assert (chosen.change, chosen.needs) == (None, ())
+    assert (chosen.action, chosen.needs) == (None, ())
     assert chosen.wake_at == NOW + 2 * SECOND  # one later, for Vault's whole seconds
-    assert isinstance(plan(old(retiring(since=NOW - DAY))).change, Disable)
+    assert isinstance(plan(old(retiring(since=NOW - DAY))).action, DisableOldKey)
 
 
 def test_a_grace_is_judged_by_the_earlier_clock() -> None:
     for vault, local in ((NOW - MINUTE, NOW), (NOW, NOW - MINUTE)):
         chosen = plan(old(retiring(since=NOW - DAY), vault_now=vault), local)
-        assert (chosen.change, chosen.needs) == (None, ())
+        assert (chosen.action, chosen.needs) == (None, ())
         assert chosen.wake_at == local + MINUTE + SECOND
 
 
@@ -105,22 +125,22 @@ def test_several_predecessors_have_each_its_own_clock() -> None:
         quarantined(C),
         retiring(D, since=NOW - DAY),
     )
-    observed = old(*entries, looks=looks(issued(D)))
+    observed = old(*entries, lookups=looks(issued(D)))
     chosen = plan(observed)
-    assert the_change(chosen, Disable).claim.key == D
+    assert the_change(chosen, DisableOldKey).claim.key == D
     assert plan(old(*entries[:2])).wake_at == NOW + DAY + SECOND  # the earliest
 
 
 def test_one_plan_removes_at_most_one_key() -> None:
-    observed = old(retiring(B), retiring(C), looks=looks(issued(B), issued(C)))
-    assert isinstance(plan(observed).change, Disable)
+    observed = old(retiring(B), retiring(C), lookups=looks(issued(B), issued(C)))
+    assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_predecessor_that_waits_does_not_hold_up_the_next() -> None:
     blocked = retiring(B, since=NOW - 20 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - MINUTE)
-    observed = old(blocked, retiring(C), looks=looks(issued(C)))
+    observed = old(blocked, retiring(C), lookups=looks(issued(C)))
     chosen = plan(observed)
-    assert the_change(chosen, Disable).claim.key == C
+    assert the_change(chosen, DisableOldKey).claim.key == C
     assert still_used(NOW - MINUTE) in chosen.findings
 
 
@@ -128,17 +148,17 @@ def test_a_predecessor_that_waits_does_not_hold_up_the_next() -> None:
 
 
 def test_an_old_key_is_looked_at_once_its_grace_is_over() -> None:
-    assert plan(old(retiring(), looks={})).needs == (NeedLook(B),)
+    assert plan(old(retiring(), lookups={})).needs == (NeedKeyLookup(B),)
 
 
 def test_only_a_look_of_this_pass_counts_and_not_one_from_a_listing() -> None:
-    from_listing = old(retiring(), looks={}, listing=None)
-    assert plan(from_listing).needs == (NeedLook(B),)
+    from_listing = old(retiring(), lookups={}, listing=None)
+    assert plan(from_listing).needs == (NeedKeyLookup(B),)
 
 
 def test_a_key_last_used_long_enough_ago_is_disabled_under_a_claim() -> None:
     chosen = plan(old(retiring()))
-    change = the_change(chosen, Disable)
+    change = the_change(chosen, DisableOldKey)
     claim = change.claim
     assert (claim.kind, claim.key, claim.base_version) == (ClaimKind.DISABLE, B, 3)
     assert (claim.timeout, change.secret) == (SETTINGS.claim_timeout, PATH)
@@ -150,45 +170,45 @@ def test_a_key_that_nobody_used_since_the_publish_is_quiet_after_quiet_for(minut
     entry = retiring(since=NOW)
     key = issued(B, last_used_at=NOW)
     short = replace(POLICY, grace=timedelta(0))
-    place = stage_of(entry, short, NOW + minutes * MINUTE, key)
-    assert (place.stage is Stage.DISABLE) is (minutes == 60)
+    place = compute_stage(entry, short, NOW + minutes * MINUTE, key)
+    assert (place.stage is RetirementStage.DISABLE) is (minutes == 60)
 
 
-@pytest.mark.parametrize("evidence", list(Evidence))
+@pytest.mark.parametrize("evidence", list(DrainEvidence))
 @pytest.mark.parametrize(
     ("hours", "quiet"), [(25, True), (24, False), (2, False), (0, False), (-1, False)]
 )
 def test_whoever_used_a_key_after_the_next_one_was_published_still_has_it(
-    hours: int, quiet: bool, evidence: Evidence
+    hours: int, quiet: bool, evidence: DrainEvidence
 ) -> None:
     """A nightly job that read its key once would lose it in the pause between two runs."""
     accepts = target(policy=policy(evidence=evidence))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - hours * HOUR, usage=1.0)
     entry = replace(entry, quiet_since=NOW - hours * HOUR)
     found = looks(issued(B, last_used_at=NOW - hours * HOUR))
-    chosen = plan(old(entry, target=accepts, looks=found))
-    assert isinstance(chosen.change, Disable) is quiet
+    chosen = plan(old(entry, target=accepts, lookups=found))
+    assert isinstance(chosen.action, DisableOldKey) is quiet
 
 
-@pytest.mark.parametrize("evidence", list(Evidence))
-def test_whoever_changed_keys_within_the_grace_blocks_nothing(evidence: Evidence) -> None:
+@pytest.mark.parametrize("evidence", list(DrainEvidence))
+def test_whoever_changed_keys_within_the_grace_blocks_nothing(evidence: DrainEvidence) -> None:
     """Not even in its last moment, and if the deadline is shorter than the grace."""
-    given = PolicyDurations.of(policy(grace=7 * DAY, deadline=DAY, evidence=evidence))
+    given = RetirementPolicy.from_policy(policy(grace=7 * DAY, deadline=DAY, evidence=evidence))
     entry, now = retiring(since=NOW), NOW + 7 * DAY + MINUTE
     key = issued(B, last_used_at=NOW + 7 * DAY)
-    assert stage_of(entry, given, now, key).stage is Stage.DRAIN
+    assert compute_stage(entry, given, now, key).stage is RetirementStage.DRAIN
     entry = replace(entry, looked_at=now, last_used_at=key.last_used_at, usage=1.0, quiet_since=now)
     second_reading = now + DAY  # a minute after the deadline
-    assert stage_of(entry, given, now).until == second_reading
-    assert stage_of(entry, given, NOW + 8 * DAY).stage is Stage.DRAIN
-    assert stage_of(entry, given, NOW + 8 * DAY, key).stage is Stage.DRAIN
-    assert stage_of(entry, given, second_reading).stage is Stage.LOOK
-    assert stage_of(entry, given, second_reading, key).stage is Stage.DISABLE
+    assert compute_stage(entry, given, now).until == second_reading
+    assert compute_stage(entry, given, NOW + 8 * DAY).stage is RetirementStage.DRAIN
+    assert compute_stage(entry, given, NOW + 8 * DAY, key).stage is RetirementStage.DRAIN
+    assert compute_stage(entry, given, second_reading).stage is RetirementStage.LOOK
+    assert compute_stage(entry, given, second_reading, key).stage is RetirementStage.DISABLE
 
 
 def test_no_evidence_is_not_quiet() -> None:
-    chosen = plan(old(retiring(), looks=looks(issued(B, last_used_at=None))))
-    assert the_edit(chosen, Note).key == B
+    chosen = plan(old(retiring(), lookups=looks(issued(B, last_used_at=None))))
+    assert the_edit(chosen, SetFields).key == B
 
 
 @pytest.mark.parametrize(
@@ -198,14 +218,14 @@ def test_a_key_of_ours_that_was_never_used_is_quiet(minutes: int, ours: bool, qu
     """Else a service that was never put to use would keep its old keys for ever."""
     since = NOW - POLICY.grace - minutes * MINUTE
     entry = retiring(since=since, minted_by_us=ours)
-    found = looks(issued(B, last_used_at=None, unused=True, usage=0.0))
-    assert isinstance(plan(old(entry, looks=found)).change, Disable) is quiet
+    found = looks(issued(B, last_used_at=None, never_used=True, usage=0.0))
+    assert isinstance(plan(old(entry, lookups=found)).action, DisableOldKey) is quiet
 
 
 def test_a_key_that_was_never_served_stays_if_it_does_not_have_our_name() -> None:
-    entry = retiring(removal=Removal.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
-    chosen = plan(old(entry, looks=looks(issued(B, name="payroll"))))
-    assert (chosen.change, [each.reason for each in chosen.findings]) == (None, [Reason.NOT_OURS])
+    entry = retiring(removal=RemovalMode.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
+    chosen = plan(old(entry, lookups=looks(issued(B, name="payroll"))))
+    assert (chosen.action, [each.reason for each in chosen.findings]) == (None, [Reason.NOT_OURS])
 
 
 @pytest.mark.parametrize("disabled_at", [None, NOW - MINUTE])
@@ -213,13 +233,13 @@ def test_a_key_that_was_given_up_but_used_is_an_old_key_like_any_other(
     disabled_at: datetime | None,
 ) -> None:
     """In an emergency a key may be given up that Vault served for a moment."""
-    given_up = retiring(removal=Removal.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
+    given_up = retiring(removal=RemovalMode.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
     entry = replace(given_up, disabled_at=disabled_at)
     key = issued(B, last_used_at=NOW - HOUR, disabled=disabled_at is not None)
-    edit = the_edit(plan(old(entry, looks=looks(key))), Note)
-    found = edit.apply(ledger(retiring=(entry,))).entry(B)
+    edit = the_edit(plan(old(entry, lookups=looks(key))), SetFields)
+    found = edit.apply(ledger(retiring=(entry,))).find_retiring_key(B)
     assert found is not None
-    assert (found.why, found.removal) == (Reason.MAYBE_SERVED, Removal.AFTER_GRACE)
+    assert (found.why, found.removal) == (Reason.MAYBE_SERVED, RemovalMode.AFTER_GRACE)
     assert not found.never_served
     assert found.disabled_at == disabled_at
 
@@ -230,8 +250,8 @@ def test_a_key_cannot_have_been_used_after_it_expired(minutes: int, quiet: bool)
     ended = NOW - minutes * MINUTE
     for used_at in (None, ended - SECOND):
         key = issued(B, last_used_at=used_at, expires_at=ended)
-        chosen = plan(old(retiring(), looks=looks(key)))
-        assert isinstance(chosen.change, Disable) is quiet
+        chosen = plan(old(retiring(), lookups=looks(key)))
+        assert isinstance(chosen.action, DisableOldKey) is quiet
 
 
 def test_a_look_that_proves_nothing_is_recorded_and_the_next_is_spaced() -> None:
@@ -241,29 +261,29 @@ def test_a_look_that_proves_nothing_is_recorded_and_the_next_is_spaced() -> None
     (entry,) = book.retiring
     assert (entry.looked_at, entry.last_used_at) == (NOW, NOW - 10 * MINUTE)
     again = plan(snapshot(book))
-    assert (again.change, again.needs) == (None, ())
+    assert (again.action, again.needs) == (None, ())
     later = NOW - 10 * MINUTE + SILENCE  # when it can be quiet at the earliest
     assert again.wake_at == later + SECOND
-    assert plan(snapshot(book, vault_now=later), later).needs == (NeedLook(B),)
+    assert plan(snapshot(book, vault_now=later), later).needs == (NeedKeyLookup(B),)
 
 
 def test_the_next_look_comes_as_soon_if_this_machines_clock_is_ahead() -> None:
     ahead = 4 * MINUTE
     observed = old(retiring(since=NOW - 2 * DAY), **used(minutes=1))
-    edit = the_edit(plan(replace(observed, now=NOW + ahead), NOW + ahead), Note)
+    edit = the_edit(plan(replace(observed, now=NOW + ahead), NOW + ahead), SetFields)
     assert edit.values["looked_at"] == NOW
 
 
 def test_a_key_without_evidence_is_looked_at_no_more_often_than_half_of_quiet_for() -> None:
-    observed = old(retiring(), looks=looks(issued(B, last_used_at=None)))
+    observed = old(retiring(), lookups=looks(issued(B, last_used_at=None)))
     book = after(observed, plan(observed))
     assert plan(snapshot(book)).wake_at == NOW + 30 * MINUTE + SECOND
 
 
 def test_counters_that_do_not_move_prove_nothing() -> None:
     entry = retiring(looked_at=NOW - 5 * HOUR, usage=1.0, quiet_since=NOW - 5 * HOUR)
-    observed = old(entry, looks=looks(issued(B, last_used_at=None, usage=1.0)))
-    assert isinstance(plan(observed).change, Record)
+    observed = old(entry, lookups=looks(issued(B, last_used_at=None, usage=1.0)))
+    assert isinstance(plan(observed).action, UpdateLedger)
 
 
 @pytest.mark.parametrize(
@@ -280,27 +300,27 @@ def test_counters_that_do_not_move_prove_nothing() -> None:
 def test_counters_that_do_not_move_prove_it_where_the_policy_accepts_them(
     usage: float | None, quiet_since: Any, quiet: bool
 ) -> None:
-    accepts = target(policy=policy(evidence=Evidence.USAGE))
+    accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 5 * HOUR, quiet_since=quiet_since)
     found = looks(issued(B, last_used_at=None, usage=usage))
-    chosen = plan(old(entry, target=accepts, looks=found))
-    assert isinstance(chosen.change, Disable) is quiet
+    chosen = plan(old(entry, target=accepts, lookups=found))
+    assert isinstance(chosen.action, DisableOldKey) is quiet
 
 
 def test_a_counter_that_moved_starts_the_wait_afresh() -> None:
-    accepts = target(policy=policy(evidence=Evidence.USAGE))
+    accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(looked_at=NOW - HOUR, usage=1.0, quiet_since=NOW - HOUR)
-    observed = old(entry, target=accepts, looks=looks(issued(B, last_used_at=None, usage=2.0)))
+    observed = old(entry, target=accepts, lookups=looks(issued(B, last_used_at=None, usage=2.0)))
     read = replace(entry, usage=2.0, quiet_since=NOW, last_used_at=NOW - HOUR - 15 * MINUTE)
-    assert the_edit(plan(observed), Note) == look_recorded(read, NOW)
+    assert the_edit(plan(observed), SetFields) == record_usage_reading(read, NOW)
 
 
 @pytest.mark.parametrize(("hours", "quiet"), [(0, False), (1, True)])
 def test_unchanged_spending_alone_counts_only_after_the_grace(hours: int, quiet: bool) -> None:
-    accepts = target(policy=policy(evidence=Evidence.USAGE))
+    accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - DAY - hours * HOUR)
-    chosen = plan(old(entry, target=accepts, looks=looks(issued(B, last_used_at=None))))
-    assert isinstance(chosen.change, Disable) is quiet
+    chosen = plan(old(entry, target=accepts, lookups=looks(issued(B, last_used_at=None))))
+    assert isinstance(chosen.action, DisableOldKey) is quiet
 
 
 @pytest.mark.parametrize(
@@ -318,27 +338,27 @@ def test_a_drain_that_an_earlier_release_began_waits_for_two_equal_readings(stor
     (entry,) = book.retiring
     assert (entry.disabled_at, book.claim, entry.usage) == (None, None, 1.0)
     for at, quiet in ((NOW + 23 * HOUR, False), (NOW + SILENCE, True)):
-        chosen = plan(snapshot(book, looks=observed.looks, vault_now=at), at)
-        assert isinstance(chosen.change, Disable) is quiet
+        chosen = plan(snapshot(book, lookups=observed.lookups, vault_now=at), at)
+        assert isinstance(chosen.action, DisableOldKey) is quiet
 
 
 def test_a_key_whose_spending_is_not_reported_is_blocked_at_the_deadline() -> None:
-    chosen = plan(old(retiring(since=NOW - 8 * DAY), looks=looks(issued(B, usage=None))))
-    assert (type(chosen.change), chosen.reason) == (Record, Reason.BLOCKED)
+    chosen = plan(old(retiring(since=NOW - 8 * DAY), lookups=looks(issued(B, usage=None))))
+    assert (type(chosen.action), chosen.reason) == (UpdateLedger, Reason.BLOCKED)
 
 
 def test_a_key_without_a_last_use_is_blocked_once_its_spending_has_stopped() -> None:
     entry = retiring(since=NOW - 8 * DAY, last_used_at=NOW - 7 * DAY - HOUR)
-    assert plan(old(entry, looks=looks(issued(B, last_used_at=None)))).reason is Reason.BLOCKED
+    assert plan(old(entry, lookups=looks(issued(B, last_used_at=None)))).reason is Reason.BLOCKED
 
 
 def test_a_counter_stands_still_since_the_later_of_two_clocks() -> None:
-    accepts = target(policy=policy(evidence=Evidence.USAGE))
+    accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 26 * HOUR, usage=1.0)
     look = looks(issued(B, last_used_at=None, usage=2.0))
     for vault_now, since in ((NOW + 4 * MINUTE, NOW + 4 * MINUTE), (NOW - 4 * MINUTE, NOW)):
-        observed = old(entry, target=accepts, looks=look, vault_now=vault_now)
-        assert the_edit(plan(observed), Note).values["quiet_since"] == since
+        observed = old(entry, target=accepts, lookups=look, vault_now=vault_now)
+        assert the_edit(plan(observed), SetFields).values["quiet_since"] == since
 
 
 # The deadline.
@@ -357,84 +377,91 @@ def test_a_busy_key_is_waited_for_up_to_the_deadline() -> None:
 
 def test_after_the_deadline_keep_blocks_the_target_and_says_so() -> None:
     chosen = plan(late())
-    assert isinstance(chosen.change, Record)
+    assert isinstance(chosen.action, UpdateLedger)
     assert chosen.findings == (still_used(),)
 
 
 def test_a_blocked_key_that_goes_quiet_is_disabled_after_all() -> None:
     observed = old(retiring(since=NOW - 80 * DAY, looked_at=NOW - HOUR, quiet_since=NOW - SILENCE))
-    assert isinstance(plan(observed).change, Disable)
+    assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_blocked_key_is_reported_and_looked_at_again_between_its_looks() -> None:
     blocked = retiring(since=NOW - 80 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - 2 * MINUTE)
-    chosen = plan(old(blocked, looks={}))
-    assert (chosen.change, chosen.wake_at) == (None, NOW - MINUTE + SILENCE + SECOND)
+    chosen = plan(old(blocked, lookups={}))
+    assert (chosen.action, chosen.wake_at) == (None, NOW - MINUTE + SILENCE + SECOND)
     assert chosen.findings == (still_used(NOW - 2 * MINUTE),)
 
 
-THEN_DISABLE = target(policy=policy(then=AfterDeadline.DISABLE))
+THEN_DISABLE = target(policy=policy(then=DeadlineAction.DISABLE))
 
 
 def test_after_the_deadline_disable_disables_a_key_in_use() -> None:
     chosen = plan(replace(late(), target=THEN_DISABLE))
     assert chosen.reason is Reason.DEADLINE
-    assert isinstance(chosen.change, Disable)
+    assert isinstance(chosen.action, DisableOldKey)
 
 
 def test_a_predecessor_that_we_did_not_mint_is_disabled_only_on_proof() -> None:
     chosen = plan(replace(late(minted_by_us=False), target=THEN_DISABLE))
-    assert isinstance(chosen.change, Record)
+    assert isinstance(chosen.action, UpdateLedger)
     assert chosen.findings == (still_used(),)
     quiet = old(retiring(since=NOW - 8 * DAY, minted_by_us=False), target=THEN_DISABLE)
-    assert isinstance(plan(quiet).change, Disable)
+    assert isinstance(plan(quiet).action, DisableOldKey)
 
 
 @pytest.mark.parametrize("why", [Reason.RETIRED, Reason.COMPROMISED])
 def test_a_predecessor_that_we_did_not_mint_goes_by_retire_or_compromised(why: Reason) -> None:
     observed = old(retiring(minted_by_us=False, why=why, since=NOW), **used(0))
-    assert isinstance(plan(observed).change, Disable)
+    assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_look_is_due_at_the_deadline_itself_where_the_policy_then_disables() -> None:
     entry = retiring(since=NOW - 8 * DAY + MINUTE, looked_at=NOW, last_used_at=NOW)
-    policy_then = PolicyDurations.of(THEN_DISABLE.policy)
-    assert stage_of(entry, policy_then, NOW).until == NOW + MINUTE
-    assert stage_of(entry, policy_then, NOW + MINUTE).stage is Stage.LOOK
-    assert stage_of(entry, policy_then, NOW + 2 * MINUTE).stage is Stage.LOOK
+    policy_then = RetirementPolicy.from_policy(THEN_DISABLE.policy)
+    assert compute_stage(entry, policy_then, NOW).until == NOW + MINUTE
+    assert compute_stage(entry, policy_then, NOW + MINUTE).stage is RetirementStage.LOOK
+    assert compute_stage(entry, policy_then, NOW + 2 * MINUTE).stage is RetirementStage.LOOK
 
 
 # What keeps a key from being removed.
 
 
 def test_windows_gate_the_disable_of_an_old_key() -> None:
-    closed = target(policy=policy(windows=(Window(frozenset({6}), 0, 60),)))
-    chosen = plan(old(retiring(), target=closed, looks={}))
-    assert (chosen.change, chosen.needs) == (None, ())
+    closed = target(policy=policy(windows=(RotationWindow(frozenset({6}), 0, 60),)))
+    chosen = plan(old(retiring(), target=closed, lookups={}))
+    assert (chosen.action, chosen.needs) == (None, ())
     assert chosen.wake_at is not None
     assert chosen.wake_at - NOW == timedelta(days=3, hours=12, seconds=1)  # Sunday, midnight
 
 
 def test_blackouts_gate_the_disable_and_windows_do_not_gate_the_delete() -> None:
     black = target(policy=policy(blackouts=(Blackout(NOW.date(), NOW.date()),)))
-    assert plan(old(retiring(), target=black)).change is None
+    assert plan(old(retiring(), target=black)).action is None
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY)
-    observed = old(over, target=black, looks=looks(issued(B, disabled=True)))
-    assert isinstance(plan(observed).change, Delete)
+    observed = old(over, target=black, lookups=looks(issued(B, disabled=True)))
+    assert isinstance(plan(observed).action, DeleteOldKey)
 
 
 @pytest.mark.parametrize("why", [Reason.NEVER_SERVED, Reason.RETIRED, Reason.COMPROMISED])
 def test_what_goes_at_once_passes_windows(why: Reason) -> None:
-    closed = target(policy=policy(windows=(Window(frozenset({6}), 0, 60),)))
+    closed = target(policy=policy(windows=(RotationWindow(frozenset({6}), 0, 60),)))
     unused = looks(issued(B, last_used_at=None))
-    assert isinstance(plan(old(retiring(why=why), target=closed, looks=unused)).change, Disable)
+    assert isinstance(
+        plan(old(retiring(why=why), target=closed, lookups=unused)).action, DisableOldKey
+    )
 
 
 STOPS: list[tuple[str, dict[str, Any], dict[str, Any], Reason]] = [
     ("foreign value", {"served": None, "foreign": FOREIGN}, {}, Reason.FOREIGN_VALUE),
     ("clock ahead", {}, {"vault_now": NOW - 6 * MINUTE}, Reason.CLOCKS_DISAGREE),
     ("clock behind", {}, {"vault_now": NOW + 6 * MINUTE}, Reason.CLOCKS_DISAGREE),
-    ("served by another", {}, {"shared": {B: frozenset({"payroll"})}}, Reason.STILL_SERVED),
+    (
+        "served by another",
+        {},
+        {"served_by_peers": {B: frozenset({"payroll"})}},
+        Reason.STILL_SERVED,
+    ),
 ]
 
 
@@ -450,10 +477,10 @@ def test_nothing_is_disabled_or_deleted_while_something_stops_it(
     if stage == "delete":
         entry = replace(entry, disabled_at=NOW - 8 * DAY)
     observed = snapshot(
-        ledger(retiring=(entry,), **book), looks=looks(issued(B, disabled=stage == "delete"))
+        ledger(retiring=(entry,), **book), lookups=looks(issued(B, disabled=stage == "delete"))
     )
     chosen = plan(replace(observed, **world))
-    assert (chosen.change, chosen.needs) == (None, ())
+    assert (chosen.action, chosen.needs) == (None, ())
     assert reason in {each.reason for each in chosen.findings}
 
 
@@ -464,14 +491,16 @@ def test_only_who_serves_a_leaked_key_keeps_it_on(
     book: dict[str, Any], world: dict[str, Any], reason: Reason
 ) -> None:
     observed = snapshot(
-        ledger(retiring=(retiring(why=Reason.COMPROMISED),), **book), looks=looks(issued(B))
+        ledger(retiring=(retiring(why=Reason.COMPROMISED),), **book), lookups=looks(issued(B))
     )
     served_elsewhere = reason is Reason.STILL_SERVED
-    assert isinstance(plan(replace(observed, **world)).change, Disable) is not served_elsewhere
+    assert (
+        isinstance(plan(replace(observed, **world)).action, DisableOldKey) is not served_elsewhere
+    )
 
 
 def test_what_stops_a_removal_is_said_with_its_particulars() -> None:
-    twice = old(retiring(), shared={B: frozenset({"payroll", "crm"})})
+    twice = old(retiring(), served_by_peers={B: frozenset({"payroll", "crm"})})
     assert plan(twice).findings == (
         Finding(
             Reason.STILL_SERVED,
@@ -489,54 +518,54 @@ def test_what_stops_a_removal_is_said_with_its_particulars() -> None:
 def test_nothing_is_disabled_while_there_is_no_live_version() -> None:
     """Here even the first key waits, for the target is held."""
     book = ledger(served=None, hold=HELD, retiring=(retiring(why=Reason.RETIRED),))
-    chosen = plan(snapshot(book, secret=DELETED, looks=looks(issued(B))))
-    assert chosen.change is None
+    chosen = plan(snapshot(book, secret=DELETED, lookups=looks(issued(B))))
+    assert chosen.action is None
     assert Reason.NO_LIVE_VERSION in {each.reason for each in chosen.findings}
 
 
 def test_clocks_that_differ_by_five_minutes_are_believed() -> None:
     observed = old(retiring(since=NOW - 2 * DAY), vault_now=NOW - 5 * MINUTE)
-    assert isinstance(plan(observed).change, Disable)
+    assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_hold_stops_disable_and_delete_but_not_what_an_operator_retired() -> None:
     for entry in (retiring(), quarantined(disabled_at=NOW - 9 * DAY)):
         held = ledger(retiring=(entry,), hold=HELD)
         key = issued(B, disabled=entry.disabled_at is not None)
-        assert plan(snapshot(held, looks=looks(key))).change is None
+        assert plan(snapshot(held, lookups=looks(key))).action is None
     lost = ledger(retiring=(retiring(why=Reason.NEVER_SERVED),), hold=HELD)
-    assert plan(snapshot(lost, looks=looks(issued(B)))).change is None
+    assert plan(snapshot(lost, lookups=looks(issued(B)))).action is None
     asked = ledger(retiring=(retiring(why=Reason.RETIRED),), hold=HELD, failure=FAILURE)
-    assert isinstance(plan(snapshot(asked, looks=looks(issued(B)))).change, Disable)
+    assert isinstance(plan(snapshot(asked, lookups=looks(issued(B)))).action, DisableOldKey)
 
 
 def test_a_failure_backs_off_the_removal_of_old_keys_too() -> None:
     failed = ledger(retiring=(retiring(),), failure=FAILURE)
-    chosen = plan(snapshot(failed, looks=looks(issued(B))))
-    assert (chosen.change, chosen.wake_at) == (None, FAILURE.next_try)
+    chosen = plan(snapshot(failed, lookups=looks(issued(B))))
+    assert (chosen.action, chosen.wake_at) == (None, FAILURE.next_try)
 
 
 def test_a_key_that_is_served_as_well_as_retiring_is_left_alone() -> None:
-    observed = snapshot(ledger(retiring=(retiring(A), retiring(B))), looks=looks(issued(A)))
-    assert plan(observed).needs == (NeedLook(B),)
+    observed = snapshot(ledger(retiring=(retiring(A), retiring(B))), lookups=looks(issued(A)))
+    assert plan(observed).needs == (NeedKeyLookup(B),)
 
 
 # Disable found done, quarantine, delete.
 
 
 def test_a_key_that_somebody_disabled_already_starts_its_quarantine_when_that_is_seen() -> None:
-    observed = old(retiring(), looks=looks(issued(B, disabled=True)))
-    assert the_edit(plan(observed), KeyDisabled) == KeyDisabled(B, NOW)
+    observed = old(retiring(), lookups=looks(issued(B, disabled=True)))
+    assert the_edit(plan(observed), RecordKeyDisabled) == RecordKeyDisabled(B, NOW)
 
 
 def test_quarantine_counts_from_the_actual_disable() -> None:
     entry = quarantined(since=NOW - 90 * DAY, disabled_at=NOW - 3 * DAY + SECOND)
-    observed = old(entry, looks=looks(issued(B, disabled=True)))
+    observed = old(entry, lookups=looks(issued(B, disabled=True)))
     chosen = plan(observed)
-    assert (chosen.change, chosen.wake_at) == (None, NOW + 2 * SECOND)
+    assert (chosen.action, chosen.wake_at) == (None, NOW + 2 * SECOND)
     over = replace(entry, disabled_at=NOW - 3 * DAY)
-    chosen = plan(old(over, looks=looks(issued(B, disabled=True))))
-    change = the_change(chosen, Delete)
+    chosen = plan(old(over, lookups=looks(issued(B, disabled=True))))
+    change = the_change(chosen, DeleteOldKey)
     assert (change.claim.kind, change.claim.key) == (ClaimKind.DELETE, B)
     assert change.secret == PATH
     assert chosen.reason is Reason.QUARANTINE_OVER
@@ -544,78 +573,78 @@ def test_quarantine_counts_from_the_actual_disable() -> None:
 
 def test_a_delete_waits_for_a_look_of_this_pass() -> None:
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY)
-    assert plan(old(over, looks={})).needs == (NeedLook(B),)
+    assert plan(old(over, lookups={})).needs == (NeedKeyLookup(B),)
 
 
 def test_a_key_that_a_person_enabled_again_in_quarantine_is_reported_not_deleted() -> None:
     observed = old(quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY))
     chosen = plan(observed)
-    assert the_edit(chosen, Note) == enabled_by_hand(B)
+    assert the_edit(chosen, SetFields) == mark_manually_enabled(B)
     book = after(observed, chosen)
-    again = plan(snapshot(book, looks=looks(issued(B))), NOW + 900 * DAY)
-    assert again.change is None
+    again = plan(snapshot(book, lookups=looks(issued(B))), NOW + 900 * DAY)
+    assert again.action is None
     assert Finding(Reason.ENABLED_BY_HAND, RETIRE, B) in again.findings
 
 
 def test_a_key_enabled_by_hand_can_be_retired_by_hand() -> None:
     back = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY, enabled_by_hand=True)
-    book = RetireByHand(frozenset({B})).apply(ledger(retiring=(back, quarantined(C))))
-    assert isinstance(plan(snapshot(book, looks=looks(issued(B)))).change, Disable)
-    untouched = book.entry(C)
+    book = ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(back, quarantined(C))))
+    assert isinstance(plan(snapshot(book, lookups=looks(issued(B)))).action, DisableOldKey)
+    untouched = book.find_retiring_key(C)
     assert untouched == quarantined(C)
 
 
 def test_a_key_retired_by_hand_in_its_quarantine_stays_in_it() -> None:
-    book = RetireByHand(frozenset({B})).apply(ledger(retiring=(quarantined(),)))
+    book = ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(quarantined(),)))
     (entry,) = book.retiring
-    assert stage_of(entry, POLICY, NOW).stage is Stage.QUARANTINE
+    assert compute_stage(entry, POLICY, NOW).stage is RetirementStage.QUARANTINE
 
 
 # A key that is gone.
 
 
 def test_a_key_that_is_gone_is_believed_so_while_another_known_key_answers() -> None:
-    observed = old(retiring(), looks=looks(issued(A), gone=(B,)))
-    assert the_edit(plan(observed), KeyRemoved).key == B
+    observed = old(retiring(), lookups=looks(issued(A), gone=(B,)))
+    assert the_edit(plan(observed), RecordKeyDeleted).key == B
 
 
 def test_another_known_key_is_asked_for_first_the_served_one() -> None:
-    assert plan(old(retiring(), looks=looks(gone=(B,)))).needs == (NeedLook(A),)
+    assert plan(old(retiring(), lookups=looks(gone=(B,)))).needs == (NeedKeyLookup(A),)
 
 
 def test_where_no_known_key_answers_nothing_is_believed() -> None:
     entries = (retiring(B, terms=TERMS), retiring(C, terms=TERMS))
     book = ledger(served=None, retiring=entries)
-    observed = snapshot(book, secret=DELETED, looks=looks(gone=(A, B, C)))
+    observed = snapshot(book, secret=DELETED, lookups=looks(gone=(A, B, C)))
     chosen = plan(observed)
     assert chosen.reason is Reason.FIRST_KEY  # additions first; and nothing was removed
     held = replace(observed.ledger, hold=HELD)
-    gone = plan(snapshot(held, looks=looks(gone=(A, B, C))))
-    assert not isinstance(edit_of(gone.change), KeyRemoved)
+    gone = plan(snapshot(held, lookups=looks(gone=(A, B, C))))
+    assert not isinstance(edit_of(gone.action), RecordKeyDeleted)
 
 
 def gone_alone(**changes: Any) -> Plan:
     """B is gone, and nothing is served; its target is let go, so no first key comes."""
     book = ledger(served=None, retiring=(retiring(),))
-    base = snapshot(book, target=target(configured=False), looks=looks(gone=(B,)))
+    base = snapshot(book, target=target(is_configured=False), lookups=looks(gone=(B,)))
     return plan(replace(base, **changes))
 
 
 def test_a_key_of_another_target_answers_for_the_account() -> None:
-    assert gone_alone(witnesses=(D,)).needs == (NeedLook(D),)
+    assert gone_alone(canary_keys=(D,)).needs == (NeedKeyLookup(D),)
 
 
 def test_another_key_that_is_gone_too_answers_for_nothing() -> None:
     book = ledger(served=None, retiring=(retiring(B), retiring(C)))
-    observed = snapshot(book, target=target(configured=False), looks=looks(gone=(B, C)))
+    observed = snapshot(book, target=target(is_configured=False), lookups=looks(gone=(B, C)))
     chosen = plan(observed)
-    assert chosen.change is None
+    assert chosen.action is None
     assert {each.reason for each in chosen.findings} == {Reason.WRONG_ACCOUNT}
 
 
 def test_without_any_other_key_the_account_may_be_another() -> None:
     chosen = gone_alone()
-    assert chosen.change is None
+    assert chosen.action is None
     assert chosen.findings[-1] == Finding(Reason.WRONG_ACCOUNT, "", B)
 
 
@@ -624,14 +653,14 @@ def test_up_to_three_other_keys_are_asked_for_the_served_one_first(others: int) 
     """More would be as many calls as there are old keys."""
     names = [h(f"old {number}") for number in range(others)]
     book = ledger(retiring=(retiring(B), *(retiring(each, since=NOW) for each in names)))
-    base = snapshot(book, target=target(configured=False))
+    base = snapshot(book, target=target(is_configured=False))
     asked: list[str] = []
-    while needs := plan(replace(base, looks=looks(gone=(B, *asked)))).needs:
+    while needs := plan(replace(base, lookups=looks(gone=(B, *asked)))).needs:
         (need,) = needs
-        assert isinstance(need, NeedLook)
+        assert isinstance(need, NeedKeyLookup)
         asked.append(need.key)
     assert asked == [A, *names][:3]
-    chosen = plan(replace(base, looks=looks(gone=(B, *asked))))
+    chosen = plan(replace(base, lookups=looks(gone=(B, *asked))))
     assert chosen.findings[1:] == (Finding(Reason.WRONG_ACCOUNT, "", B),)
 
 
@@ -640,32 +669,32 @@ def test_up_to_three_other_keys_are_asked_for_the_served_one_first(others: int) 
 
 def test_retiring_entries_of_an_old_path_are_finished_against_that_path() -> None:
     observed = old(retiring(secret=OTHER_PATH))
-    change = the_change(plan(observed), Disable)
+    change = the_change(plan(observed), DisableOldKey)
     assert (change.claim.key, change.secret) == (B, OTHER_PATH)
 
 
 def test_the_stages_of_a_life_come_in_order() -> None:
     """One key that is in use until its grace is over."""
     entry = retiring(since=NOW)
-    stages = [stage_of(entry, POLICY, NOW + hours * HOUR).stage for hours in (0, 23, 24)]
+    stages = [compute_stage(entry, POLICY, NOW + hours * HOUR).stage for hours in (0, 23, 24)]
     key = issued(B, last_used_at=NOW + 24 * HOUR)
-    stages.append(stage_of(entry, POLICY, NOW + 24 * HOUR, key).stage)
-    stages.append(stage_of(entry, POLICY, NOW + 49 * HOUR, key).stage)
+    stages.append(compute_stage(entry, POLICY, NOW + 24 * HOUR, key).stage)
+    stages.append(compute_stage(entry, POLICY, NOW + 49 * HOUR, key).stage)
     entry = replace(entry, disabled_at=NOW + 49 * HOUR)
-    stages.append(stage_of(entry, POLICY, NOW + 50 * HOUR).stage)
-    stages.append(stage_of(entry, POLICY, NOW + 121 * HOUR).stage)
+    stages.append(compute_stage(entry, POLICY, NOW + 50 * HOUR).stage)
+    stages.append(compute_stage(entry, POLICY, NOW + 121 * HOUR).stage)
     assert stages == [
-        Stage.GRACE,
-        Stage.GRACE,
-        Stage.LOOK,
-        Stage.DRAIN,
-        Stage.DISABLE,
-        Stage.QUARANTINE,
-        Stage.DELETE,
+        RetirementStage.GRACE,
+        RetirementStage.GRACE,
+        RetirementStage.LOOK,
+        RetirementStage.DRAIN,
+        RetirementStage.DISABLE,
+        RetirementStage.QUARANTINE,
+        RetirementStage.DELETE,
     ]
 
 
-MAY_DISABLE = PolicyDurations.of(policy(then=AfterDeadline.DISABLE))
+MAY_DISABLE = RetirementPolicy.from_policy(policy(then=DeadlineAction.DISABLE))
 LOOKED = retiring(since=NOW - DAY, looked_at=NOW, last_used_at=NOW - MINUTE, usage=0.0)
 """In free use at the look that came with the end of its grace; it can be quiet at QUIET."""
 QUIET = NOW - MINUTE + SILENCE
@@ -677,30 +706,30 @@ OVER = NOW + 7 * DAY
     ("entry", "given", "now", "place"),
     [
         (retiring(since=NOW, why=Reason.RETIRED), POLICY, NOW,
-         CurrentStage(Should.OFF, NOW, Reason.RETIRED, Stage.DISABLE)),
-        (retiring(since=NOW - DAY), POLICY, NOW, CurrentStage(Should.LEFT_ALONE, NOW, Reason.SUPERSEDED, Stage.LOOK)),
-        (LOOKED, POLICY, NOW, CurrentStage(Should.LEFT_ALONE, QUIET, Reason.STILL_USED, Stage.DRAIN)),
-        (LOOKED, POLICY, QUIET, CurrentStage(Should.LEFT_ALONE, QUIET, Reason.STILL_USED, Stage.LOOK)),
+         RetirementProgress(KeyState.DISABLED, NOW, Reason.RETIRED, RetirementStage.DISABLE)),
+        (retiring(since=NOW - DAY), POLICY, NOW, RetirementProgress(KeyState.UNCHANGED, NOW, Reason.SUPERSEDED, RetirementStage.LOOK)),
+        (LOOKED, POLICY, NOW, RetirementProgress(KeyState.UNCHANGED, QUIET, Reason.STILL_USED, RetirementStage.DRAIN)),
+        (LOOKED, POLICY, QUIET, RetirementProgress(KeyState.UNCHANGED, QUIET, Reason.STILL_USED, RetirementStage.LOOK)),
         (replace(LOOKED, looked_at=OVER - MINUTE, last_used_at=OVER), POLICY, OVER - SECOND,
-         CurrentStage(Should.LEFT_ALONE, OVER - MINUTE + SILENCE, Reason.STILL_USED, Stage.DRAIN)),
+         RetirementProgress(KeyState.UNCHANGED, OVER - MINUTE + SILENCE, Reason.STILL_USED, RetirementStage.DRAIN)),
         (replace(LOOKED, looked_at=OVER - MINUTE, last_used_at=OVER), POLICY, OVER,
-         CurrentStage(Should.LEFT_ALONE, OVER - MINUTE + SILENCE, Reason.BLOCKED, Stage.BLOCKED)),
+         RetirementProgress(KeyState.UNCHANGED, OVER - MINUTE + SILENCE, Reason.BLOCKED, RetirementStage.BLOCKED)),
         (replace(LOOKED, looked_at=OVER - MINUTE, last_used_at=OVER), MAY_DISABLE, OVER - SECOND,
-         CurrentStage(Should.LEFT_ALONE, OVER, Reason.STILL_USED, Stage.DRAIN)),
+         RetirementProgress(KeyState.UNCHANGED, OVER, Reason.STILL_USED, RetirementStage.DRAIN)),
         (replace(LOOKED, looked_at=OVER - MINUTE, last_used_at=OVER), MAY_DISABLE, OVER,
-         CurrentStage(Should.LEFT_ALONE, OVER, Reason.STILL_USED, Stage.LOOK)),
+         RetirementProgress(KeyState.UNCHANGED, OVER, Reason.STILL_USED, RetirementStage.LOOK)),
         (replace(LOOKED, looked_at=OVER, last_used_at=OVER), MAY_DISABLE, OVER + MINUTE,
-         CurrentStage(Should.LEFT_ALONE, OVER + MINUTE, Reason.STILL_USED, Stage.LOOK)),
+         RetirementProgress(KeyState.UNCHANGED, OVER + MINUTE, Reason.STILL_USED, RetirementStage.LOOK)),
         (replace(LOOKED, looked_at=OVER, last_used_at=OVER, minted_by_us=False), MAY_DISABLE,
-         OVER + MINUTE, CurrentStage(Should.LEFT_ALONE, OVER + SILENCE, Reason.BLOCKED, Stage.BLOCKED)),
+         OVER + MINUTE, RetirementProgress(KeyState.UNCHANGED, OVER + SILENCE, Reason.BLOCKED, RetirementStage.BLOCKED)),
         (replace(LOOKED, quiet_since=NOW - 9 * MINUTE), POLICY, NOW,
-         CurrentStage(Should.LEFT_ALONE, QUIET, Reason.STILL_USED, Stage.DRAIN)),
-        (replace(LOOKED, since=NOW - 2 * DAY, quiet_since=NOW - 9 * MINUTE), replace(POLICY, evidence=Evidence.USAGE),
-         NOW, CurrentStage(Should.LEFT_ALONE, NOW - 9 * MINUTE + SILENCE, Reason.STILL_USED, Stage.DRAIN)),
+         RetirementProgress(KeyState.UNCHANGED, QUIET, Reason.STILL_USED, RetirementStage.DRAIN)),
+        (replace(LOOKED, since=NOW - 2 * DAY, quiet_since=NOW - 9 * MINUTE), replace(POLICY, evidence=DrainEvidence.USAGE),
+         NOW, RetirementProgress(KeyState.UNCHANGED, NOW - 9 * MINUTE + SILENCE, Reason.STILL_USED, RetirementStage.DRAIN)),
         (replace(LOOKED, disabled_at=NOW), POLICY, NOW + HOUR,
-         CurrentStage(Should.GONE, NOW + 3 * DAY, Reason.SUPERSEDED, Stage.QUARANTINE)),
+         RetirementProgress(KeyState.DELETED, NOW + 3 * DAY, Reason.SUPERSEDED, RetirementStage.QUARANTINE)),
         (replace(LOOKED, disabled_at=NOW), POLICY, NOW + 3 * DAY,
-         CurrentStage(Should.GONE, NOW + 3 * DAY, Reason.QUARANTINE_OVER, Stage.DELETE)),
+         RetirementProgress(KeyState.DELETED, NOW + 3 * DAY, Reason.QUARANTINE_OVER, RetirementStage.DELETE)),
     ],
     ids=[
         "at once", "first look", "between looks", "look again", "before the deadline", "blocked", "until the deadline",
@@ -709,31 +738,51 @@ OVER = NOW + 7 * DAY
     ],
 )  # fmt: skip
 def test_where_a_key_is_that_nobody_asks_about_now(
-    entry: RetiringKey, given: PolicyDurations, now: datetime, place: CurrentStage
+    entry: RetiringKey, given: RetirementPolicy, now: datetime, place: RetirementProgress
 ) -> None:
-    assert stage_of(entry, given, now) == place
+    assert compute_stage(entry, given, now) == place
 
 
 @pytest.mark.parametrize(
     ("given", "now", "hours", "place"),
     [
-        (POLICY, OVER, 25, CurrentStage(Should.OFF, OVER, Reason.DRAINED, Stage.DISABLE)),
-        (POLICY, NOW, 1, CurrentStage(Should.LEFT_ALONE, OVER, Reason.STILL_USED, Stage.DRAIN)),
-        (POLICY, OVER, 24, CurrentStage(Should.LEFT_ALONE, None, Reason.BLOCKED, Stage.BLOCKED)),
-        (MAY_DISABLE, OVER, 24, CurrentStage(Should.OFF, OVER, Reason.DEADLINE, Stage.DISABLE)),
+        (
+            POLICY,
+            OVER,
+            25,
+            RetirementProgress(KeyState.DISABLED, OVER, Reason.DRAINED, RetirementStage.DISABLE),
+        ),
+        (
+            POLICY,
+            NOW,
+            1,
+            RetirementProgress(KeyState.UNCHANGED, OVER, Reason.STILL_USED, RetirementStage.DRAIN),
+        ),
+        (
+            POLICY,
+            OVER,
+            24,
+            RetirementProgress(KeyState.UNCHANGED, None, Reason.BLOCKED, RetirementStage.BLOCKED),
+        ),
+        (
+            MAY_DISABLE,
+            OVER,
+            24,
+            RetirementProgress(KeyState.DISABLED, OVER, Reason.DEADLINE, RetirementStage.DISABLE),
+        ),
     ],
     ids=["quiet", "in use", "blocked", "deadline"],
 )
 def test_where_a_key_is_that_was_just_looked_at(
-    given: PolicyDurations, now: datetime, hours: int, place: CurrentStage
+    given: RetirementPolicy, now: datetime, hours: int, place: RetirementProgress
 ) -> None:
     look = issued(B, last_used_at=now - hours * HOUR)
-    assert stage_of(retiring(since=NOW - DAY), given, now, look) == place
+    assert compute_stage(retiring(since=NOW - DAY), given, now, look) == place
 
 
 def test_a_use_in_the_future_does_not_put_the_next_look_off_for_years() -> None:
     entry = retiring(B, since=NOW - 3 * DAY, looked_at=NOW, last_used_at=NOW + 3650 * DAY)
-    place = stage_of(entry, POLICY, NOW + MINUTE)
+    place = compute_stage(entry, POLICY, NOW + MINUTE)
     assert place.until is not None
     assert place.until <= NOW + SILENCE
 
@@ -743,18 +792,20 @@ def test_a_key_that_is_served_again_by_a_target_that_is_gone_is_left_there() -> 
     book = ledger(served=None, retiring=(entry,))
     observed = snapshot(
         book,
-        target=target(configured=False),
-        looks=looks(issued(B, disabled=True)),
+        target=target(is_configured=False),
+        lookups=looks(issued(B, disabled=True)),
         secret=seen(digest=entry.value_sha256),
     )
-    assert edit_of(plan(observed).change) == ServedThere(B)
+    assert edit_of(plan(observed).action) == MarkLeftBehind(B)
 
 
 def test_a_look_that_was_made_for_another_reason_is_noted_only_if_it_is_time_for_one() -> None:
     """Else a target whose customer has left asks for the key and notes it again, for ever."""
-    held = {B: (Outside(SecretRef("secret/other", "KEY")),)}
-    book = ledger(served=None, retiring=(LOOKED,), paused=Paused(Reason.ENDED, NOW - DAY))
+    held = {B: (UnmanagedRef(SecretRef("secret/other", "KEY")),)}
+    book = ledger(served=None, retiring=(LOOKED,), paused=Deactivation(Reason.ENDED, NOW - DAY))
     known = looks(issued(B, last_used_at=NOW))
-    seen = snapshot(book, target=target(access=Access.ENDED), looks=known, outside=held)
-    seen = replace(seen, secret=replace(seen.secret, value=ValueSeen(None)))
-    assert plan(seen).change is None
+    seen = snapshot(
+        book, target=target(access=AccessState.ENDED), lookups=known, unmanaged_refs=held
+    )
+    seen = replace(seen, secret=replace(seen.secret, value=ObservedValue(None)))
+    assert plan(seen).action is None

@@ -8,21 +8,21 @@ from typing import Any
 
 import pytest
 
-from rotator.core.ledger.edits import GraceAfresh, Promote
+from rotator.core.ledger.edits import PromoteKey, RestartGrace
 from rotator.core.ledger.model import ClaimKind, Ledger, RetiringKey
 from rotator.core.model.actions import (
     Finding,
-    NeedLook,
-    NeedValue,
-    NeedVersions,
+    NeedKeyLookup,
+    NeedSecretValue,
+    NeedSecretVersions,
     Plan,
-    RollBack,
-    Settle,
+    RecoverClaim,
+    RollBackKey,
 )
-from rotator.core.model.request import Demand, Rollback
-from rotator.core.model.snapshot import LedgerSeen, Snapshot
-from rotator.core.planner.recovery import served_again
-from rotator.core.planner.rollback import OLDEST, choose
+from rotator.core.model.request import OperatorRequest, RollbackSelection
+from rotator.core.model.snapshot import ObservedLedger, Snapshot
+from rotator.core.planner.recovery import build_restored_key
+from rotator.core.planner.rollback import MAX_ROLLBACK_VERSIONS, choose_rollback_key
 from rotator.core.reasons import Reason
 from tests.unit.core.builders import (
     ABSENT,
@@ -53,24 +53,24 @@ from tests.unit.core.builders import (
     the_edit,
 )
 
-BACK_TO_B = Demand(rollback=Rollback(B))
-SETTLE = Demand(rollback=Rollback())
+BACK_TO_B = OperatorRequest(rollback=RollbackSelection(B))
+SETTLE = OperatorRequest(rollback=RollbackSelection())
 
 
 def wanted(*entries: RetiringKey, book: dict[str, Any] | None = None, **changes: Any) -> Snapshot:
     """B is asked for, OpenRouter shows it enabled, and version 2 holds its value."""
     entries = entries or (retiring(),)
     base: dict[str, Any] = {
-        "demand": BACK_TO_B,
-        "looks": looks(issued(B)),
-        "versions": {2: B, 1: None},
+        "request": BACK_TO_B,
+        "lookups": looks(issued(B)),
+        "version_digests": {2: B, 1: None},
     }
     return snapshot(ledger(retiring=entries, **(book or {})), **{**base, **changes})
 
 
 def refused(chosen: Plan) -> Finding:
     """The one finding of a plan that changes nothing."""
-    assert chosen.change is None
+    assert chosen.action is None
     assert chosen.needs == ()
     (finding,) = chosen.findings
     assert finding.reason is chosen.reason
@@ -82,7 +82,7 @@ def refused(chosen: Plan) -> Finding:
 
 def choice(*entries: RetiringKey, **changes: Any) -> str | Reason:
     """The chosen key's hash, or why there is none."""
-    chosen = choose(snapshot(ledger(retiring=entries, **changes)))
+    chosen = choose_rollback_key(snapshot(ledger(retiring=entries, **changes)))
     return chosen.reason if isinstance(chosen, Finding) else chosen.hash
 
 
@@ -134,7 +134,7 @@ def test_nobody_means_a_key_that_was_never_served_or_is_compromised_or_left_behi
 
 
 def test_the_refusal_says_that_a_compromised_key_must_be_named() -> None:
-    chosen = choose(snapshot(ledger(retiring=(retiring(why=Reason.COMPROMISED),))))
+    chosen = choose_rollback_key(snapshot(ledger(retiring=(retiring(why=Reason.COMPROMISED),))))
     assert isinstance(chosen, Finding)
     assert "Name a compromised key by its hash" in chosen.sentence
 
@@ -159,7 +159,7 @@ def test_it_is_served_again_from_the_version_that_holds_it_under_a_claim_that_na
     chosen = plan(wanted())
     assert chosen.reason is Reason.ROLLED_BACK
     assert chosen.urgent
-    change = the_change(chosen, RollBack)
+    change = the_change(chosen, RollBackKey)
     assert (change.version, change.enable) == (2, False)
     assert (change.claim.kind, change.claim.key) == (ClaimKind.ROLLBACK, B)
     assert (change.claim.reason, change.claim.base_version) == (Reason.ROLLED_BACK, 3)
@@ -167,59 +167,71 @@ def test_it_is_served_again_from_the_version_that_holds_it_under_a_claim_that_na
 
 
 def test_a_disabled_key_is_enabled_under_the_claim() -> None:
-    chosen = plan(wanted(quarantined(), looks=looks(issued(B, disabled=True))))
-    assert the_change(chosen, RollBack).enable
+    chosen = plan(wanted(quarantined(), lookups=looks(issued(B, disabled=True))))
+    assert the_change(chosen, RollBackKey).enable
 
 
 def test_a_key_that_somebody_else_disabled_is_served_only_if_a_person_names_it() -> None:
     off = retiring(disabled_at=NOW - HOUR)
-    found = {"looks": looks(issued(B, disabled=True))}
-    finding = refused(plan(wanted(off, **found, demand=Demand(rollback=Rollback(B, chosen=True)))))
+    found = {"lookups": looks(issued(B, disabled=True))}
+    finding = refused(
+        plan(
+            wanted(
+                off,
+                **found,
+                request=OperatorRequest(rollback=RollbackSelection(B, is_auto_selected=True)),
+            )
+        )
+    )
     assert finding.reason is Reason.OLD_KEY_REFUSED
     assert f"`rotator rollback billing {B[:12]}`" in finding.detail
-    assert the_change(plan(wanted(off, **found)), RollBack).enable
+    assert the_change(plan(wanted(off, **found)), RollBackKey).enable
 
 
 def test_the_key_is_looked_at_before_any_version_is_read() -> None:
-    assert plan(wanted(looks={}, versions={})).needs == (NeedLook(B),)
-    assert plan(wanted(versions={})).needs == (NeedVersions((2, 1)),)
+    assert plan(wanted(lookups={}, version_digests={})).needs == (NeedKeyLookup(B),)
+    assert plan(wanted(version_digests={})).needs == (NeedSecretVersions((2, 1)),)
 
 
 def test_the_newest_version_that_holds_the_value_is_taken() -> None:
     secret = seen(9)
     book = {"served": served(secret_version=9, secret_created_time=secret.created_time)}
     versions = {8: A, 7: None, 6: B, 5: B}
-    chosen = plan(wanted(secret=secret, versions=versions, book=book))
-    assert the_change(chosen, RollBack).version == 6
+    chosen = plan(wanted(secret=secret, version_digests=versions, book=book))
+    assert the_change(chosen, RollBackKey).version == 6
 
 
 def test_versions_are_read_in_small_steps_and_not_without_end() -> None:
     secret = seen(500)
     book = {"served": served(secret_version=500, secret_created_time=secret.created_time)}
-    base = wanted(secret=secret, versions={}, book=book)
+    base = wanted(secret=secret, version_digests={}, book=book)
     read: dict[int, str | None] = {}
     rounds = 0
-    while needs := plan(replace(base, versions=dict(read))).needs:
+    while needs := plan(replace(base, version_digests=dict(read))).needs:
         (need,) = needs
-        assert isinstance(need, NeedVersions)
+        assert isinstance(need, NeedSecretVersions)
         read |= dict.fromkeys(need.versions)
         rounds += 1
-    assert (min(read), max(read), len(read)) == (500 - OLDEST, 499, OLDEST)
+    assert (min(read), max(read), len(read)) == (
+        500 - MAX_ROLLBACK_VERSIONS,
+        499,
+        MAX_ROLLBACK_VERSIONS,
+    )
     assert rounds <= 10, "the engine observes no more than a dozen times for one plan"
-    assert refused(plan(replace(base, versions=read))).reason is Reason.VALUE_GONE
+    assert refused(plan(replace(base, version_digests=read))).reason is Reason.VALUE_GONE
 
 
 def test_an_odd_key_is_found_by_its_plaintext_s_digest() -> None:
     entry = retiring(value_sha256=D)
-    assert the_change(plan(wanted(entry, versions={2: D, 1: B})), RollBack).version == 2
+    assert the_change(plan(wanted(entry, version_digests={2: D, 1: B})), RollBackKey).version == 2
 
 
 def test_where_the_field_was_emptied_an_older_key_can_fill_it() -> None:
     entry = retiring(why=Reason.WITHDRAWN)
-    assert plan(wanted(entry, book={"served": None})).needs == (NeedValue(),)
+    assert plan(wanted(entry, book={"served": None})).needs == (NeedSecretValue(),)
     emptied = replace(seen(3), value=ABSENT)
     chosen = plan(wanted(entry, book={"served": None}, secret=emptied))
-    assert isinstance(chosen.change, RollBack)
+    assert isinstance(chosen.action, RollBackKey)
 
 
 @pytest.mark.parametrize("book", [{"hold": HELD}, {"failure": FAILURE}])
@@ -230,40 +242,43 @@ def test_neither_a_hold_nor_a_back_off_stops_it(book: dict[str, Any]) -> None:
 def test_it_goes_before_a_rotation_that_is_due_and_before_any_removal() -> None:
     overdue = served(due_from=NOW - 90 * DAY)
     chosen = plan(wanted(retiring(), retiring(C, why=Reason.RETIRED), book={"served": overdue}))
-    assert isinstance(chosen.change, RollBack)
+    assert isinstance(chosen.action, RollBackKey)
 
 
 def test_where_it_is_served_already_nothing_is_left_to_do() -> None:
     there = snapshot(
-        ledger(served=served(B), retiring=(retiring(A),)), demand=BACK_TO_B, looks=looks(issued(B))
+        ledger(served=served(B), retiring=(retiring(A),)),
+        request=BACK_TO_B,
+        lookups=looks(issued(B)),
     )
     chosen = plan(there)
-    assert (chosen.reason, chosen.change, chosen.findings) == (Reason.ROLLED_BACK, None, ())
+    assert (chosen.reason, chosen.action, chosen.findings) == (Reason.ROLLED_BACK, None, ())
 
 
 def test_without_a_key_everything_is_settled_and_nothing_else_is_done() -> None:
     overdue = served(due_from=NOW - 90 * DAY)
-    chosen = plan(wanted(demand=SETTLE, book={"served": overdue}))
-    assert (chosen.reason, chosen.change, chosen.needs) == (Reason.NOT_DUE, None, ())
+    chosen = plan(wanted(request=SETTLE, book={"served": overdue}))
+    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.NOT_DUE, None, ())
 
 
 def test_what_another_hand_did_is_followed_first() -> None:
-    assert plan(wanted(secret=seen(4))).needs == (NeedValue(),)
+    assert plan(wanted(secret=seen(4))).needs == (NeedSecretValue(),)
 
 
 # What refuses it.
 
 
 def test_what_speaks_against_any_key_is_said_before_one_is_chosen() -> None:
-    foreign = wanted(demand=SETTLE, book={"served": None, "foreign": FOREIGN})
+    foreign = wanted(request=SETTLE, book={"served": None, "foreign": FOREIGN})
     assert refused(plan(foreign)).reason is Reason.FOREIGN_VALUE
-    twice = wanted(demand=SETTLE, shared={A: frozenset({"payroll"})})
+    twice = wanted(request=SETTLE, served_by_peers={A: frozenset({"payroll"})})
     assert refused(plan(twice)).reason is Reason.SERVED_TWICE
 
 
 def test_a_claim_of_another_process_is_waited_for() -> None:
     busy = replace(
-        wanted(), stored=LedgerSeen(7, NOW, ledger(retiring=(retiring(),), claim=claim()))
+        wanted(),
+        observed_ledger=ObservedLedger(7, NOW, ledger(retiring=(retiring(),), claim=claim())),
     )
     chosen = plan(busy)
     assert chosen.reason is Reason.CLAIMED
@@ -273,7 +288,7 @@ def test_a_claim_of_another_process_is_waited_for() -> None:
 def test_an_expired_claim_is_settled_first() -> None:
     chosen = plan(wanted(book={"claim": claim()}))
     assert chosen.reason is Reason.CLAIM_EXPIRED
-    assert isinstance(chosen.needs[0], NeedValue)
+    assert isinstance(chosen.needs[0], NeedSecretValue)
 
 
 def test_a_key_for_which_a_delete_was_ever_claimed_is_refused() -> None:
@@ -287,7 +302,7 @@ def test_a_key_for_which_a_disable_was_claimed_is_not() -> None:
 
 
 def test_a_value_that_is_gone_from_all_versions_is_refused() -> None:
-    finding = refused(plan(wanted(versions={2: C, 1: None})))
+    finding = refused(plan(wanted(version_digests={2: C, 1: None})))
     assert finding.reason is Reason.VALUE_GONE
     assert "rotator rotate" in finding.sentence
 
@@ -298,12 +313,12 @@ def test_a_value_that_is_gone_from_all_versions_is_refused() -> None:
     ids=["deleted", "expired"],
 )
 def test_a_key_that_no_longer_works_at_openrouter_is_refused(gone: dict[str, Any]) -> None:
-    finding = refused(plan(wanted(looks=gone, versions={})))
+    finding = refused(plan(wanted(lookups=gone, version_digests={})))
     assert finding.reason is Reason.OLD_KEY_GONE
 
 
 def test_a_key_that_expires_by_the_later_clock_is_refused() -> None:
-    late = wanted(looks=looks(issued(B, expires_at=NOW + MINUTE)), vault_now=NOW + MINUTE)
+    late = wanted(lookups=looks(issued(B, expires_at=NOW + MINUTE)), vault_now=NOW + MINUTE)
     assert refused(plan(late)).reason is Reason.OLD_KEY_GONE
 
 
@@ -332,14 +347,14 @@ def test_a_key_of_another_path_is_refused(entry: RetiringKey) -> None:
 
 @pytest.mark.parametrize("key", [A, B], ids=["the served key", "the old key"])
 def test_where_another_target_serves_either_key_it_is_refused(key: str) -> None:
-    finding = refused(plan(wanted(shared={key: frozenset({"payroll"})})))
+    finding = refused(plan(wanted(served_by_peers={key: frozenset({"payroll"})})))
     assert finding.reason is Reason.SERVED_TWICE
     assert "payroll" in finding.sentence
     assert finding.attention
 
 
 def test_a_ledger_that_cannot_be_used_is_left_alone() -> None:
-    newer = replace(wanted(), stored=LedgerSeen(7, NOW, None, Reason.LEDGER_NEWER, ""))
+    newer = replace(wanted(), observed_ledger=ObservedLedger(7, NOW, None, Reason.LEDGER_NEWER, ""))
     assert refused(plan(newer)).reason is Reason.LEDGER_NEWER
 
 
@@ -349,16 +364,16 @@ ROTATE = "`rotator rotate billing` makes a new one."
 @pytest.mark.parametrize(
     ("observed", "finding"),
     [
-        (wanted(demand=SETTLE, secret=DELETED, book={"served": None}),
+        (wanted(request=SETTLE, secret=DELETED, book={"served": None}),
          Finding(Reason.NO_LIVE_VERSION, f"An old key cannot be served either. {ROTATE}")),
         (wanted(retiring(C)), Finding(Reason.NO_OLDER_KEY, "It is no longer kept.", B)),
         (wanted(retiring(secret=OTHER_PATH)),
          Finding(Reason.NO_OLDER_KEY, f"This one was served at {OTHER_PATH}.", B)),
-        (wanted(shared={B: frozenset({"payroll", "crm"})}),
+        (wanted(served_by_peers={B: frozenset({"payroll", "crm"})}),
          Finding(Reason.SERVED_TWICE, "It is used by crm, payroll.", B)),
         (wanted(quarantined(delete_claimed=True)), Finding(Reason.DELETE_CLAIMED, ROTATE, B)),
-        (wanted(looks=looks(gone=(B,))), Finding(Reason.OLD_KEY_GONE, ROTATE, B)),
-        (wanted(versions={2: C, 1: None}), Finding(Reason.VALUE_GONE, ROTATE, B)),
+        (wanted(lookups=looks(gone=(B,))), Finding(Reason.OLD_KEY_GONE, ROTATE, B)),
+        (wanted(version_digests={2: C, 1: None}), Finding(Reason.VALUE_GONE, ROTATE, B)),
     ],
     ids=["no version", "not retiring", "path", "twice", "delete claimed", "gone", "value gone"],
 )  # fmt: skip
@@ -369,7 +384,7 @@ def test_a_refusal_says_which_key_and_what_can_be_done(
 
 
 def test_where_no_key_can_be_chosen_the_refusal_says_what_can_be_done() -> None:
-    assert choose(snapshot(ledger())) == Finding(Reason.NO_OLDER_KEY, ROTATE)
+    assert choose_rollback_key(snapshot(ledger())) == Finding(Reason.NO_OLDER_KEY, ROTATE)
 
 
 # What it leaves behind.
@@ -378,10 +393,10 @@ def test_where_no_key_can_be_chosen_the_refusal_says_what_can_be_done() -> None:
 def promoted(book: Ledger) -> Ledger:
     """The ledger once B is served again at version 4."""
     base = wanted(*book.retiring)
-    entry = book.entry(B)
+    entry = book.find_retiring_key(B)
     assert entry is not None
-    again = replace(served_again(base, entry), secret_version=4, published_at=NOW - MINUTE)
-    return Promote(again, Reason.PUT_ASIDE).apply(book)
+    again = replace(build_restored_key(base, entry), secret_version=4, published_at=NOW - MINUTE)
+    return PromoteKey(again, Reason.PUT_ASIDE).apply(book)
 
 
 def test_the_schedule_starts_afresh_and_the_newer_key_gets_a_full_grace() -> None:
@@ -390,7 +405,7 @@ def test_the_schedule_starts_afresh_and_the_newer_key_gets_a_full_grace() -> Non
     assert book.served is not None
     assert (book.served.hash, book.served.due_from) == (B, NOW)
     assert book.served.disable_claimed
-    newer = book.entry(A)
+    newer = book.find_retiring_key(A)
     assert newer is not None
     assert (newer.why, newer.since, newer.disabled_at) == (
         Reason.PUT_ASIDE,
@@ -405,9 +420,9 @@ def test_one_that_was_interrupted_leaves_its_key_retiring_with_nothing_of_the_pa
     was = quarantined(enabled_by_hand=True, quiet_since=NOW - DAY)
     book = ledger(retiring=(was,), claim=claim(ClaimKind.ROLLBACK))
     chosen = plan(snapshot(book, secret=seen(3, A)))
-    assert the_change(chosen, Settle).fence
-    edit = the_edit(chosen, GraceAfresh)
-    entry = replace(edit, failure=FAILURE).apply(book).entry(B)
+    assert the_change(chosen, RecoverClaim).fence
+    edit = the_edit(chosen, RestartGrace)
+    entry = replace(edit, failure=FAILURE).apply(book).find_retiring_key(B)
     assert entry is not None
     assert (entry.since, entry.disabled_at) == (NOW, None)
     assert (entry.enabled_by_hand, entry.quiet_since) == (False, None)
@@ -417,5 +432,5 @@ def test_one_that_was_interrupted_leaves_its_key_retiring_with_nothing_of_the_pa
 
 
 def test_its_claim_is_based_on_the_version_that_was_observed() -> None:
-    change = the_change(plan(wanted(vault_now=NOW + timedelta(seconds=1))), RollBack)
+    change = the_change(plan(wanted(vault_now=NOW + timedelta(seconds=1))), RollBackKey)
     assert change.claim.base_created_time == seen().created_time

@@ -8,14 +8,19 @@ from typing import Any
 
 import pytest
 
-from rotator.core.keys.model import IssuedKey, NewKey, completed, differences
+from rotator.core.keys.model import (
+    IssuedKey,
+    NewKeySpec,
+    describe_spec_mismatch,
+    fill_missing_fields,
+)
 from rotator.core.ledger.model import ClaimKind, KeyTerms
-from rotator.core.model.actions import Disable, Finding, NeedLook, Rotate
-from rotator.core.model.request import Before, Demand
-from rotator.core.model.snapshot import LedgerSeen, Snapshot
-from rotator.core.planner.rotation import EMERGENCY_CLAIM, new_key
+from rotator.core.model.actions import DisableOldKey, Finding, NeedKeyLookup, RotateKey
+from rotator.core.model.request import OperatorRequest, RequestBaseline
+from rotator.core.model.snapshot import ObservedLedger, Snapshot
+from rotator.core.planner.rotation import EMERGENCY_CLAIM_TIMEOUT, build_new_key_spec
 from rotator.core.reasons import Reason
-from rotator.core.target import Blackout, KeySettings, Window
+from rotator.core.target import Blackout, KeySettings, RotationWindow
 from tests.unit.core.builders import (
     DAY,
     DELETED,
@@ -56,7 +61,7 @@ DUE = ledger(served=served(due_from=NOW - 30 * DAY))
 
 def due(**changes: Any) -> Snapshot:
     """A target that is due, and whose key was looked at."""
-    return replace(snapshot(DUE, looks=looks(issued(A))), **changes)
+    return replace(snapshot(DUE, lookups=looks(issued(A))), **changes)
 
 
 # When.
@@ -65,36 +70,36 @@ def due(**changes: Any) -> Snapshot:
 def test_a_key_that_reached_its_age_is_replaced_additions_first() -> None:
     chosen = plan(due())
     assert (chosen.reason, chosen.urgent) == (Reason.EVERY, False)
-    claim = the_change(chosen, Rotate).claim
+    claim = the_change(chosen, RotateKey).claim
     assert (claim.kind, claim.nonce) == (ClaimKind.ROTATE, DRAWN_NONCE)
     assert (claim.base_version, claim.base_created_time) == (3, WRITTEN)
     assert claim.timeout == SETTINGS.claim_timeout
 
 
 def test_a_due_key_is_looked_at_by_its_hash_and_not_by_listing() -> None:
-    assert plan(due(looks={})).needs == (NeedLook(A),)
+    assert plan(due(lookups={})).needs == (NeedKeyLookup(A),)
 
 
 def test_a_key_that_is_not_due_costs_nothing_and_says_when_it_will_be() -> None:
     chosen = plan(snapshot())
-    assert (chosen.reason, chosen.change, chosen.needs) == (Reason.NOT_DUE, None, ())
+    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.NOT_DUE, None, ())
     # One second later than due, for Vault's whole seconds.
     assert chosen.wake_at == WRITTEN + 30 * DAY + timedelta(seconds=1)
 
 
 def test_a_local_clock_that_leapt_ahead_starts_no_storm() -> None:
     ahead = NOW + 300 * DAY
-    assert plan(snapshot(), ahead).change is None
+    assert plan(snapshot(), ahead).action is None
 
 
 def test_targets_first_seen_overdue_are_spread_over_adopt_over() -> None:
     adopted = ledger(served=served(due_from=NOW - 300 * DAY, claimed_at=None), first_seen=NOW)
     chosen = plan(snapshot(adopted))
-    assert (chosen.reason, chosen.change) == (Reason.NOT_DUE, None)
+    assert (chosen.reason, chosen.action) == (Reason.NOT_DUE, None)
     assert chosen.wake_at is not None
     assert NOW < chosen.wake_at < NOW + 7 * DAY
     later = NOW + 7 * DAY
-    observed = snapshot(adopted, vault_now=later, looks=looks(issued(A)))
+    observed = snapshot(adopted, vault_now=later, lookups=looks(issued(A)))
     assert plan(observed, later).reason is Reason.ADOPTED
 
 
@@ -102,39 +107,39 @@ def test_a_key_that_was_rotated_here_is_no_adopted_one_whatever_the_clock_said_a
     # The clock was a day ahead when the target was first seen, or a day behind ever since.
     made = NOW - 30 * DAY
     own = served(due_from=made, claimed_at=made)
-    observed = snapshot(ledger(served=own, first_seen=NOW + DAY), looks=looks(issued(A)))
+    observed = snapshot(ledger(served=own, first_seen=NOW + DAY), lookups=looks(issued(A)))
     assert plan(observed).reason is Reason.EVERY
 
 
 def test_a_key_expires_by_vaults_clock_where_this_machines_is_behind() -> None:
     book = ledger(served=served(expires_at=NOW + 8 * DAY))
-    observed = snapshot(book, looks=looks(issued(A)))
+    observed = snapshot(book, lookups=looks(issued(A)))
     assert plan(observed, NOW - 2 * DAY).reason is Reason.EXPIRING
 
 
 def test_a_local_clock_that_leapt_ahead_makes_no_key_expire() -> None:
     book = ledger(served=served(expires_at=NOW + 9 * DAY))
-    observed = snapshot(book, looks=looks(issued(A)))
+    observed = snapshot(book, lookups=looks(issued(A)))
     chosen = plan(observed, NOW + 2 * DAY)
-    assert (chosen.reason, chosen.change) == (Reason.NOT_DUE, None)
+    assert (chosen.reason, chosen.action) == (Reason.NOT_DUE, None)
     assert chosen.wake_at == NOW + 3 * DAY + timedelta(seconds=1)
 
 
 def test_an_expiring_key_overrides_windows_and_blackouts() -> None:
     today = Blackout(NOW.date(), NOW.date())
-    closed = policy(blackouts=(today,), windows=(Window(frozenset({6}), 0, 60),))
+    closed = policy(blackouts=(today,), windows=(RotationWindow(frozenset({6}), 0, 60),))
     ends = NOW + 8 * DAY - timedelta(seconds=1)
     book = ledger(served=served(expires_at=ends))
-    observed = snapshot(book, target=target(policy=closed), looks=looks(issued(A)))
+    observed = snapshot(book, target=target(policy=closed), lookups=looks(issued(A)))
     chosen = plan(observed)
     assert chosen.reason is Reason.EXPIRING
-    assert chosen.change
+    assert chosen.action
 
 
 def test_a_key_with_just_grace_and_deadline_left_is_about_to_be_due_for_it() -> None:
     book = ledger(served=served(expires_at=NOW + 8 * DAY + HOUR))
     chosen = plan(snapshot(book))
-    assert (chosen.change, chosen.wake_at) == (None, NOW + HOUR + timedelta(seconds=1))
+    assert (chosen.action, chosen.wake_at) == (None, NOW + HOUR + timedelta(seconds=1))
 
 
 def test_an_expiry_far_off_changes_nothing() -> None:
@@ -144,7 +149,7 @@ def test_an_expiry_far_off_changes_nothing() -> None:
 
 def test_an_expiry_counts_where_the_schedule_is_later() -> None:
     book = ledger(served=served(expires_at=NOW + 8 * DAY))
-    observed = snapshot(book, looks=looks(issued(A)))
+    observed = snapshot(book, lookups=looks(issued(A)))
     assert plan(observed).reason is Reason.EXPIRING
 
 
@@ -154,98 +159,105 @@ def test_an_expiry_is_the_reason_once_its_time_has_come_however_long_the_key_was
         (8 * DAY - HOUR, Reason.EXPIRING, True),
     ):
         due_now = served(due_from=NOW - 60 * DAY, expires_at=NOW + left)
-        chosen = plan(snapshot(ledger(served=due_now), looks=looks(issued(A))))
+        chosen = plan(snapshot(ledger(served=due_now), lookups=looks(issued(A))))
         assert (chosen.reason, chosen.urgent) == (reason, urgent)
 
 
 @pytest.mark.parametrize("gate", ["window", "blackout"])
 def test_windows_and_blackouts_gate_the_start_of_a_rotation(gate: str) -> None:
     closed = (
-        policy(windows=(Window(frozenset({6}), 0, 60),))
+        policy(windows=(RotationWindow(frozenset({6}), 0, 60),))
         if gate == "window"
         else policy(blackouts=(Blackout(NOW.date(), NOW.date()),))
     )
     chosen = plan(due(target=target(policy=closed)))
-    assert (chosen.change, chosen.needs) == (None, ())
+    assert (chosen.action, chosen.needs) == (None, ())
     assert chosen.wake_at is not None
     assert chosen.wake_at > NOW
 
 
 def test_max_age_overrides_windows_and_not_blackouts() -> None:
-    windows = (Window(frozenset({6}), 0, 60),)
+    windows = (RotationWindow(frozenset({6}), 0, 60),)
     aged = policy(windows=windows, max_age=30 * DAY)
     assert plan(due(target=target(policy=aged))).reason is Reason.MAX_AGE
     black = replace(aged, blackouts=(Blackout(NOW.date(), NOW.date()),))
-    assert plan(due(target=target(policy=black))).change is None
+    assert plan(due(target=target(policy=black))).action is None
 
 
 @pytest.mark.parametrize("secret", [NO_SECRET, DELETED], ids=["never one", "deleted"])
 def test_a_first_key_is_made_at_once_whatever_the_windows_say(secret: Any) -> None:
-    closed = policy(windows=(Window(frozenset({6}), 0, 60),))
+    closed = policy(windows=(RotationWindow(frozenset({6}), 0, 60),))
     observed = snapshot(ledger(served=None), target=target(policy=closed), secret=secret)
     chosen = plan(observed)
     assert chosen.reason is Reason.FIRST_KEY
-    assert the_change(chosen, Rotate).claim.base_version == secret.version
+    assert the_change(chosen, RotateKey).claim.base_version == secret.version
 
 
 def test_a_target_let_go_is_not_rotated() -> None:
-    assert plan(due(target=target(configured=False), demand=Demand())).change is None
+    assert plan(due(target=target(is_configured=False), request=OperatorRequest())).action is None
 
 
 # Demands.
 
 
 def test_a_demand_rotates_whatever_the_schedule() -> None:
-    chosen = plan(snapshot(demand=Demand(), looks=looks(issued(A))))
+    chosen = plan(snapshot(request=OperatorRequest(), lookups=looks(issued(A))))
     assert chosen.reason is Reason.REQUESTED
-    assert isinstance(chosen.change, Rotate)
+    assert isinstance(chosen.action, RotateKey)
 
 
-@pytest.mark.parametrize("before", [Before(), Before(B), Before(B, NOW)])
-def test_a_demand_is_fulfilled_once(before: Before) -> None:
-    assert plan(snapshot(demand=Demand(before=before))).reason is Reason.NOT_DUE
+@pytest.mark.parametrize("before", [RequestBaseline(), RequestBaseline(B), RequestBaseline(B, NOW)])
+def test_a_demand_is_fulfilled_once(before: RequestBaseline) -> None:
+    assert plan(snapshot(request=OperatorRequest(baseline=before))).reason is Reason.NOT_DUE
 
 
-@pytest.mark.parametrize("before", [Before(A), Before(B, WRITTEN)], ids=["it", "under way"])
-def test_a_demand_is_fulfilled_by_no_key_that_was_there_or_under_way(before: Before) -> None:
-    observed = snapshot(demand=Demand(before=before), looks=looks(issued(A)))
+@pytest.mark.parametrize(
+    "before", [RequestBaseline(A), RequestBaseline(B, WRITTEN)], ids=["it", "under way"]
+)
+def test_a_demand_is_fulfilled_by_no_key_that_was_there_or_under_way(
+    before: RequestBaseline,
+) -> None:
+    observed = snapshot(request=OperatorRequest(baseline=before), lookups=looks(issued(A)))
     assert plan(observed, NOW - 400 * DAY).reason is Reason.REQUESTED, "nor by what a clock says"
 
 
 def test_a_demand_replaces_an_adopted_key_whose_claim_nobody_knows() -> None:
     book = ledger(served=served(claimed_at=None))
-    observed = snapshot(book, demand=Demand(before=Before(B)), looks=looks(issued(A)))
+    observed = snapshot(
+        book, request=OperatorRequest(baseline=RequestBaseline(B)), lookups=looks(issued(A))
+    )
     assert plan(observed).reason is Reason.REQUESTED
 
 
 def test_compromised_skips_windows_blackouts_and_hold_and_dooms_all_predecessors() -> None:
     closed = policy(
-        windows=(Window(frozenset({6}), 0, 60),), blackouts=(Blackout(NOW.date(), NOW.date()),)
+        windows=(RotationWindow(frozenset({6}), 0, 60),),
+        blackouts=(Blackout(NOW.date(), NOW.date()),),
     )
     book = ledger(hold=HELD, failure=FAILURE, retiring=(retiring(B),))
-    demand = Demand(named=False, compromised=True)
+    demand = OperatorRequest(names_target=False, compromised=True)
     observed = snapshot(
-        book, target=target(policy=closed), demand=demand, looks=looks(issued(A), issued(B))
+        book, target=target(policy=closed), request=demand, lookups=looks(issued(A), issued(B))
     )
     chosen = plan(observed)
     assert (chosen.reason, chosen.urgent) == (Reason.COMPROMISED, True)
-    assert the_change(chosen, Rotate).claim.reason is Reason.COMPROMISED
+    assert the_change(chosen, RotateKey).claim.reason is Reason.COMPROMISED
 
 
 @pytest.mark.parametrize(
     ("demand", "failure", "timeout"),
     [
-        (Demand(compromised=True), None, EMERGENCY_CLAIM),
-        (Demand(compromised=True), FAILURE, TIMEOUT),
-        (Demand(), None, TIMEOUT),
+        (OperatorRequest(compromised=True), None, EMERGENCY_CLAIM_TIMEOUT),
+        (OperatorRequest(compromised=True), FAILURE, TIMEOUT),
+        (OperatorRequest(), None, TIMEOUT),
     ],
     ids=["emergency", "second try", "ordinary"],
 )
 def test_others_go_on_soon_if_an_emergency_is_cut_off(
-    demand: Demand, failure: Any, timeout: Any
+    demand: OperatorRequest, failure: Any, timeout: Any
 ) -> None:
-    chosen = plan(snapshot(ledger(failure=failure), demand=demand, looks=looks(issued(A))))
-    assert the_change(chosen, Rotate).claim.timeout == timeout
+    chosen = plan(snapshot(ledger(failure=failure), request=demand, lookups=looks(issued(A))))
+    assert the_change(chosen, RotateKey).claim.timeout == timeout
 
 
 def test_none_is_disabled_before_the_new_key_is_served_then_all_at_once() -> None:
@@ -254,10 +266,10 @@ def test_none_is_disabled_before_the_new_key_is_served_then_all_at_once() -> Non
         retiring(each, why=Reason.COMPROMISED, since=NOW, minted_by_us=each != B) for each in (A, B)
     )
     book = ledger(served=served("f" * 64), retiring=doomed, hold=HELD, failure=FAILURE)
-    closed = policy(windows=(Window(frozenset({6}), 0, 60),))
-    observed = snapshot(book, target=target(policy=closed), looks=looks(issued(A), issued(B)))
+    closed = policy(windows=(RotationWindow(frozenset({6}), 0, 60),))
+    observed = snapshot(book, target=target(policy=closed), lookups=looks(issued(A), issued(B)))
     chosen = plan(observed)
-    assert isinstance(chosen.change, Disable)
+    assert isinstance(chosen.action, DisableOldKey)
     assert chosen.urgent
 
 
@@ -267,8 +279,8 @@ def test_none_is_disabled_before_the_new_key_is_served_then_all_at_once() -> Non
 def test_a_hold_stops_scheduled_rotation_and_max_age_too() -> None:
     held = replace(DUE, hold=HELD)
     aged = target(policy=policy(max_age=30 * DAY))
-    chosen = plan(due(stored=LedgerSeen(7, NOW, held), target=aged))
-    assert (chosen.reason, chosen.change) == (Reason.HELD, None)
+    chosen = plan(due(observed_ledger=ObservedLedger(7, NOW, held), target=aged))
+    assert (chosen.reason, chosen.action) == (Reason.HELD, None)
     assert chosen.findings == (
         Finding(Reason.HELD, "By ops: audit week (`rotator release billing` ends the hold)."),
     )
@@ -276,8 +288,10 @@ def test_a_hold_stops_scheduled_rotation_and_max_age_too() -> None:
 
 @pytest.mark.parametrize(("named", "passes"), [(True, True), (False, False)])
 def test_only_a_rotate_that_names_it_passes_a_hold(named: bool, passes: bool) -> None:
-    held = snapshot(ledger(hold=HELD), demand=Demand(named=named), looks=looks(issued(A)))
-    assert bool(plan(held).change) == passes
+    held = snapshot(
+        ledger(hold=HELD), request=OperatorRequest(names_target=named), lookups=looks(issued(A))
+    )
+    assert bool(plan(held).action) == passes
 
 
 def test_a_failure_with_nothing_left_to_retry_is_forgotten_when_its_time_has_come() -> None:
@@ -287,21 +301,22 @@ def test_a_failure_with_nothing_left_to_retry_is_forgotten_when_its_time_has_com
     assert chosen.reason is Reason.FAILURE_OVER
     assert after(observed, chosen).failure is None
     waiting = replace(ledger(), failure=FAILURE)
-    assert plan(snapshot(waiting)).change is None
-    assert plan(snapshot(failed, may_read_values=False)).change is None
+    assert plan(snapshot(waiting)).action is None
+    assert plan(snapshot(failed, may_read_values=False)).action is None
 
 
 def test_a_failure_backs_off_and_says_when_it_is_tried_again() -> None:
     failed = replace(DUE, failure=FAILURE)
-    chosen = plan(due(stored=LedgerSeen(7, NOW, failed)))
-    assert (chosen.reason, chosen.change) == (Reason.BACKING_OFF, None)
+    chosen = plan(due(observed_ledger=ObservedLedger(7, NOW, failed)))
+    assert (chosen.reason, chosen.action) == (Reason.BACKING_OFF, None)
     assert chosen.wake_at == FAILURE.next_try
     assert chosen.findings == (Finding(Reason.BACKING_OFF, "no answer"),)
-    asked = due(stored=LedgerSeen(7, NOW, failed), demand=Demand())
-    assert plan(asked).change
+    asked = due(observed_ledger=ObservedLedger(7, NOW, failed), request=OperatorRequest())
+    assert plan(asked).action
     assert plan(
-        due(stored=LedgerSeen(7, NOW, failed), vault_now=FAILURE.next_try), FAILURE.next_try
-    ).change
+        due(observed_ledger=ObservedLedger(7, NOW, failed), vault_now=FAILURE.next_try),
+        FAILURE.next_try,
+    ).action
 
 
 def test_a_failure_stays_while_something_else_keeps_it_from_being_tried_again() -> None:
@@ -309,48 +324,50 @@ def test_a_failure_stays_while_something_else_keeps_it_from_being_tried_again() 
     overdue = served(due_from=NOW - 40 * DAY)
     for failure in (FAILURE, replace(FAILURE, next_try=NOW - HOUR)):
         chosen = plan(snapshot(ledger(served=overdue, failure=failure, hold=HELD)))
-        assert (chosen.reason, chosen.change, chosen.wake_at) == (Reason.HELD, None, None)
+        assert (chosen.reason, chosen.action, chosen.wake_at) == (Reason.HELD, None, None)
 
 
-@pytest.mark.parametrize("demand", [None, Demand(named=False)], ids=["due", "all"])
+@pytest.mark.parametrize("demand", [None, OperatorRequest(names_target=False)], ids=["due", "all"])
 def test_two_targets_that_serve_the_same_key_are_reported_and_not_rotated(demand: Any) -> None:
-    chosen = plan(due(shared={A: frozenset({"payroll"})}, demand=demand))
-    assert (chosen.reason, chosen.change) == (Reason.SERVED_TWICE, None)
+    chosen = plan(due(served_by_peers={A: frozenset({"payroll"})}, request=demand))
+    assert (chosen.reason, chosen.action) == (Reason.SERVED_TWICE, None)
     assert chosen.findings[0].reason is Reason.SERVED_TWICE
     assert "payroll" in chosen.findings[0].sentence
 
 
 def test_a_key_that_two_targets_serve_is_replaced_before_their_applications_are_refused() -> None:
     ends = served(expires_at=NOW + HOUR, minted_at=NOW - 30 * DAY)
-    chosen = plan(snapshot(ledger(served=ends), shared={A: frozenset({"payroll"})}))
-    assert (chosen.reason, chosen.needs) == (Reason.EXPIRING, (NeedLook(A),))
+    chosen = plan(snapshot(ledger(served=ends), served_by_peers={A: frozenset({"payroll"})}))
+    assert (chosen.reason, chosen.needs) == (Reason.EXPIRING, (NeedKeyLookup(A),))
 
 
 def test_a_target_that_a_person_names_gets_a_key_of_its_own() -> None:
-    chosen = plan(due(shared={A: frozenset({"payroll"})}, demand=Demand()))
-    assert isinstance(chosen.change, Rotate)
+    chosen = plan(due(served_by_peers={A: frozenset({"payroll"})}, request=OperatorRequest()))
+    assert isinstance(chosen.action, RotateKey)
 
 
 def test_a_compromised_key_is_replaced_though_another_target_serves_it_too() -> None:
-    chosen = plan(due(shared={A: frozenset({"payroll"})}, demand=Demand(compromised=True)))
-    assert isinstance(chosen.change, Rotate)
+    chosen = plan(
+        due(served_by_peers={A: frozenset({"payroll"})}, request=OperatorRequest(compromised=True))
+    )
+    assert isinstance(chosen.action, RotateKey)
 
 
 def test_two_targets_that_serve_the_same_key_are_reported_before_they_are_due() -> None:
-    chosen = plan(snapshot(shared={A: frozenset({"payroll"})}))
+    chosen = plan(snapshot(served_by_peers={A: frozenset({"payroll"})}))
     assert [each.reason for each in chosen.findings] == [Reason.SERVED_TWICE]
 
 
 def test_a_blocked_target_goes_on_rotating() -> None:
     blocked = retiring(B, since=NOW - 20 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - MINUTE)
-    observed = due(stored=LedgerSeen(7, NOW, replace(DUE, retiring=(blocked,))))
-    assert isinstance(plan(observed).change, Rotate)
+    observed = due(observed_ledger=ObservedLedger(7, NOW, replace(DUE, retiring=(blocked,))))
+    assert isinstance(plan(observed).action, RotateKey)
 
 
 def test_several_predecessors_do_not_keep_the_next_rotation_from_starting() -> None:
     old = (retiring(B), quarantined("c" * 64), retiring("d" * 64, since=NOW))
-    observed = due(stored=LedgerSeen(7, NOW, replace(DUE, retiring=old)))
-    assert isinstance(plan(observed).change, Rotate)
+    observed = due(observed_ledger=ObservedLedger(7, NOW, replace(DUE, retiring=old)))
+    assert isinstance(plan(observed).action, RotateKey)
 
 
 def test_foreign_findings_are_shown_while_nothing_is_due() -> None:
@@ -363,13 +380,13 @@ def test_foreign_findings_are_shown_while_nothing_is_due() -> None:
 # What the new key is asked for.
 
 
-def asked(settings: KeySettings, old: Any, **changes: Any) -> NewKey | None:
+def asked(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec | None:
     """The order for a replacement of A, which was looked at."""
     book = ledger(served=served(**changes))
-    return new_key(snapshot(book, target=target(key=settings)), old)
+    return build_new_key_spec(snapshot(book, target=target(key=settings)), old)
 
 
-def order(settings: KeySettings, old: Any, **changes: Any) -> NewKey:
+def order(settings: KeySettings, old: Any, **changes: Any) -> NewKeySpec:
     """The order, which must be one."""
     new = asked(settings, old, **changes)
     assert new is not None
@@ -470,7 +487,7 @@ def test_the_expiry_is_computed_afresh_in_whole_seconds() -> None:
     settings = KeySettings(expires_in=60 * DAY)
     later = NOW + timedelta(microseconds=123456)
     observed = snapshot(target=target(key=settings), now=later)
-    new = new_key(observed, issued(A, expires_at=NOW))
+    new = build_new_key_spec(observed, issued(A, expires_at=NOW))
     assert new is not None
     assert new.expires_at == NOW + 60 * DAY
 
@@ -478,39 +495,39 @@ def test_the_expiry_is_computed_afresh_in_whole_seconds() -> None:
 @pytest.mark.parametrize("wrong", [-DAY, DAY])
 def test_a_wrong_clock_makes_no_key_with_less_to_live_than_configured(wrong: timedelta) -> None:
     observed = snapshot(target=target(key=KeySettings(expires_in=60 * DAY)), now=NOW + wrong)
-    new = new_key(observed, issued(A))
+    new = build_new_key_spec(observed, issued(A))
     assert new is not None
     assert new.expires_at == max(NOW, NOW + wrong) + 60 * DAY
 
 
 def test_a_first_key_takes_what_the_configuration_says_alone() -> None:
     observed = snapshot(ledger(served=None), target=target(key=KeySettings(limit=5.0)))
-    new = new_key(observed, None)
-    assert new == NewKey(marked(DRAWN_NONCE), limit=5.0)
+    new = build_new_key_spec(observed, None)
+    assert new == NewKeySpec(marked(DRAWN_NONCE), limit=5.0)
 
 
 def test_no_key_is_made_where_the_limit_cannot_be_told_and_a_person_is_told() -> None:
-    chosen = plan(due(looks=looks(issued(A, limits_known=False))))
-    assert (chosen.reason, chosen.change) == (Reason.LIMIT_UNKNOWN, None)
+    chosen = plan(due(lookups=looks(issued(A, limits_known=False))))
+    assert (chosen.reason, chosen.action) == (Reason.LIMIT_UNKNOWN, None)
     assert chosen.findings == (Finding(Reason.LIMIT_UNKNOWN),)
 
 
 def test_the_claim_names_the_workspace_in_which_the_key_will_be_found() -> None:
-    chosen = plan(due(looks=looks(issued(A, workspace_id="work-1"))))
-    change = the_change(chosen, Rotate)
-    assert (change.claim.workspace, change.new.workspace_id) == ("work-1", "work-1")
+    chosen = plan(due(lookups=looks(issued(A, workspace_id="work-1"))))
+    change = the_change(chosen, RotateKey)
+    assert (change.claim.workspace, change.new_key.workspace_id) == ("work-1", "work-1")
 
 
 def test_a_moved_target_is_published_at_its_new_path() -> None:
     moved = ledger(secret=OTHER_PATH, served=None)
     observed = snapshot(moved, target=target(secret=OTHER_PATH), secret=seen(0, live=False))
-    assert isinstance(plan(observed).change, Rotate)
+    assert isinstance(plan(observed).action, RotateKey)
 
 
 # What the answer to the create says.
 
 
-ORDER = NewKey(
+ORDER = NewKeySpec(
     "name",
     limit=454.542594979,
     limit_reset="daily",
@@ -547,13 +564,15 @@ def answer(**changes: Any) -> IssuedKey:
     ids=["as asked", "rounded", "with a fraction of a second", "told less", "limits unknown"],
 )
 def test_a_key_is_as_it_was_ordered_by_all_that_the_answer_tells(changes: dict[str, Any]) -> None:
-    assert differences(ORDER, answer(**changes)) == ""
+    assert describe_spec_mismatch(ORDER, answer(**changes)) == ""
 
 
 @pytest.mark.parametrize(("got", "as_ordered"), [(49.99, True), (49.98, False), (50.01, False)])
 def test_a_limit_may_be_up_to_a_cent_less_than_was_asked_for(got: float, as_ordered: bool) -> None:
-    order = NewKey("rotator/b/i/app/n", limit=50.0)
-    assert (differences(order, issued(A, limit=got, limit_remaining=got)) == "") is as_ordered
+    order = NewKeySpec("rotator/b/i/app/n", limit=50.0)
+    assert (
+        describe_spec_mismatch(order, issued(A, limit=got, limit_remaining=got)) == ""
+    ) is as_ordered
 
 
 @pytest.mark.parametrize(
@@ -581,18 +600,23 @@ def test_a_limit_may_be_up_to_a_cent_less_than_was_asked_for(got: float, as_orde
 def test_a_key_that_is_not_as_it_was_ordered_is_told_by_what_differs(
     changes: dict[str, Any], said: str
 ) -> None:
-    assert differences(ORDER, answer(**changes)) == said
+    assert describe_spec_mismatch(ORDER, answer(**changes)) == said
 
 
 def test_what_was_not_ordered_may_be_anything_but_a_cap_or_an_end() -> None:
-    plain = NewKey("name")
-    assert differences(plain, issued(A, workspace_id="work-1", creator_user_id="user-1")) == ""
-    assert "got 5.0 None" in differences(plain, issued(A, limit=5.0, limit_remaining=5.0))
-    assert "asked for expires_at None" in differences(plain, issued(A, expires_at=NOW))
+    plain = NewKeySpec("name")
+    assert (
+        describe_spec_mismatch(plain, issued(A, workspace_id="work-1", creator_user_id="user-1"))
+        == ""
+    )
+    assert "got 5.0 None" in describe_spec_mismatch(
+        plain, issued(A, limit=5.0, limit_remaining=5.0)
+    )
+    assert "asked for expires_at None" in describe_spec_mismatch(plain, issued(A, expires_at=NOW))
 
 
 def test_what_the_answer_leaves_out_is_taken_as_it_was_ordered() -> None:
     silent = answer(expires_at=None, workspace_id=None, creator_user_id=None)
-    assert completed(ORDER, silent) == answer()
+    assert fill_missing_fields(ORDER, silent) == answer()
     other = answer(expires_at=NOW, workspace_id="work-2", creator_user_id="user-2")
-    assert completed(ORDER, other) == other
+    assert fill_missing_fields(ORDER, other) == other

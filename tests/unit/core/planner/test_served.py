@@ -7,28 +7,28 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import Spent
-from rotator.core.ledger.edits import FirstLedger, FollowValue, Promote
-from rotator.core.ledger.model import ClaimKind, ForeignValue, Hold, Ledger, PutBack
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger.edits import CreateLedger, PromoteKey, RecordSecretDrift
+from rotator.core.ledger.model import ClaimKind, ForeignValue, Hold, Ledger, PutBackRecord
 from rotator.core.model.actions import (
-    Disable,
-    Enable,
+    DisableOldKey,
+    EnableServedKey,
     Finding,
-    NeedLook,
-    NeedProbe,
-    NeedValue,
-    NeedVersions,
+    NeedKeyLookup,
+    NeedSecretValue,
+    NeedSecretVersions,
+    NeedServedKeyProbe,
     Plan,
-    Record,
-    Rotate,
+    RotateKey,
+    UpdateLedger,
 )
-from rotator.core.model.request import Before, Demand
-from rotator.core.model.snapshot import LedgerSeen, SecretSeen, Snapshot
-from rotator.core.planner.rotation import due
+from rotator.core.model.request import OperatorRequest, RequestBaseline
+from rotator.core.model.snapshot import ObservedLedger, ObservedSecret, Snapshot
+from rotator.core.planner.rotation import compute_rotation_due
 from rotator.core.reasons import Reason
-from rotator.core.rules.drain import Stage, stage_of
-from rotator.core.scheduling.schedule import Due
-from rotator.core.target import KeySettings, OnDisabled
+from rotator.core.rules.drain import RetirementStage, compute_stage
+from rotator.core.scheduling.schedule import RotationDue
+from rotator.core.target import KeySettings, OnDisabledAction
 from tests.unit.core.builders import (
     ABSENT,
     DAY,
@@ -73,29 +73,29 @@ NOBODYS = h("nobody's")
 
 def created(chosen: Plan) -> Ledger:
     """The first ledger, which is all that a plan records."""
-    return the_edit(chosen, FirstLedger).ledger
+    return the_edit(chosen, CreateLedger).ledger
 
 
 # A ledger that is lost, older, newer or unreadable.
 
 
 def test_a_lost_ledger_is_rebuilt_and_every_grace_starts_afresh() -> None:
-    book = created(plan(without_ledger(secret=seen(3, A), looks=looks(issued(A)))))
+    book = created(plan(without_ledger(secret=seen(3, A), lookups=looks(issued(A)))))
     assert book.served is not None
     assert (book.served.hash, book.served.minted_by_us, book.served.due_from) == (A, True, WRITTEN)
     assert (book.retiring, book.first_seen) == ((), NOW)
     orphaned = snapshot(book, secret=seen(3, A), listing=listing(issued(A), issued(B)))
     (entry,) = after(orphaned, plan(orphaned)).retiring
-    assert stage_of(entry, book.policy, NOW + DAY - MINUTE).stage is Stage.GRACE
+    assert compute_stage(entry, book.policy, NOW + DAY - MINUTE).stage is RetirementStage.GRACE
 
 
 def test_a_lost_ledger_needs_the_value_and_then_its_key() -> None:
-    assert plan(without_ledger()).needs == (NeedValue(),)
-    assert plan(without_ledger(secret=seen(3, A))).needs == (NeedLook(A),)
+    assert plan(without_ledger()).needs == (NeedSecretValue(),)
+    assert plan(without_ledger(secret=seen(3, A))).needs == (NeedKeyLookup(A),)
 
 
 def test_a_deleted_ledger_is_rebuilt_like_a_lost_one() -> None:
-    observed = snapshot(stored=LedgerSeen(9, NOW, None), secret=NO_SECRET)
+    observed = snapshot(observed_ledger=ObservedLedger(9, NOW, None), secret=NO_SECRET)
     assert created(plan(observed)).served is None
 
 
@@ -107,12 +107,12 @@ def test_a_first_key_begins_with_an_empty_ledger(value: object) -> None:
     assert (book.served, book.foreign) == (None, None)
     chosen = plan(snapshot(book, secret=secret))
     assert chosen.reason is Reason.FIRST_KEY
-    assert isinstance(chosen.change, Rotate)
+    assert isinstance(chosen.action, RotateKey)
 
 
 def test_a_key_of_ours_by_its_hash_is_served_whatever_target_its_name_says() -> None:
     renamed = issued(A, name=marked(target="old-name"))
-    book = created(plan(without_ledger(secret=seen(3, A), looks=looks(renamed))))
+    book = created(plan(without_ledger(secret=seen(3, A), lookups=looks(renamed))))
     assert book.served is not None
     assert book.served.minted_by_us
 
@@ -120,36 +120,39 @@ def test_a_key_of_ours_by_its_hash_is_served_whatever_target_its_name_says() -> 
 def test_a_key_of_another_installation_is_never_removed_by_this_one() -> None:
     """Another rotator may serve it, whatever the policy says of old keys."""
     theirs = issued(A, name=marked(installation="f" * 16))
-    book = created(plan(without_ledger(secret=seen(3, A), looks=looks(theirs))))
+    book = created(plan(without_ledger(secret=seen(3, A), lookups=looks(theirs))))
     assert book.served is not None
-    assert book.served.is_left_alone
-    replaced = Promote(served(B, secret_version=4)).apply(book)
+    assert book.served.is_read_only
+    replaced = PromoteKey(served(B, secret_version=4)).apply(book)
     assert replaced.retiring == ()
 
 
 @pytest.mark.parametrize("name", ["by hand", marked(installation="f" * 16)])
 def test_a_hand_made_or_copied_key_is_taken_under_management_but_is_not_ours(name: str) -> None:
     by_hand = issued(A, name=name)
-    book = created(plan(without_ledger(secret=seen(3, A), looks=looks(by_hand))))
+    book = created(plan(without_ledger(secret=seen(3, A), lookups=looks(by_hand))))
     assert book.served is not None
     assert not book.served.minted_by_us
 
 
 @pytest.mark.parametrize("trouble", [Reason.LEDGER_NEWER, Reason.LEDGER_UNREADABLE])
 def test_a_ledger_that_cannot_be_used_makes_its_target_stand_still(trouble: Reason) -> None:
-    bad = LedgerSeen(7, NOW, None, trouble, "line 1")
+    bad = ObservedLedger(7, NOW, None, trouble, "line 1")
     everything = snapshot(
-        stored=bad, secret=seen(4, NOBODYS), listing=listing(issued(B)), demand=Demand()
+        observed_ledger=bad,
+        secret=seen(4, NOBODYS),
+        listing=listing(issued(B)),
+        request=OperatorRequest(),
     )
     chosen = plan(everything)
-    assert (chosen.change, chosen.needs) == (None, ())
+    assert (chosen.action, chosen.needs) == (None, ())
     assert chosen.findings == (Finding(trouble, "line 1"),)
 
 
 def test_an_older_ledger_put_back_by_hand_is_brought_up_to_the_secret() -> None:
     """The ledger says B, restored from an old backup; the secret serves A, which it never knew."""
     old = ledger(served=served(B, secret_version=2, secret_created_time=WRITTEN - DAY))
-    observed = snapshot(old, secret=seen(3, A), looks=looks(issued(A), issued(B)))
+    observed = snapshot(old, secret=seen(3, A), lookups=looks(issued(A), issued(B)))
     book = after(observed, plan(observed))
     assert book.served is not None
     assert book.served.hash == A
@@ -157,7 +160,7 @@ def test_an_older_ledger_put_back_by_hand_is_brought_up_to_the_secret() -> None:
 
 
 def test_a_ledger_that_names_another_key_at_the_very_version_yields_to_what_is_read() -> None:
-    observed = snapshot(ledger(retiring=(retiring(),)), secret=seen(3, B), looks=looks(issued(B)))
+    observed = snapshot(ledger(retiring=(retiring(),)), secret=seen(3, B), lookups=looks(issued(B)))
     chosen = plan(observed)
     assert after(observed, chosen).served == replace(
         served(B, minted_at=NOW - 50 * DAY, claimed_at=None, due_from=NOW, terms=None)
@@ -174,8 +177,8 @@ def test_where_the_version_has_not_moved_the_value_is_not_read() -> None:
 @pytest.mark.parametrize(
     "secret", [seen(4), seen(3, created_time=NOW)], ids=["newer", "recreated to the same version"]
 )
-def test_where_the_version_moved_the_value_is_read(secret: SecretSeen) -> None:
-    assert plan(snapshot(secret=secret)).needs == (NeedValue(),)
+def test_where_the_version_moved_the_value_is_read(secret: ObservedSecret) -> None:
+    assert plan(snapshot(secret=secret)).needs == (NeedSecretValue(),)
 
 
 def test_status_and_plan_say_changed_not_read() -> None:
@@ -188,7 +191,7 @@ def test_status_and_plan_say_changed_not_read() -> None:
 
 def test_status_and_plan_do_not_read_a_target_seen_for_the_first_time() -> None:
     chosen = plan(without_ledger(may_read_values=False))
-    assert (chosen.reason, chosen.change, chosen.needs) == (Reason.FIRST_SEEN, None, ())
+    assert (chosen.reason, chosen.action, chosen.needs) == (Reason.FIRST_SEEN, None, ())
 
 
 def test_if_only_other_fields_changed_the_served_key_stays_and_its_age_too() -> None:
@@ -207,8 +210,8 @@ def busy(**changes: object) -> Snapshot:
 
 
 def test_the_versions_in_between_are_read() -> None:
-    assert plan(busy()).needs == (NeedVersions((4, 5)),)
-    assert plan(busy(versions={4: A})).needs == (NeedVersions((5,)),)
+    assert plan(busy()).needs == (NeedSecretVersions((4, 5)),)
+    assert plan(busy(version_digests={4: A})).needs == (NeedSecretVersions((5,)),)
 
 
 def test_without_retiring_keys_no_version_in_between_is_read() -> None:
@@ -221,12 +224,12 @@ def fresh(observed: Snapshot) -> set[str]:
 
 
 def test_a_retiring_key_among_the_versions_in_between_gets_its_grace_afresh() -> None:
-    assert fresh(busy(versions={4: B, 5: A})) == {B}
-    assert fresh(busy(versions={4: NOBODYS, 5: A})) == set()
+    assert fresh(busy(version_digests={4: B, 5: A})) == {B}
+    assert fresh(busy(version_digests={4: NOBODYS, 5: A})) == set()
 
 
 def test_every_retiring_key_gets_its_grace_afresh_if_they_cannot_be_read() -> None:
-    assert fresh(busy(versions={4: None, 5: A})) == {B, C}
+    assert fresh(busy(version_digests={4: None, 5: A})) == {B, C}
     assert fresh(busy(secret=seen(60, A))) == {B, C}
     assert fresh(busy(secret=seen(3, A, created_time=NOW))) == {B, C}
 
@@ -237,42 +240,42 @@ def test_a_version_that_was_deleted_before_anybody_read_it_may_have_served_any_o
 
 def test_a_key_in_quarantine_that_was_served_in_between_has_its_quarantine_afresh() -> None:
     book = ledger(retiring=(quarantined(B, disabled_at=NOW - 3 * DAY),))
-    observed = snapshot(book, secret=seen(5, A), versions={4: B})
+    observed = snapshot(book, secret=seen(5, A), version_digests={4: B})
     (entry,) = after(observed, plan(observed)).retiring
-    assert stage_of(entry, book.policy, NOW + DAY).stage is Stage.QUARANTINE
+    assert compute_stage(entry, book.policy, NOW + DAY).stage is RetirementStage.QUARANTINE
 
 
 def test_a_never_served_key_that_was_served_in_between_gets_a_full_grace_after_all() -> None:
     book = ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),))
-    observed = snapshot(book, secret=seen(5, A), versions={4: B})
+    observed = snapshot(book, secret=seen(5, A), version_digests={4: B})
     (entry,) = after(observed, plan(observed)).retiring
-    assert stage_of(entry, book.policy, NOW).stage is Stage.GRACE
+    assert compute_stage(entry, book.policy, NOW).stage is RetirementStage.GRACE
 
 
 def test_what_was_retired_by_hand_or_compromised_gets_no_grace_by_being_served_in_between() -> None:
     hurried = (retiring(B, why=Reason.RETIRED), retiring(C, why=Reason.COMPROMISED))
-    observed = snapshot(ledger(retiring=hurried), secret=seen(6, A), versions={4: B, 5: C})
+    observed = snapshot(ledger(retiring=hurried), secret=seen(6, A), version_digests={4: B, 5: C})
     book = after(observed, plan(observed))
     assert [each.why for each in book.retiring] == [Reason.RETIRED, Reason.COMPROMISED]
 
 
 def test_a_key_served_between_two_foreign_values_gets_its_grace_afresh() -> None:
     book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(B), retiring(C)))
-    observed = snapshot(book, secret=seen(5, NOBODYS), looks=looks(gone=(NOBODYS,)))
-    assert plan(observed).needs == (NeedVersions((4,)),)
-    assert fresh(replace(observed, versions={4: B})) == {B}
+    observed = snapshot(book, secret=seen(5, NOBODYS), lookups=looks(gone=(NOBODYS,)))
+    assert plan(observed).needs == (NeedSecretVersions((4,)),)
+    assert fresh(replace(observed, version_digests={4: B})) == {B}
 
 
 def test_a_value_after_a_time_without_one_gives_every_retiring_key_its_grace_afresh() -> None:
     """Since when it was there is not known, so the versions in between are not either."""
     book = ledger(served=None, retiring=(retiring(B), retiring(C)))
-    observed = snapshot(book, secret=seen(9, NOBODYS), looks=looks(gone=(NOBODYS,)))
+    observed = snapshot(book, secret=seen(9, NOBODYS), lookups=looks(gone=(NOBODYS,)))
     assert fresh(observed) == {B, C}
 
 
 def test_a_grace_begins_by_the_later_clock_so_that_a_corrected_one_does_not_cut_it_short() -> None:
     behind = NOW - 2 * DAY
-    observed = busy(versions={4: B, 5: A})
+    observed = busy(version_digests={4: B, 5: A})
     book = after(observed, plan(observed, behind))
     assert {each.hash: each.since for each in book.retiring}[B] == NOW
 
@@ -282,19 +285,23 @@ def test_a_grace_begins_by_the_later_clock_so_that_a_corrected_one_does_not_cut_
     [NO_SECRET, DELETED, seen(4, value=ABSENT)],
     ids=["destroyed", "deleted", "field removed"],
 )
-def test_if_the_value_vanished_the_key_retires_and_a_first_key_follows(secret: SecretSeen) -> None:
-    observed = snapshot(secret=secret, versions={served().secret_version: A})
+def test_if_the_value_vanished_the_key_retires_and_a_first_key_follows(
+    secret: ObservedSecret,
+) -> None:
+    observed = snapshot(secret=secret, version_digests={served().secret_version: A})
     chosen = plan(observed)
     book = after(observed, chosen)
     assert (chosen.reason, book.served) == (Reason.WITHDRAWN, None)
     assert [(each.hash, each.why, each.since) for each in book.retiring] == [
         (A, Reason.WITHDRAWN, NOW)
     ]
-    again = replace(observed, stored=LedgerSeen(8, NOW, book))
-    assert plan(again).needs == (NeedLook(A),)
-    nexts = plan(replace(again, looks=looks(issued(A, limit=7.0, limit_remaining=2.0))))
+    again = replace(observed, observed_ledger=ObservedLedger(8, NOW, book))
+    assert plan(again).needs == (NeedKeyLookup(A),)
+    nexts = plan(replace(again, lookups=looks(issued(A, limit=7.0, limit_remaining=2.0))))
     assert nexts.reason is Reason.FIRST_KEY
-    assert the_change(nexts, Rotate).new.limit == 2.0, "a withdrawn key's limit is not lifted"
+    assert the_change(nexts, RotateKey).new_key.limit == 2.0, (
+        "a withdrawn key's limit is not lifted"
+    )
 
 
 def test_if_a_foreign_value_vanished_the_target_gets_a_first_key() -> None:
@@ -325,7 +332,7 @@ def test_a_value_pasted_back_by_hand_is_the_served_one_and_the_newer_key_gets_a_
     by_hash = {each.hash: each for each in book.retiring}
     assert set(by_hash) == {A, C}
     assert (by_hash[A].why, by_hash[A].since) == (Reason.PUT_ASIDE, NOW)
-    assert (book.put_back, book.hold) == (PutBack(B, NOW), None)
+    assert (book.put_back, book.hold) == (PutBackRecord(B, NOW), None)
     nexts = plan(snapshot(book, secret=seen(4, B)))
     assert nexts.reason is Reason.NOT_DUE  # the schedule started afresh
 
@@ -334,7 +341,7 @@ def test_a_value_pasted_back_by_hand_is_the_served_one_and_the_newer_key_gets_a_
 def test_a_known_key_put_back_a_second_time_within_one_period_is_served_but_contested(
     before: str,
 ) -> None:
-    book = ledger(retiring=(retiring(B),), put_back=PutBack(before, NOW - 29 * DAY))
+    book = ledger(retiring=(retiring(B),), put_back=PutBackRecord(before, NOW - 29 * DAY))
     observed = snapshot(book, secret=seen(4, B))
     held = after(observed, plan(observed))
     assert held.served is not None
@@ -343,18 +350,18 @@ def test_a_known_key_put_back_a_second_time_within_one_period_is_served_but_cont
     assert held.hold == Hold(Reason.CONTESTED, why, "rotator", NOW)
     later = NOW + 300 * DAY
     nexts = plan(snapshot(held, secret=seen(4, B), vault_now=later), later)
-    assert not isinstance(nexts.change, Rotate)
+    assert not isinstance(nexts.action, RotateKey)
     assert [each.reason for each in nexts.findings if each.attention] == [Reason.CONTESTED]
 
 
 def test_a_known_key_put_back_a_second_time_a_period_later_is_not_contested() -> None:
-    book = ledger(retiring=(retiring(B),), put_back=PutBack(A, NOW - 30 * DAY))
+    book = ledger(retiring=(retiring(B),), put_back=PutBackRecord(A, NOW - 30 * DAY))
     observed = snapshot(book, secret=seen(4, B))
     assert after(observed, plan(observed)).hold is None
 
 
 def test_a_contested_target_that_an_operator_holds_stays_his() -> None:
-    book = ledger(retiring=(retiring(B),), put_back=PutBack(A, NOW - DAY), hold=HELD)
+    book = ledger(retiring=(retiring(B),), put_back=PutBackRecord(A, NOW - DAY), hold=HELD)
     observed = snapshot(book, secret=seen(4, B))
     assert after(observed, plan(observed)).hold == HELD
 
@@ -366,10 +373,10 @@ def test_a_disabled_key_put_back_by_hand_is_enabled_at_once() -> None:
     assert back.served is not None
     assert back.served.disable_claimed  # that stays with the key
     again = snapshot(back, secret=seen(4, B))
-    assert plan(again).needs == (NeedLook(B),)
-    chosen = plan(replace(again, looks=looks(issued(B, disabled=True))))
-    assert (chosen.change, chosen.reason, chosen.urgent) == (
-        Enable(B),
+    assert plan(again).needs == (NeedKeyLookup(B),)
+    chosen = plan(replace(again, lookups=looks(issued(B, disabled=True))))
+    assert (chosen.action, chosen.reason, chosen.urgent) == (
+        EnableServedKey(B),
         Reason.DISABLED_BY_US,
         True,
     )
@@ -382,38 +389,38 @@ def test_a_compromised_key_put_back_by_hand_is_replaced_at_once_and_not_enabled(
     told = Finding(Reason.PUT_BACK_COMPROMISED, "", B)
     assert plan(observed).findings == (told,)
     book = after(observed, plan(observed))
-    again = snapshot(book, secret=seen(4, B), looks=looks(issued(B, disabled=off)))
-    assert due(again) == Due(NOW, Reason.PUT_BACK_COMPROMISED)
-    assert plan(again).needs == (NeedLook(A),)  # the key that was pushed aside is the way back
-    without = replace(again, looks={**again.looks, **looks(gone=(A,))})
+    again = snapshot(book, secret=seen(4, B), lookups=looks(issued(B, disabled=off)))
+    assert compute_rotation_due(again) == RotationDue(NOW, Reason.PUT_BACK_COMPROMISED)
+    assert plan(again).needs == (NeedKeyLookup(A),)  # the key that was pushed aside is the way back
+    without = replace(again, lookups={**again.lookups, **looks(gone=(A,))})
     chosen = plan(without)
     assert (chosen.reason, chosen.urgent) == (Reason.PUT_BACK_COMPROMISED, True)
-    assert isinstance(chosen.change, Rotate)
+    assert isinstance(chosen.action, RotateKey)
 
 
 def test_a_compromised_key_put_back_waits_for_the_release_of_a_hold_and_is_reported() -> None:
     book = ledger(served=served(compromised=True, disable_claimed=True), hold=HELD)
-    observed = snapshot(book, secret=seen(3, A), looks=looks(issued(disabled=True)))
+    observed = snapshot(book, secret=seen(3, A), lookups=looks(issued(disabled=True)))
     chosen = plan(observed)
-    assert (chosen.reason, chosen.change) == (Reason.HELD, None)
+    assert (chosen.reason, chosen.action) == (Reason.HELD, None)
     assert Finding(Reason.PUT_BACK_COMPROMISED, "", A) in chosen.findings
 
 
 def test_a_compromised_key_that_another_account_lacks_is_not_replaced_there() -> None:
     book = ledger(served=served(compromised=True))
-    observed = snapshot(book, secret=seen(3, A), looks=looks(gone=(A,)))
-    assert plan(observed).needs == (NeedProbe(),)
-    assert plan(replace(observed, served_works=True)).reason is Reason.WRONG_ACCOUNT
+    observed = snapshot(book, secret=seen(3, A), lookups=looks(gone=(A,)))
+    assert plan(observed).needs == (NeedServedKeyProbe(),)
+    assert plan(replace(observed, served_key_accepted=True)).reason is Reason.WRONG_ACCOUNT
 
 
 def test_a_late_delete_of_a_key_that_was_pasted_back_is_met_by_a_new_mint() -> None:
     gone = served(disable_claimed=True, delete_claimed=True)
     observed = snapshot(
-        ledger(served=gone), secret=seen(3, A), looks=looks(gone=(A,)), served_works=False
+        ledger(served=gone), secret=seen(3, A), lookups=looks(gone=(A,)), served_key_accepted=False
     )
     chosen = plan(observed)
     assert (chosen.reason, chosen.urgent) == (Reason.GONE, True)
-    assert isinstance(chosen.change, Rotate)
+    assert isinstance(chosen.action, RotateKey)
 
 
 def test_a_served_key_marked_and_found_disabled_was_disabled_by_us_and_is_enabled_never_held() -> (
@@ -421,18 +428,18 @@ def test_a_served_key_marked_and_found_disabled_was_disabled_by_us_and_is_enable
 ):
     book = ledger(served=served(disable_claimed=True), hold=HELD)
     observed = snapshot(book, listing=listing(issued(A, disabled=True)))
-    assert plan(observed).change == Enable(A)
+    assert plan(observed).action == EnableServedKey(A)
 
 
 def test_a_key_disabled_by_us_is_not_enabled_where_the_secret_moved_away_from_it() -> None:
     book = ledger(served=served(disable_claimed=True), retiring=(retiring(B),))
-    observed = snapshot(book, secret=seen(4, B), looks=looks(issued(A, disabled=True)))
-    assert isinstance(plan(observed).change, Record)
+    observed = snapshot(book, secret=seen(4, B), lookups=looks(issued(A, disabled=True)))
+    assert isinstance(plan(observed).action, UpdateLedger)
 
 
 def test_an_unknown_key_of_the_account_pasted_over_the_served_one_is_followed() -> None:
     by_hand = issued(C, name="by hand", created_at=NOW - 400 * DAY)
-    observed = snapshot(secret=seen(4, C), looks=looks(by_hand, issued(A)))
+    observed = snapshot(secret=seen(4, C), lookups=looks(by_hand, issued(A)))
     chosen = plan(observed)
     book = after(observed, chosen)
     assert book.served is not None
@@ -448,21 +455,21 @@ def test_a_served_key_of_ours_that_the_ledger_never_made_shows_that_an_older_one
 ) -> None:
     """So other keys may have spent some of a limit for life, and nobody knows how much."""
     key = issued(C, name=name)
-    observed = snapshot(ledger(whole_life=True), secret=seen(4, C), looks=looks(key, issued(A)))
+    observed = snapshot(ledger(whole_life=True), secret=seen(4, C), lookups=looks(key, issued(A)))
     book = after(observed, plan(observed))
     assert book.served is not None
     assert (book.served.hash, book.whole_life) == (C, whole)
 
 
 def test_a_moved_value_that_no_entry_knows_is_looked_up() -> None:
-    assert plan(snapshot(secret=seen(4, C))).needs == (NeedLook(C),)
+    assert plan(snapshot(secret=seen(4, C))).needs == (NeedKeyLookup(C),)
 
 
 # Foreign values.
 
 
 def test_a_value_that_no_key_explains_is_foreign_and_the_former_key_retires() -> None:
-    observed = snapshot(secret=seen(4, NOBODYS), looks=looks(gone=(NOBODYS,)))
+    observed = snapshot(secret=seen(4, NOBODYS), lookups=looks(gone=(NOBODYS,)))
     chosen = plan(observed)
     book = after(observed, chosen)
     assert chosen.reason is Reason.FOREIGN_VALUE
@@ -474,15 +481,15 @@ def test_a_value_that_no_key_explains_is_foreign_and_the_former_key_retires() ->
 def test_a_limit_that_a_key_has_spent_already_waits_until_the_key_is_replaced(
     spent: float, kept: bool
 ) -> None:
-    key = issued(A, name="by hand", credits=Spent(total=spent, monthly=spent))
+    key = issued(A, name="by hand", credits=SpendCounters(total=spent, monthly=spent))
     limited = target(key=KeySettings(limit=10.0, limit_reset="monthly"))
-    book = created(plan(without_ledger(target=limited, secret=seen(3, A), looks=looks(key))))
+    book = created(plan(without_ledger(target=limited, secret=seen(3, A), lookups=looks(key))))
     assert book.served is not None
     assert book.served.limit_kept is kept
 
 
 def test_a_foreign_value_on_the_first_day_is_recorded_as_such() -> None:
-    observed = without_ledger(secret=seen(3, NOBODYS), looks=looks(gone=(NOBODYS,)))
+    observed = without_ledger(secret=seen(3, NOBODYS), lookups=looks(gone=(NOBODYS,)))
     foreign = created(plan(observed)).foreign
     assert foreign == ForeignValue(3, WRITTEN, since=NOW)
 
@@ -494,31 +501,34 @@ def test_a_foreign_value_is_never_overwritten_whatever_is_due_and_nothing_is_rem
     old = (retiring(B), quarantined(C, disabled_at=NOW - 900 * DAY))
     book = ledger(served=None, foreign=FOREIGN, retiring=old)
     keys = (issued(B), issued(C, disabled=True))
-    observed = snapshot(book, looks=looks(*keys), vault_now=NOW + days * DAY)
+    observed = snapshot(book, lookups=looks(*keys), vault_now=NOW + days * DAY)
     chosen = plan(observed, NOW + days * DAY)
-    assert (chosen.change, chosen.needs) == (None, ())
+    assert (chosen.action, chosen.needs) == (None, ())
     assert Reason.FOREIGN_VALUE in {each.reason for each in chosen.findings if each.attention}
 
 
-@pytest.mark.parametrize("demand", [Demand(), Demand(compromised=True), Demand(named=False)])
-def test_a_foreign_value_gives_way_to_no_other_demand(demand: Demand) -> None:
+@pytest.mark.parametrize(
+    "demand",
+    [OperatorRequest(), OperatorRequest(compromised=True), OperatorRequest(names_target=False)],
+)
+def test_a_foreign_value_gives_way_to_no_other_demand(demand: OperatorRequest) -> None:
     book = ledger(served=None, foreign=FOREIGN)
-    assert plan(snapshot(book, demand=demand)).change is None
+    assert plan(snapshot(book, request=demand)).action is None
 
 
 @pytest.mark.parametrize("compromised", [True, False])
 def test_a_foreign_value_gives_way_to_overwrite_foreign(compromised: bool) -> None:
     book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(A),))
-    demand = Demand(compromised=compromised, overwrite_foreign=True)
-    chosen = plan(snapshot(book, demand=demand, looks=looks(issued(A))))
-    assert isinstance(chosen.change, Rotate)
+    demand = OperatorRequest(compromised=compromised, overwrite_foreign=True)
+    chosen = plan(snapshot(book, request=demand, lookups=looks(issued(A))))
+    assert isinstance(chosen.action, RotateKey)
     expected = Reason.COMPROMISED if compromised else Reason.OVERWRITE_FOREIGN
     assert chosen.reason is expected
 
 
 def test_a_foreign_value_that_moved_stays_foreign_since_it_was_first_seen() -> None:
     book = ledger(served=None, foreign=FOREIGN)
-    observed = snapshot(book, secret=seen(4, NOBODYS), looks=looks(gone=(NOBODYS,)))
+    observed = snapshot(book, secret=seen(4, NOBODYS), lookups=looks(gone=(NOBODYS,)))
     now_foreign = after(observed, plan(observed)).foreign
     assert now_foreign is not None
     assert (now_foreign.secret_version, now_foreign.since) == (4, FOREIGN.since)
@@ -531,8 +541,8 @@ def test_a_foreign_value_is_compared_with_each_listing_until_a_key_explains_it()
     assert explained.served is not None
     assert (explained.served.hash, explained.foreign) == (C, None)
     assert explained.served.due_from == WRITTEN  # its age counts from its making
-    still = replace(observed, listing=listing(), looks=looks(gone=(C,)))
-    assert plan(still).reason is Reason.FOREIGN_VALUE or not plan(still).change
+    still = replace(observed, listing=listing(), lookups=looks(gone=(C,)))
+    assert plan(still).reason is Reason.FOREIGN_VALUE or not plan(still).action
 
 
 def test_a_foreign_value_replaced_by_a_known_key_is_a_paste_back() -> None:
@@ -540,7 +550,7 @@ def test_a_foreign_value_replaced_by_a_known_key_is_a_paste_back() -> None:
     observed = snapshot(book, secret=seen(4, A))
     chosen = plan(observed)
     assert chosen.reason is Reason.PUT_BACK
-    assert isinstance(the_edit(chosen, FollowValue), FollowValue)
+    assert isinstance(the_edit(chosen, RecordSecretDrift), RecordSecretDrift)
 
 
 # Dead keys.
@@ -553,8 +563,8 @@ def dead(why: Reason, **changes: object) -> Snapshot:
         Reason.EXPIRED: looks(issued(A, expires_at=NOW)),
         Reason.DISABLED: looks(issued(A, disabled=True)),
     }[why]
-    rotating = target(policy=policy(on_disabled=OnDisabled.ROTATE))
-    base = snapshot(target=rotating, secret=seen(3, A), looks=seen_as, served_works=False)
+    rotating = target(policy=policy(on_disabled=OnDisabledAction.ROTATE))
+    base = snapshot(target=rotating, secret=seen(3, A), lookups=seen_as, served_key_accepted=False)
     return replace(base, **changes)  # type: ignore[arg-type]
 
 
@@ -565,42 +575,42 @@ DEATHS = pytest.mark.parametrize("why", [Reason.GONE, Reason.EXPIRED, Reason.DIS
 def test_a_served_key_that_died_is_due_at_once(why: Reason) -> None:
     chosen = plan(dead(why))
     assert (chosen.reason, chosen.urgent) == (why, True)
-    assert isinstance(chosen.change, Rotate)
+    assert isinstance(chosen.action, RotateKey)
 
 
 @DEATHS
 def test_a_death_is_believed_only_if_the_key_itself_is_refused_too(why: Reason) -> None:
-    assert plan(dead(why, served_works=None)).needs == (NeedProbe(),)
-    assert plan(dead(why, served_works=None, secret=seen(3))).needs == (NeedValue(),)
+    assert plan(dead(why, served_key_accepted=None)).needs == (NeedServedKeyProbe(),)
+    assert plan(dead(why, served_key_accepted=None, secret=seen(3))).needs == (NeedSecretValue(),)
 
 
 @DEATHS
 def test_if_the_key_still_works_the_management_key_belongs_to_another_account(why: Reason) -> None:
-    chosen = plan(dead(why, served_works=True))
-    assert (chosen.reason, chosen.change) == (Reason.WRONG_ACCOUNT, None)
+    chosen = plan(dead(why, served_key_accepted=True))
+    assert (chosen.reason, chosen.action) == (Reason.WRONG_ACCOUNT, None)
     assert chosen.findings == (Finding(Reason.WRONG_ACCOUNT, "", A),)
     assert chosen.findings[0].attention
 
 
 @DEATHS
 def test_another_account_is_never_rotated_into_not_even_by_name(why: Reason) -> None:
-    demand = Demand(compromised=True)
-    assert plan(dead(why, served_works=True, demand=demand)).change is None
+    demand = OperatorRequest(compromised=True)
+    assert plan(dead(why, served_key_accepted=True, request=demand)).action is None
 
 
 @DEATHS
 def test_many_dead_at_once_stop_everything(why: Reason) -> None:
-    chosen = plan(dead(why, dead=3))
-    assert (chosen.reason, chosen.change) == (Reason.TOO_MANY_DEAD, None)
+    chosen = plan(dead(why, invalid_peer_key_count=3))
+    assert (chosen.reason, chosen.action) == (Reason.TOO_MANY_DEAD, None)
     crowd = Finding(Reason.TOO_MANY_DEAD, "4 are dead, and `daemon.max_dead` allows 3.")
     assert crowd in chosen.findings
     assert chosen.findings[0].attention
-    assert plan(dead(why, dead=2)).change
+    assert plan(dead(why, invalid_peer_key_count=2)).action
 
 
 def test_a_served_key_that_a_person_disabled_is_left_alone_by_default() -> None:
     chosen = plan(dead(Reason.DISABLED, target=target()), NOW + 300 * DAY)
-    assert (chosen.reason, chosen.change) == (Reason.DISABLED_BY_HAND, None)
+    assert (chosen.reason, chosen.action) == (Reason.DISABLED_BY_HAND, None)
     detail = "Replace it: `rotator rotate billing`. Or enable it at OpenRouter, if it did not leak."
     assert chosen.findings[0] == Finding(Reason.DISABLED_BY_HAND, detail, A)
 
@@ -608,50 +618,50 @@ def test_a_served_key_that_a_person_disabled_is_left_alone_by_default() -> None:
 @pytest.mark.parametrize(
     ("demand", "passes"),
     [
-        (Demand(), True),
-        (Demand(named=False), False),
-        (Demand(named=False, compromised=True), True),
-        (Demand(compromised=True), True),
-        (Demand(before=Before(B)), False),
+        (OperatorRequest(), True),
+        (OperatorRequest(names_target=False), False),
+        (OperatorRequest(names_target=False, compromised=True), True),
+        (OperatorRequest(compromised=True), True),
+        (OperatorRequest(baseline=RequestBaseline(B)), False),
     ],
     ids=["named", "all", "all compromised", "compromised", "done already"],
 )
 def test_only_a_rotate_that_names_it_or_compromised_passes_a_key_disabled_by_hand(
-    demand: Demand, passes: bool
+    demand: OperatorRequest, passes: bool
 ) -> None:
     overdue = ledger(served=served(due_from=NOW - 300 * DAY))
-    observed = dead(Reason.DISABLED, target=target(), demand=demand)
-    observed = replace(observed, stored=LedgerSeen(7, NOW - HOUR, overdue))
-    assert bool(plan(observed).change) == passes
+    observed = dead(Reason.DISABLED, target=target(), request=demand)
+    observed = replace(observed, observed_ledger=ObservedLedger(7, NOW - HOUR, overdue))
+    assert bool(plan(observed).action) == passes
 
 
 @pytest.mark.parametrize("why", [Reason.EXPIRED, Reason.GONE])
 def test_a_compromised_dead_key_dooms_its_predecessors_and_passes_a_hold(why: Reason) -> None:
-    held = LedgerSeen(7, NOW - HOUR, ledger(hold=HELD))
-    observed = dead(why, stored=held, demand=Demand(compromised=True))
+    held = ObservedLedger(7, NOW - HOUR, ledger(hold=HELD))
+    observed = dead(why, observed_ledger=held, request=OperatorRequest(compromised=True))
     chosen = plan(observed)
     assert chosen.reason is Reason.COMPROMISED
-    assert isinstance(chosen.change, Rotate)
+    assert isinstance(chosen.action, RotateKey)
 
 
 def test_a_dead_key_of_a_held_target_waits_for_a_rotate_that_names_it() -> None:
-    held = LedgerSeen(7, NOW - HOUR, ledger(hold=HELD))
-    assert plan(dead(Reason.GONE, stored=held)).change is None
-    assert plan(dead(Reason.GONE, stored=held, demand=Demand())).change
+    held = ObservedLedger(7, NOW - HOUR, ledger(hold=HELD))
+    assert plan(dead(Reason.GONE, observed_ledger=held)).action is None
+    assert plan(dead(Reason.GONE, observed_ledger=held, request=OperatorRequest())).action
 
 
 def test_a_key_that_a_listing_leaves_out_is_asked_for() -> None:
-    assert plan(snapshot(listing=listing())).needs == (NeedLook(A),)
+    assert plan(snapshot(listing=listing())).needs == (NeedKeyLookup(A),)
 
 
 def test_where_no_value_may_be_read_a_dead_key_is_planned_for_without_a_proof() -> None:
-    observed = dead(Reason.GONE, may_read_values=False, served_works=None, secret=seen(3))
+    observed = dead(Reason.GONE, may_read_values=False, served_key_accepted=None, secret=seen(3))
     assert plan(observed).reason is Reason.GONE
 
 
 def test_an_expiry_is_judged_by_the_earlier_clock() -> None:
     key = issued(A, expires_at=NOW)
-    observed = dead(Reason.EXPIRED, looks=looks(key), vault_now=NOW - timedelta(seconds=1))
+    observed = dead(Reason.EXPIRED, lookups=looks(key), vault_now=NOW - timedelta(seconds=1))
     assert plan(observed).reason is not Reason.EXPIRED
 
 
@@ -662,25 +672,25 @@ def test_while_the_served_key_is_in_doubt_no_old_key_is_disabled_or_deleted(
     trouble: Reason,
 ) -> None:
     old = (retiring(B), quarantined(C, disabled_at=NOW - 9 * DAY))
-    book = LedgerSeen(7, NOW - HOUR, ledger(retiring=old))
+    book = ObservedLedger(7, NOW - HOUR, ledger(retiring=old))
     found = looks(issued(A, disabled=True), issued(B), issued(C, disabled=True))
     observed = dead(
         Reason.DISABLED,
         target=target(),
-        stored=book,
-        looks=found,
-        served_works=trouble is Reason.WRONG_ACCOUNT,
-        dead=3 if trouble is Reason.TOO_MANY_DEAD else 0,
+        observed_ledger=book,
+        lookups=found,
+        served_key_accepted=trouble is Reason.WRONG_ACCOUNT,
+        invalid_peer_key_count=3 if trouble is Reason.TOO_MANY_DEAD else 0,
     )
     chosen = plan(observed)
-    assert (chosen.reason, chosen.change) == (trouble, None)
+    assert (chosen.reason, chosen.action) == (trouble, None)
 
 
 def test_while_the_served_key_is_in_doubt_an_operator_may_still_retire_an_old_one() -> None:
-    book = LedgerSeen(7, NOW - HOUR, ledger(retiring=(retiring(B, why=Reason.RETIRED),)))
+    book = ObservedLedger(7, NOW - HOUR, ledger(retiring=(retiring(B, why=Reason.RETIRED),)))
     found = looks(issued(A, disabled=True), issued(B))
-    observed = dead(Reason.DISABLED, target=target(), stored=book, looks=found)
-    assert isinstance(plan(observed).change, Disable)
+    observed = dead(Reason.DISABLED, target=target(), observed_ledger=book, lookups=found)
+    assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_path_changed_and_changed_back_takes_the_left_behind_key_again() -> None:
@@ -708,24 +718,24 @@ def test_a_claim_of_any_kind_is_settled_before_the_secret_is_followed() -> None:
 def test_the_served_key_keeps_the_nonces_of_others_abandoned() -> None:
     book = ledger(abandoned=(NONCE,))
     by_hand = issued(C, name="by hand")
-    observed = snapshot(book, secret=seen(4, C), looks=looks(by_hand))
+    observed = snapshot(book, secret=seen(4, C), lookups=looks(by_hand))
     assert after(observed, plan(observed)).abandoned == (NONCE,)
 
 
 def test_a_key_that_says_it_was_made_in_the_future_is_due_a_period_from_now() -> None:
     future = issued(A, created_at=NOW + 3650 * DAY)
-    book = created(plan(without_ledger(secret=seen(3, A), looks=looks(future))))
+    book = created(plan(without_ledger(secret=seen(3, A), lookups=looks(future))))
     assert book.served is not None
     assert (book.served.minted_at, book.served.due_from) == (NOW, NOW)
 
 
 def test_a_deleted_key_put_back_is_the_served_one_among_several_that_were_deleted() -> None:
     book = ledger(deleted=(quarantined(C), quarantined(B)))
-    observed = snapshot(book, secret=seen(4, B), looks=looks(gone=(B,)))
+    observed = snapshot(book, secret=seen(4, B), lookups=looks(gone=(B,)))
     chosen = plan(observed)
     assert chosen.reason is Reason.PUT_BACK
     back = after(observed, chosen).served
     assert back is not None
     assert back.hash == B
-    nobodys = snapshot(book, secret=seen(4, NOBODYS), looks=looks(gone=(NOBODYS,)))
+    nobodys = snapshot(book, secret=seen(4, NOBODYS), lookups=looks(gone=(NOBODYS,)))
     assert plan(nobodys).reason is Reason.FOREIGN_VALUE

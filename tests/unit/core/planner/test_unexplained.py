@@ -7,12 +7,12 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.ledger.edits import Note, RetireKeys
-from rotator.core.ledger.model import Ledger, Paused
-from rotator.core.model.actions import Disable, Fence, NeedListing
+from rotator.core.ledger.edits import AddRetiringKeys, SetFields
+from rotator.core.ledger.model import Deactivation, Ledger
+from rotator.core.model.actions import DisableOldKey, FenceSecret, NeedKeyListing
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import Reason
-from rotator.core.target import Access
+from rotator.core.target import AccessState
 from tests.unit.core.builders import (
     DAY,
     HOUR,
@@ -50,10 +50,10 @@ def observed(book: Ledger | None = None, **changes: object) -> Snapshot:
 
 def test_such_a_key_is_noted_and_reported_and_nothing_is_done_to_it() -> None:
     chosen = plan(observed())
-    assert the_edit(chosen, Note).values == {"unexplained": (C,)}
+    assert the_edit(chosen, SetFields).values == {"unexplained": (C,)}
     book = after(observed(), chosen)
     again = plan(observed(book))
-    assert again.change is None
+    assert again.action is None
     (found,) = again.findings
     assert (found.reason, found.key, found.attention) == (Reason.UNEXPLAINED_KEY, C, True)
     assert "`rotator adopt --all`" in found.detail
@@ -78,17 +78,17 @@ def test_what_the_ledger_explains_is_not_strange(changes: dict[str, object]) -> 
 @pytest.mark.parametrize("changes", [{"disabled": True}, {"expires_at": NOW - HOUR}])
 def test_one_that_no_longer_works_is_explained(changes: dict[str, object]) -> None:
     keys = listing(issued(A), replace(STRANGE, **changes))  # type: ignore[arg-type]
-    assert plan(observed(listing=keys)).change is None
-    assert the_edit(plan(observed(NOTED, listing=keys)), Note).values == {"unexplained": ()}
+    assert plan(observed(listing=keys)).action is None
+    assert the_edit(plan(observed(NOTED, listing=keys)), SetFields).values == {"unexplained": ()}
 
 
 def test_a_listing_older_than_the_ledger_does_not_decide() -> None:
-    assert plan(observed(listing=replace(FOUND, fresh=False))).needs == (NeedListing(),)
-    assert plan(observed(NOTED, listing=replace(FOUND, fresh=False))).needs == ()
+    assert plan(observed(listing=replace(FOUND, is_fresh=False))).needs == (NeedKeyListing(),)
+    assert plan(observed(NOTED, listing=replace(FOUND, is_fresh=False))).needs == ()
 
 
 def test_an_answer_for_many_targets_costs_no_listing_for_each() -> None:
-    known = replace(FOUND, fresh=False)
+    known = replace(FOUND, is_fresh=False)
     ours = replace(IDENTITY, adopted_until=NOW)
     assert plan(observed(NOTED, listing=known, identity=ours)).reason is Reason.ORPHANED
     assert plan(observed(NOTED, listing=known, identity=ours)).needs == ()
@@ -98,37 +98,37 @@ def test_old_keys_stay_but_those_that_a_person_retired() -> None:
     off = looks(issued(B, disabled=True))
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 9 * DAY)
     for entry, asked in ((retiring(), looks(issued(B))), (over, off)):
-        assert plan(snapshot(ledger(retiring=(entry,)), looks=asked)).change is not None
+        assert plan(snapshot(ledger(retiring=(entry,)), lookups=asked)).action is not None
         book = replace(NOTED, retiring=(entry,))
-        assert plan(snapshot(book, looks=asked)).change is None
+        assert plan(snapshot(book, lookups=asked)).action is None
     retired = replace(NOTED, retiring=(retiring(why=Reason.RETIRED),))
-    assert isinstance(plan(snapshot(retired, looks=looks(issued(B)))).change, Disable)
+    assert isinstance(plan(snapshot(retired, lookups=looks(issued(B)))).action, DisableOldKey)
 
 
 def test_old_keys_also_stay_if_no_key_of_the_target_may_work() -> None:
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 9 * DAY)
     off = looks(issued(A, disabled=True), issued(B, disabled=True))
-    ended = target(access=Access.ENDED)
-    paused = Paused(Reason.ENDED, NOW - HOUR)
+    ended = target(access=AccessState.ENDED)
+    paused = Deactivation(Reason.ENDED, NOW - HOUR)
     book = replace(NOTED, served=served(disable_claimed=True), retiring=(over,), paused=paused)
-    chosen = plan(snapshot(book, looks=off, target=ended))
-    assert chosen.change is None
+    chosen = plan(snapshot(book, lookups=off, target=ended))
+    assert chosen.action is None
     assert Reason.UNEXPLAINED_KEY in [each.reason for each in chosen.findings]
 
 
 def test_once_a_person_says_that_it_is_ours_it_is_an_old_key_with_a_full_grace() -> None:
     ours = replace(IDENTITY, adopted_until=NOW)
     chosen = plan(observed(NOTED, identity=ours))
-    assert isinstance(chosen.change, Fence)
-    (entry,) = the_edit(chosen, RetireKeys).keys
+    assert isinstance(chosen.action, FenceSecret)
+    (entry,) = the_edit(chosen, AddRetiringKeys).keys
     assert (entry.hash, entry.why, entry.since) == (C, Reason.ORPHANED, NOW)
     book = replace(after(observed(), chosen), unexplained=(C,))
-    assert the_edit(plan(observed(book, identity=ours)), Note).values == {"unexplained": ()}
+    assert the_edit(plan(observed(book, identity=ours)), SetFields).values == {"unexplained": ()}
 
 
 def test_once_the_copy_has_a_key_in_its_own_name_it_needs_none_of_ours_that_are_older() -> None:
     for left_at, reason in ((NOW, Reason.ORPHANED), (NOW - 2 * DAY, Reason.UNEXPLAINED_KEY)):
-        chosen = plan(observed(listing=replace(FOUND, copy_left_at=left_at)))
+        chosen = plan(observed(listing=replace(FOUND, copy_diverged_at=left_at)))
         assert chosen.reason is reason
 
 

@@ -8,14 +8,14 @@ from datetime import timedelta
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from rotator.core.formatting import moment
-from rotator.core.ledger.model import Paused, PolicyDurations
-from rotator.core.model.snapshot import LedgerSeen, Snapshot
-from rotator.core.planner.rotation import overdue
-from rotator.core.planner.status import RetiringView, TargetView, view
-from rotator.core.reasons import NEEDS_A_PERSON, Reason, State
-from rotator.core.rules.drain import CurrentStage, Should, Stage
-from rotator.core.target import AfterDeadline, Window
+from rotator.core.formatting import format_timestamp
+from rotator.core.ledger.model import Deactivation, RetirementPolicy
+from rotator.core.model.snapshot import ObservedLedger, Snapshot
+from rotator.core.planner.rotation import check_overdue
+from rotator.core.planner.status import RetiringKeyStatus, TargetStatus, build_target_status
+from rotator.core.reasons import ATTENTION_STATES, Reason, TargetState
+from rotator.core.rules.drain import KeyState, RetirementProgress, RetirementStage
+from rotator.core.target import DeadlineAction, RotationWindow
 from tests.support.tiers import FULL
 from tests.unit.core.builders import (
     DAY,
@@ -43,42 +43,44 @@ from tests.unit.core.builders import (
 from tests.unit.core.strategies import snapshots
 
 SECOND = timedelta(seconds=1)
-SUSPENDED = Paused(Reason.SUSPENDED, NOW)
+SUSPENDED = Deactivation(Reason.SUSPENDED, NOW)
 
 
-def shown(seen: Snapshot) -> TargetView:
+def shown(seen: Snapshot) -> TargetStatus:
     """The view that a command has now."""
-    return view(seen, plan(seen))
+    return build_target_status(seen, plan(seen))
 
 
 def test_a_target_that_has_nothing_to_do_is_ok_and_its_next_rotation_is_told() -> None:
     seen = shown(snapshot())
-    assert (seen.state, seen.served is not None) == (State.OK, True)
+    assert (seen.state, seen.served is not None) == (TargetState.OK, True)
     assert seen.due_why is Reason.EVERY
     assert seen.next_due is not None
     assert seen.next_due > NOW
-    assert seen.safe == "The served key keeps working."
+    assert seen.consumer_impact == "The served key keeps working."
 
 
 @pytest.mark.parametrize(
     ("seen", "state"),
     [
-        (without_ledger(), State.NEW),
+        (without_ledger(), TargetState.NEW),
         (
-            replace(snapshot(), stored=LedgerSeen(7, NOW, None, Reason.LEDGER_UNREADABLE)),
-            State.UNREADABLE,
+            replace(
+                snapshot(), observed_ledger=ObservedLedger(7, NOW, None, Reason.LEDGER_UNREADABLE)
+            ),
+            TargetState.UNREADABLE,
         ),
-        (snapshot(ledger(failure=FAILURE)), State.FAILING),
-        (snapshot(ledger(hold=HELD)), State.HELD),
-        (snapshot(shared={A: frozenset({"payroll"})}), State.ATTENTION),
-        (snapshot(ledger(retiring=(quarantined(),))), State.OK),
-        (snapshot(ledger(foreign=FOREIGN, served=None)), State.FOREIGN),
-        (snapshot(ledger(served=served(due_from=NOW - 31 * DAY))), State.DUE),
-        (snapshot(ledger(served=served(due_from=NOW - 40 * DAY))), State.OVERDUE),
-        (snapshot(ledger(served=served(due_from=NOW - 40 * DAY), hold=HELD)), State.HELD),
+        (snapshot(ledger(failure=FAILURE)), TargetState.FAILING),
+        (snapshot(ledger(hold=HELD)), TargetState.HELD),
+        (snapshot(served_by_peers={A: frozenset({"payroll"})}), TargetState.ATTENTION),
+        (snapshot(ledger(retiring=(quarantined(),))), TargetState.OK),
+        (snapshot(ledger(foreign=FOREIGN, served=None)), TargetState.FOREIGN),
+        (snapshot(ledger(served=served(due_from=NOW - 31 * DAY))), TargetState.DUE),
+        (snapshot(ledger(served=served(due_from=NOW - 40 * DAY))), TargetState.OVERDUE),
+        (snapshot(ledger(served=served(due_from=NOW - 40 * DAY), hold=HELD)), TargetState.HELD),
     ],
 )
-def test_the_gravest_of_what_applies_is_its_state(seen: Snapshot, state: State) -> None:
+def test_the_gravest_of_what_applies_is_its_state(seen: Snapshot, state: TargetState) -> None:
     assert shown(seen).state is state
 
 
@@ -87,37 +89,39 @@ def test_the_gravest_of_what_applies_is_its_state(seen: Snapshot, state: State) 
 def test_what_needs_a_person_is_said_with_its_reason(seen: Snapshot) -> None:
     """Else a command ends with 3, and no message, metric or check says why."""
     found = shown(seen)
-    if found.state in NEEDS_A_PERSON:
+    if found.state in ATTENTION_STATES:
         assert found.state in {each.state for each in found.findings}
 
 
 def test_a_key_is_overdue_once_it_is_older_than_the_policy_allows_and_not_before() -> None:
     oldest = NOW - WRITTEN
     strict = replace(snapshot(), target=target(policy=policy(max_age=oldest)))
-    assert (shown(strict).state, shown(strict).max_age_at) == (State.DUE, NOW)
+    assert (shown(strict).state, shown(strict).max_age_at) == (TargetState.DUE, NOW)
     strict = replace(snapshot(), target=target(policy=policy(max_age=oldest - SECOND)))
-    assert (shown(strict).state, shown(strict).max_age_at) == (State.OVERDUE, NOW - SECOND)
-    off = replace(strict, stored=replace(strict.stored, ledger=ledger(paused=SUSPENDED)))
+    assert (shown(strict).state, shown(strict).max_age_at) == (TargetState.OVERDUE, NOW - SECOND)
+    off = replace(
+        strict, observed_ledger=replace(strict.observed_ledger, ledger=ledger(paused=SUSPENDED))
+    )
     assert shown(off).max_age_at is None, "a key that is off cannot be too old"
 
 
 def test_a_key_that_is_still_used_after_the_deadline_blocks_where_it_is_not_to_be_disabled() -> (
     None
 ):
-    strict = PolicyDurations.of(policy(then=AfterDeadline.KEEP))
+    strict = RetirementPolicy.from_policy(policy(then=DeadlineAction.KEEP))
     old = retiring(since=NOW - 20 * DAY, looked_at=NOW, last_used_at=NOW)
     seen = shown(snapshot(ledger(retiring=(old,), policy=strict)))
-    assert seen.state is State.BLOCKED
+    assert seen.state is TargetState.BLOCKED
     (entry,) = seen.retiring
-    assert (entry.place.stage, entry.place.why) == (Stage.BLOCKED, Reason.BLOCKED)
+    assert (entry.progress.stage, entry.progress.why) == (RetirementStage.BLOCKED, Reason.BLOCKED)
 
 
 def test_an_old_key_is_shown_with_its_stage_and_its_times() -> None:
     (entry,) = shown(snapshot(ledger(retiring=(quarantined(),)))).retiring
-    assert (entry.key, entry.place.stage) == (quarantined(), Stage.QUARANTINE)
-    assert entry.grace_ends == NOW - DAY
-    assert entry.place.until is not None
-    assert entry.place.until > NOW
+    assert (entry.key, entry.progress.stage) == (quarantined(), RetirementStage.QUARANTINE)
+    assert entry.grace_ends_at == NOW - DAY
+    assert entry.progress.until is not None
+    assert entry.progress.until > NOW
 
 
 def test_all_that_is_remembered_of_a_target_is_shown() -> None:
@@ -131,37 +135,40 @@ def test_all_that_is_remembered_of_a_target_is_shown() -> None:
         failure=FAILURE,
     )
     seen = snapshot(book, target=target(policy=policy(max_age=90 * DAY)), vault_now=NOW - HOUR)
-    assert shown(seen) == TargetView(
+    assert shown(seen) == TargetStatus(
         target=seen.target,
-        state=State.FAILING,
+        state=TargetState.FAILING,
         ledger=book,
         next_due=NOW + 10 * DAY + HOUR,  # by the clock that is behind
         due_why=Reason.EVERY,
         max_age_at=WRITTEN + 90 * DAY,
         retiring=(
-            RetiringView(
+            RetiringKeyStatus(
                 old,
-                CurrentStage(
-                    Should.GONE, NOW - HOUR + 3 * DAY, Reason.SUPERSEDED, Stage.QUARANTINE
+                RetirementProgress(
+                    KeyState.DELETED,
+                    NOW - HOUR + 3 * DAY,
+                    Reason.SUPERSEDED,
+                    RetirementStage.QUARANTINE,
                 ),
-                grace_ends=NOW - 4 * DAY,
+                grace_ends_at=NOW - 4 * DAY,
             ),
         ),
         hold=HELD,
         claim=claim(),
-        claim_ends=NOW - HOUR + SETTINGS.claim_timeout,
+        claim_expires_at=NOW - HOUR + SETTINGS.claim_timeout,
         limit=None,
-        safe=f"The served key keeps working until {moment(ends)}, when it expires.",
+        consumer_impact=f"The served key keeps working until {format_timestamp(ends)}, when it expires.",
         failure=FAILURE,
         findings=plan(seen).findings,
-        looked_at=NOW,
+        observed_at=NOW,
     )
 
 
 def test_a_change_in_progress_is_shown_with_its_end() -> None:
     seen = shown(snapshot(ledger(claim=claim()), vault_now=NOW - HOUR))
-    assert seen.state is State.CHANGING
-    assert seen.claim_ends == NOW - HOUR + SETTINGS.claim_timeout
+    assert seen.state is TargetState.CHANGING
+    assert seen.claim_expires_at == NOW - HOUR + SETTINGS.claim_timeout
 
 
 @pytest.mark.parametrize(
@@ -174,52 +181,52 @@ def test_a_change_in_progress_is_shown_with_its_end() -> None:
             "Applications have no key yet.",
         ),
         (
-            snapshot(ledger(served=served(compromised=True)), looks=looks(issued())),
+            snapshot(ledger(served=served(compromised=True)), lookups=looks(issued())),
             "The served key is compromised and may still work: `rotator leaked` stops it now.",
         ),
         (
-            snapshot(ledger(served=served(compromised=True)), looks=looks(issued(disabled=True))),
+            snapshot(ledger(served=served(compromised=True)), lookups=looks(issued(disabled=True))),
             "The served key is compromised, so it is replaced and not enabled.",
         ),
         (
             snapshot(ledger(served=served(expires_at=NOW))),
-            f"The served key expired at {moment(NOW)}, so OpenRouter refuses applications.",
+            f"The served key expired at {format_timestamp(NOW)}, so OpenRouter refuses applications.",
         ),
         (
-            snapshot(ledger(), looks=looks(gone=(A,))),
+            snapshot(ledger(), lookups=looks(gone=(A,))),
             "The served key does not work, so OpenRouter refuses applications.",
         ),
         (
-            snapshot(ledger(), looks=looks(issued(disabled=True))),
+            snapshot(ledger(), lookups=looks(issued(disabled=True))),
             "The served key does not work, so OpenRouter refuses applications.",
         ),
-        (snapshot(ledger(), looks=looks(issued())), "The served key keeps working."),
+        (snapshot(ledger(), lookups=looks(issued())), "The served key keeps working."),
         (
             snapshot(ledger(failure=replace(FAILURE, reason=Reason.OUTAGE))),
             "The served key stays, but OpenRouter did not accept it either.",
         ),
         (
-            snapshot(ledger(paused=SUSPENDED), looks=looks(issued())),
+            snapshot(ledger(paused=SUSPENDED), lookups=looks(issued())),
             "A key that must be off still works. rotator keeps trying to disable it.",
         ),
         (
-            snapshot(ledger(paused=SUSPENDED), looks=looks(issued(disabled=True))),
+            snapshot(ledger(paused=SUSPENDED), lookups=looks(issued(disabled=True))),
             "All keys of the target are off, as they should be.",
         ),
         (
             snapshot(ledger(served=served(expires_at=NOW + HOUR))),
-            f"The served key keeps working until {moment(NOW + HOUR)}, when it expires.",
+            f"The served key keeps working until {format_timestamp(NOW + HOUR)}, when it expires.",
         ),
     ],
 )
 def test_what_consumers_are_served_is_said_in_one_sentence(seen: Snapshot, says: str) -> None:
-    assert shown(seen).safe == says
+    assert shown(seen).consumer_impact == says
 
 
 def test_a_key_that_no_run_within_a_window_has_replaced_names_the_windows() -> None:
     old = ledger(served=served(due_from=NOW - 90 * DAY))
-    night = policy(windows=(Window(frozenset(range(7)), 120, 240),))
-    (found,) = overdue(snapshot(old, target=target(policy=night)))
+    night = policy(windows=(RotationWindow(frozenset(range(7)), 120, 240),))
+    (found,) = check_overdue(snapshot(old, target=target(policy=night)))
     assert "within the policy's `windows` (UTC)" in found.sentence
-    (found,) = overdue(snapshot(old))
+    (found,) = check_overdue(snapshot(old))
     assert "windows" not in found.sentence

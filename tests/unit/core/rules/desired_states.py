@@ -10,28 +10,28 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from rotator.core.keys.model import Spent
+from rotator.core.keys.model import SpendCounters
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import ClaimKind, Paused
+from rotator.core.ledger.model import ClaimKind, Deactivation
 from rotator.core.model.actions import (
-    Need,
-    NeedListing,
-    NeedLook,
-    NeedProbe,
-    NeedValue,
-    NeedVersions,
-    Record,
-    Rotate,
-    Settle,
-    SwitchOff,
+    DeactivateKey,
+    NeedKeyListing,
+    NeedKeyLookup,
+    NeedSecretValue,
+    NeedSecretVersions,
+    NeedServedKeyProbe,
+    ObservationNeed,
+    RecoverClaim,
+    RotateKey,
+    UpdateLedger,
 )
-from rotator.core.model.request import Before, Demand, Rollback
-from rotator.core.model.snapshot import Look, Snapshot, ValueSeen, Word
-from rotator.core.planner.plan import after, plan
+from rotator.core.model.request import OperatorRequest, RequestBaseline, RollbackSelection
+from rotator.core.model.snapshot import KeyLookupResult, ObservedValue, PeerEntry, Snapshot
+from rotator.core.planner.plan import plan_target, preview_ledger_update
 from rotator.core.reasons import Reason
-from rotator.core.rules.desired_state import wish
-from rotator.core.rules.drain import Should
-from rotator.core.target import Access, KeySettings, OverLimit
+from rotator.core.rules.desired_state import compute_desired_state
+from rotator.core.rules.drain import KeyState
+from rotator.core.target import AccessState, KeySettings, OverLimitAction
 from tests.unit.core.builders import (
     DAY,
     DELETED,
@@ -56,7 +56,7 @@ from tests.unit.core.builders import (
     target,
 )
 
-SUSPENDED = Paused(Reason.SUSPENDED, NOW - HOUR)
+SUSPENDED = Deactivation(Reason.SUSPENDED, NOW - HOUR)
 Row = tuple[str, str, dict[str, Any], dict[str, Any]]
 STATES: tuple[Row, ...] = (
     ("served, on", A, {}, {}),
@@ -82,36 +82,38 @@ STATES: tuple[Row, ...] = (
     ("old, unused, suspended", B, {"retiring": (retiring(),), "paused": SUSPENDED}, {}),
 )  # fmt: skip
 
-OVER = KeySettings(limit=1.0, limit_reset="monthly", over_limit=OverLimit.DISABLE)
+OVER = KeySettings(limit=1.0, limit_reset="monthly", over_limit=OverLimitAction.DISABLE)
 
 
 def _leaves(told: Snapshot) -> Snapshot:
-    return replace(told, target=replace(told.target, configured=False))
+    return replace(told, target=replace(told.target, is_configured=False))
 
 
 def _put(told: Snapshot, key: str) -> Snapshot:
-    return replace(told, secret=seen(4, key), versions={3: A})
+    return replace(told, secret=seen(4, key), version_digests={3: A})
 
 
 def _heard(told: Snapshot, key: str, why: Reason) -> Snapshot:
-    word = Word(target(name="search"), retiring(key, why, since=NOW), told.ledger.policy)
-    return replace(told, words={key: (word,)})
+    word = PeerEntry(target(name="search"), retiring(key, why, since=NOW), told.ledger.policy)
+    return replace(told, peer_entries={key: (word,)})
 
 
 def _dies(told: Snapshot, key: str) -> Snapshot:
     book = replace(told.ledger, claim=claim(ClaimKind.DISABLE, key=key))
-    return replace(told, stored=replace(told.stored, ledger=book), secret=seen(3, A))
+    return replace(
+        told, observed_ledger=replace(told.observed_ledger, ledger=book), secret=seen(3, A)
+    )
 
 
 EVENTS: dict[str, Callable[[Snapshot, str], Snapshot]] = {
     "nothing": lambda told, _: told,
-    "suspended": lambda told, _: replace(told, target=target(access=Access.SUSPENDED)),
+    "suspended": lambda told, _: replace(told, target=target(access=AccessState.SUSPENDED)),
     "over limit": lambda told, _: replace(told, target=target(key=OVER)),
     "compromised": lambda told, _: replace(
-        told, demand=Demand(compromised=True, before=Before(served=A))
+        told, request=OperatorRequest(compromised=True, baseline=RequestBaseline(served_hash=A))
     ),
     "rollback": lambda told, key: replace(
-        told, demand=Demand(rollback=Rollback(key)), versions={2: key}
+        told, request=OperatorRequest(rollback=RollbackSelection(key)), version_digests={2: key}
     ),
     "put into the field": _put,
     "disable cut off": _dies,
@@ -122,9 +124,9 @@ EVENTS: dict[str, Callable[[Snapshot, str], Snapshot]] = {
 
 STOPS: dict[str, Callable[[Snapshot], Snapshot]] = {
     "another target serves it": lambda told: replace(
-        told, shared={A: frozenset({"x"}), B: frozenset({"x"})}
+        told, served_by_peers={A: frozenset({"x"}), B: frozenset({"x"})}
     ),
-    "another target is unread": lambda told: replace(told, unread=("x",)),
+    "another target is unread": lambda told: replace(told, unreadable_peers=("x",)),
     "foreign value": lambda told: _with(told, foreign=FOREIGN, served=None),
     "secret deleted, backing off": lambda told: replace(
         _with(told, served=None, failure=FAILURE), secret=DELETED
@@ -134,8 +136,8 @@ STOPS: dict[str, Callable[[Snapshot], Snapshot]] = {
     "hold": lambda told: _with(told, hold=HELD),
     "backing off": lambda told: _with(told, failure=FAILURE),
     "claim of another": lambda told: replace(
-        _with(told, claim=claim(ClaimKind.FENCE)), stored=replace(
-            _with(told, claim=claim(ClaimKind.FENCE)).stored, created_time=NOW)
+        _with(told, claim=claim(ClaimKind.FENCE)), observed_ledger=replace(
+            _with(told, claim=claim(ClaimKind.FENCE)).observed_ledger, created_time=NOW)
     ),
 }  # fmt: skip
 
@@ -146,9 +148,11 @@ SAID: dict[str, Callable[[Snapshot, str], Snapshot]] = {
     "its target is suspended": EVENTS["suspended"],
     "its target has spent its limit": EVENTS["over limit"],
     "another target left it just now": EVENTS["left by another target just now"],
-    "`rollback` to it": lambda told, key: replace(told, demand=Demand(rollback=Rollback(key))),
+    "`rollback` to it": lambda told, key: replace(
+        told, request=OperatorRequest(rollback=RollbackSelection(key))
+    ),
     "`rollback`, which chose it": lambda told, key: replace(
-        told, demand=Demand(rollback=Rollback(key, chosen=True))
+        told, request=OperatorRequest(rollback=RollbackSelection(key, is_auto_selected=True))
     ),
 }
 
@@ -160,17 +164,19 @@ def wishes() -> str:
         cells = [state[0]]
         for say in SAID.values():
             told = say(world(state)[0], state[1])
-            key = next(each for each in told.ledger.known_keys() if each.hash == state[1])
-            wished = wish(told, key)
+            key = next(each for each in told.ledger.list_tracked_keys() if each.hash == state[1])
+            wished = compute_desired_state(told, key)
             hours = (wished.until - NOW) // HOUR if wished.until is not None else 0
-            wait = "for" if wished.should is Should.LEFT_ALONE else "in"
-            cells.append(f"{wished.should}{f' {wait} {hours} h' if hours else ''}: `{wished.why}`")
+            wait = "for" if wished.state is KeyState.UNCHANGED else "in"
+            cells.append(f"{wished.state}{f' {wait} {hours} h' if hours else ''}: `{wished.why}`")
         lines.append(f"| {' | '.join(cells)} |")
     return "\n".join(lines) + "\n"
 
 
 def _with(told: Snapshot, **changes: Any) -> Snapshot:
-    return replace(told, stored=replace(told.stored, ledger=replace(told.ledger, **changes)))
+    return replace(
+        told, observed_ledger=replace(told.observed_ledger, ledger=replace(told.ledger, **changes))
+    )
 
 
 def world(state: Row) -> tuple[Snapshot, dict[str, Any]]:
@@ -179,12 +185,12 @@ def world(state: Row) -> tuple[Snapshot, dict[str, Any]]:
     keys = {A: issued(A), B: issued(B), C: issued(C)}
     if "borrowed" in state[0]:
         about = {**about, "name": marked(installation="f" * 16)}
-    spent = Spent(5.0, 5.0, 5.0, 5.0)
+    spent = SpendCounters(5.0, 5.0, 5.0, 5.0)
     keys = {each: replace(found, credits=spent) for each, found in keys.items()}
     keys[key] = replace(keys[key], **about)
     known = ledger(**book)
-    shown = [keys[each.hash] for each in known.known_keys()]
-    access = Access.SUSPENDED if known.paused is not None else Access.ACTIVE
+    shown = [keys[each.hash] for each in known.list_tracked_keys()]
+    access = AccessState.SUSPENDED if known.paused is not None else AccessState.ACTIVE
     return snapshot(known, listing=listing(*shown), target=target(access=access)), keys
 
 
@@ -192,32 +198,36 @@ def outcome(told: Snapshot, keys: dict[str, Any], key: str) -> str:
     """Plan until the key is switched, or nothing more is to do, as the engine would."""
     steps: list[str] = []
     for _ in range(30):
-        chosen = plan(told)
+        chosen = plan_target(told)
         if chosen.needs:
             told = _satisfied(told, keys, chosen.needs)
             continue
-        change = chosen.change
-        if isinstance(change, Record) and change.edit.change != "look":
-            told = after(told, change)
+        change = chosen.action
+        if isinstance(change, UpdateLedger) and change.edit.audit_name != "look":
+            told = preview_ledger_update(told, change)
             continue
         about = getattr(change, "key", None) or getattr(getattr(change, "claim", None), "key", None)
-        if isinstance(change, SwitchOff) and about != key:
+        if isinstance(change, DeactivateKey) and about != key:
             keys[str(about)] = replace(keys[str(about)], disabled=True)
-            told = after(told, Record(edits.KeyDisabled(str(about), NOW)))
-            told = replace(told, listing=None, looks={each: Look(keys[each]) for each in keys})
+            told = preview_ledger_update(
+                told, UpdateLedger(edits.RecordKeyDisabled(str(about), NOW))
+            )
+            told = replace(
+                told, listing=None, lookups={each: KeyLookupResult(keys[each]) for each in keys}
+            )
             continue
-        if isinstance(change, Rotate) and not steps:
+        if isinstance(change, RotateKey) and not steps:
             steps.append(f"Rotate ({chosen.reason})")
             new = served(C, claimed_at=NOW, published_at=NOW, due_from=NOW)
-            for edit in (change.leaked, edits.Promote(new)):
-                told = after(told, Record(edit)) if edit is not None else told
+            for edit in (change.mark_compromised, edits.PromoteKey(new)):
+                told = preview_ledger_update(told, UpdateLedger(edit)) if edit is not None else told
             told = replace(told, secret=seen(3, C))
             continue
         match change:
-            case None | Record():
+            case None | UpdateLedger():
                 steps.append("-" if steps else f"- ({chosen.reason})")
-            case Settle():
-                steps.append(f"Settle ({change.then.change})")
+            case RecoverClaim():
+                steps.append(f"Settle ({change.edit.audit_name})")
             case _:
                 more = " and enable" if getattr(change, "enable", False) else ""
                 other = "" if about == key else " another key"
@@ -226,18 +236,24 @@ def outcome(told: Snapshot, keys: dict[str, Any], key: str) -> str:
     return "no end"
 
 
-def _satisfied(told: Snapshot, keys: dict[str, Any], needs: tuple[Need, ...]) -> Snapshot:
+def _satisfied(
+    told: Snapshot, keys: dict[str, Any], needs: tuple[ObservationNeed, ...]
+) -> Snapshot:
     for need in needs:
         match need:
-            case NeedLook(wanted):
-                told = replace(told, looks={**told.looks, wanted: Look(keys.get(wanted))})
-            case NeedValue():
-                told = replace(told, secret=replace(told.secret, value=ValueSeen(A)))
-            case NeedVersions(versions):
-                told = replace(told, versions={**dict.fromkeys(versions), **told.versions})
-            case NeedProbe():
-                told = replace(told, served_works=not keys[A].disabled)
-            case NeedListing():
+            case NeedKeyLookup(wanted):
+                told = replace(
+                    told, lookups={**told.lookups, wanted: KeyLookupResult(keys.get(wanted))}
+                )
+            case NeedSecretValue():
+                told = replace(told, secret=replace(told.secret, value=ObservedValue(A)))
+            case NeedSecretVersions(versions):
+                told = replace(
+                    told, version_digests={**dict.fromkeys(versions), **told.version_digests}
+                )
+            case NeedServedKeyProbe():
+                told = replace(told, served_key_accepted=not keys[A].disabled)
+            case NeedKeyListing():
                 told = replace(told, listing=listing(*keys.values()))
     return told
 
@@ -253,8 +269,11 @@ def main() -> None:
                 if events:
                     told = EVENTS[name](told, state[1])
                 else:  # with a listing, some of them would end by themselves
-                    looks = {each.hash: Look(keys[each.hash]) for each in told.ledger.known_keys()}
-                    told = STOPS[name](replace(told, listing=None, looks=looks))
+                    looks = {
+                        each.hash: KeyLookupResult(keys[each.hash])
+                        for each in told.ledger.list_tracked_keys()
+                    }
+                    told = STOPS[name](replace(told, listing=None, lookups=looks))
                 print(f"{state[0]:38}{name:30}{outcome(told, keys, state[1])}")
 
 

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from rotator.core.ledger.model import RetiringKey, ServedKey
-from rotator.core.model.actions import Disable, Enable, Rotate
-from rotator.core.model.request import Before, Demand
-from rotator.core.model.snapshot import Snapshot, Word
-from rotator.core.planner.plan import plan
+from rotator.core.model.actions import DisableOldKey, EnableServedKey, RotateKey
+from rotator.core.model.request import OperatorRequest, RequestBaseline
+from rotator.core.model.snapshot import PeerEntry, Snapshot
+from rotator.core.planner.plan import plan_target
 from rotator.core.reasons import Reason
-from rotator.core.rules.desired_state import is_leaked, wish
-from rotator.core.rules.drain import Should
-from rotator.core.target import Access
+from rotator.core.rules.desired_state import compute_desired_state, is_compromised
+from rotator.core.rules.drain import KeyState
+from rotator.core.target import AccessState
 from tests.unit.core.builders import (
     DAY,
     HOUR,
@@ -34,12 +34,14 @@ from tests.unit.core.builders import (
 )
 from tests.unit.core.rules.desired_states import wishes
 
-OFF = snapshot(ledger(served=served(disable_claimed=True)), looks=looks(issued(A, disabled=True)))
+OFF = snapshot(ledger(served=served(disable_claimed=True)), lookups=looks(issued(A, disabled=True)))
 
 
 def heard(told: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
     """Return what is seen once the ledger of another target says something of a key."""
-    return replace(told, words={key.hash: (Word(target(name="search"), key, told.ledger.policy),)})
+    return replace(
+        told, peer_entries={key.hash: (PeerEntry(target(name="search"), key, told.ledger.policy),)}
+    )
 
 
 @pytest.mark.parametrize(
@@ -50,13 +52,24 @@ def heard(told: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
         (snapshot(ledger(retiring=(retiring(B, Reason.COMPROMISED),))), {B}),
         (heard(OFF, retiring(A, Reason.COMPROMISED)), {A}),
         (heard(OFF, retiring(A)), set()),
-        (replace(OFF, demand=Demand(compromised=True, before=Before(A))), {A, B}),
-        (replace(OFF, demand=Demand(compromised=True, elsewhere=True, before=Before(B))), {B}),
-        (replace(OFF, demand=Demand(before=Before(A))), set()),
+        (
+            replace(OFF, request=OperatorRequest(compromised=True, baseline=RequestBaseline(A))),
+            {A, B},
+        ),
+        (
+            replace(
+                OFF,
+                request=OperatorRequest(
+                    compromised=True, single_key=True, baseline=RequestBaseline(B)
+                ),
+            ),
+            {B},
+        ),
+        (replace(OFF, request=OperatorRequest(baseline=RequestBaseline(A))), set()),
     ],
 )
 def test_whoever_calls_a_key_leaked_is_believed(told: Snapshot, leaked: set[str]) -> None:
-    assert {each for each in (A, B) if is_leaked(told, each)} == leaked
+    assert {each for each in (A, B) if is_compromised(told, each)} == leaked
 
 
 def test_the_table_says_what_a_key_should_be() -> None:
@@ -68,27 +81,29 @@ def test_the_table_says_what_a_key_should_be() -> None:
 
 def test_after_an_emergency_the_new_key_has_not_leaked() -> None:
     new = served(C, claimed_at=NOW)
-    demand = Demand(compromised=True, before=Before(A))
-    assert not is_leaked(snapshot(ledger(served=new), demand=demand), C)
+    demand = OperatorRequest(compromised=True, baseline=RequestBaseline(A))
+    assert not is_compromised(snapshot(ledger(served=new), request=demand), C)
 
 
 def test_rotator_enables_what_it_disabled_unless_it_leaked_or_its_target_is_off() -> None:
-    assert wish(OFF, OFF.ledger.known_keys()[0]).should is Should.ON
-    assert isinstance(plan(OFF).change, Enable)
-    suspended = replace(OFF, target=target(access=Access.SUSPENDED))
+    assert compute_desired_state(OFF, OFF.ledger.list_tracked_keys()[0]).state is KeyState.ENABLED
+    assert isinstance(plan_target(OFF).action, EnableServedKey)
+    suspended = replace(OFF, target=target(access=AccessState.SUSPENDED))
     leaked = heard(OFF, retiring(A, Reason.COMPROMISED))
-    assert not isinstance(plan(suspended).change, Enable)
-    assert isinstance(plan(leaked).change, Rotate)
+    assert not isinstance(plan_target(suspended).action, EnableServedKey)
+    assert isinstance(plan_target(leaked).action, RotateKey)
 
 
 def test_an_old_key_goes_after_the_last_grace_of_all_ledgers_that_know_it() -> None:
     old = snapshot(
         ledger(retiring=(retiring(B, since=NOW - 9 * DAY),)),
-        looks=looks(issued(B, last_used_at=NOW - 8 * DAY)),
+        lookups=looks(issued(B, last_used_at=NOW - 8 * DAY)),
     )
-    assert isinstance(plan(old).change, Disable)
-    assert plan(heard(old, retiring(B, since=NOW - HOUR))).change is None
-    assert isinstance(plan(heard(old, retiring(B, since=NOW - 8 * DAY))).change, Disable)
-    assert plan(heard(old, retiring(B, since=NOW - HOUR))).wake_at == (
+    assert isinstance(plan_target(old).action, DisableOldKey)
+    assert plan_target(heard(old, retiring(B, since=NOW - HOUR))).action is None
+    assert isinstance(
+        plan_target(heard(old, retiring(B, since=NOW - 8 * DAY))).action, DisableOldKey
+    )
+    assert plan_target(heard(old, retiring(B, since=NOW - HOUR))).wake_at == (
         NOW - HOUR + old.ledger.policy.grace + timedelta(seconds=1)
     )

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rotator.core.scheduling.durations import LONGEST, format_duration, parse_duration
+from rotator.core.scheduling.durations import MAX_DURATION, format_duration, parse_duration
 
 ACCEPTED = {
     "90s": timedelta(seconds=90),
@@ -20,7 +20,7 @@ ACCEPTED = {
     "2w": timedelta(days=14),
     "1w2d3h4m5s6ms": timedelta(weeks=1, days=2, hours=3, minutes=4, seconds=5, milliseconds=6),
     "30d": timedelta(days=30),
-    "36500d": LONGEST,
+    "36500d": MAX_DURATION,
 }
 
 REFUSED = [
@@ -57,7 +57,7 @@ def test_a_duration_is_printed_in_the_largest_units_up_to_days(
     assert format_duration(duration) == text
 
 
-@given(st.timedeltas(min_value=timedelta(), max_value=LONGEST))
+@given(st.timedeltas(min_value=timedelta(), max_value=MAX_DURATION))
 def test_what_is_printed_reads_back_as_the_same_duration(duration: timedelta) -> None:
     assert parse_duration(format_duration(duration)) == duration
 
@@ -68,5 +68,5 @@ def test_a_text_is_read_or_refused_and_nothing_else_happens(text: str) -> None:
         duration = parse_duration(text)
     except ValueError:
         return
-    assert timedelta() <= duration <= LONGEST
+    assert timedelta() <= duration <= MAX_DURATION
     assert parse_duration(format_duration(duration)) == duration

@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from rotator.core.keys.model import IssuedKey, KeyLimit, Spent
+from rotator.core.keys.model import IssuedKey, KeyLimit, SpendCounters
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Ledger, Paused, Spending
-from rotator.core.model.actions import NeedLook, Plan, Record, SetLimit, SwitchOff
+from rotator.core.ledger.model import Deactivation, Ledger, SpendingReading
+from rotator.core.model.actions import DeactivateKey, NeedKeyLookup, Plan, SetKeyLimit, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.plan import after
-from rotator.core.planner.rotation import new_key
+from rotator.core.planner.plan import preview_ledger_update
+from rotator.core.planner.rotation import build_new_key_spec
 from rotator.core.reasons import Reason
-from rotator.core.spending.limits import budget_in_force, plan_limits
-from rotator.core.target import KeySettings, OverLimit
+from rotator.core.spending.limits import get_enforced_budget, plan_limits
+from rotator.core.target import KeySettings, OverLimitAction
 from tests.unit.core.builders import (
     DAY,
     FAILURE,
@@ -51,7 +51,7 @@ TWO_KEYS = ledger(retiring=(retiring(B),), whole_life=True)
 
 def key(key_hash: str, spent: float | None, limit: float | None = 20.0, **more: Any) -> IssuedKey:
     """A key with a monthly limit that has spent something this month."""
-    figures, nothing = Spent(*[spent] * 4), Spent(*[0.0] * 4)
+    figures, nothing = SpendCounters(*[spent] * 4), SpendCounters(*[0.0] * 4)
     usual = {"limit": limit, "limit_reset": "monthly", "credits": figures, "byok": nothing}
     return issued(key_hash, **(usual | more))
 
@@ -74,8 +74,8 @@ def changes(observed: Snapshot) -> dict[str, float | None]:
     assert observed.listing is not None
     found: dict[str, float | None] = {}
     while (chosen := plan_limits(observed)) is not None:
-        change = chosen.change
-        assert isinstance(change, SetLimit)
+        change = chosen.action
+        assert isinstance(change, SetKeyLimit)
         assert change.key not in found, "set twice"
         found[change.key] = change.limit.amount
         limit = change.limit
@@ -109,25 +109,29 @@ def test_a_single_key_that_spent_it_needs_no_change_now_or_later() -> None:
 def test_what_disabled_and_deleted_keys_spent_counts() -> None:
     book = ledger(
         retiring=(quarantined(B),),
-        deleted_spending=Spending(NOW - DAY, Spent(50.0, 0.0, 1.0, 3.0), Spent()),
+        deleted_spending=SpendingReading(
+            NOW - DAY, SpendCounters(50.0, 0.0, 1.0, 3.0), SpendCounters()
+        ),
     )
     assert changes(seen(key(A, 9.0), key(B, 8.0, disabled=True), book=book)) == {A: 9.0}
-    in_may = Spending(NOW - 20 * DAY, Spent(50.0, 0.0, 1.0, 3.0), Spent())
+    in_may = SpendingReading(NOW - 20 * DAY, SpendCounters(50.0, 0.0, 1.0, 3.0), SpendCounters())
     older = replace(book, deleted_spending=in_may)
     assert changes(seen(key(A, 9.0), key(B, 8.0, disabled=True), book=older)) == {}
 
 
 def test_what_a_deleted_key_spent_counts_once_though_it_is_put_back_and_others_go() -> None:
-    spent = Spending(NOW - HOUR, Spent(*[8.0] * 4), Spent(*[0.0] * 4))
-    nothing = replace(spent, credits=Spent(*[0.0] * 4))
+    spent = SpendingReading(NOW - HOUR, SpendCounters(*[8.0] * 4), SpendCounters(*[0.0] * 4))
+    nothing = replace(spent, credits=SpendCounters(*[0.0] * 4))
     book = ledger(retiring=(retiring(B, delete_claimed=True, spending=spent), quarantined(C)))
-    book = edits.KeyRemoved(B).apply(replace(book, whole_life=True))
+    book = edits.RecordKeyDeleted(B).apply(replace(book, whole_life=True))
     book = replace(book, retiring=(*book.retiring, retiring(B, delete_claimed=True)))
-    for gone in (edits.KeyRemoved(C, nothing), edits.KeyRemoved(B, spent)):
+    for gone in (edits.RecordKeyDeleted(C, nothing), edits.RecordKeyDeleted(B, spent)):
         book = gone.apply(book)
-        budget = budget_in_force(replace(seen(key(A, 11.0), book=book), last_spent={B: spent}))
+        budget = get_enforced_budget(
+            replace(seen(key(A, 11.0), book=book), last_spending={B: spent})
+        )
         assert budget is not None
-        assert (budget.total, book.whole_life) == (19.0, True)
+        assert (budget.total_spent, book.whole_life) == (19.0, True)
 
 
 @pytest.mark.parametrize("minutes", [0, 1, 14])
@@ -176,11 +180,11 @@ def test_the_kind_of_limit_is_the_targets_too() -> None:
     daily = replace(MONTHLY, limit_reset="daily", include_byok_in_limit=True)
     chosen = plan_limits(seen(key(A, 1.0), book=ledger(), settings=daily))
     assert chosen is not None
-    assert chosen.change == SetLimit(A, KeyLimit(20.0, "daily", include_byok=True))
+    assert chosen.action == SetKeyLimit(A, KeyLimit(20.0, "daily", include_byok=True))
 
 
 def test_own_provider_keys_count_if_the_limit_counts_them() -> None:
-    byok = Spent(*[9.0] * 4)
+    byok = SpendCounters(*[9.0] * 4)
     keys = (key(A, 6.0, byok=byok), key(B, 7.0))
     assert changes(seen(*keys)) == {}
     counting = replace(MONTHLY, include_byok_in_limit=True)
@@ -198,11 +202,11 @@ def test_a_key_that_the_listing_lacks_is_asked_for_before_a_limit_changes() -> N
     observed = seen(key(A, 12.0, 12.0))
     chosen = plan_limits(observed)
     assert chosen is not None
-    assert chosen.needs == (NeedLook(B),)
-    assert plan_limits(replace(observed, looks=looks(key(B, 8.0, 8.0)))) is None
-    gone = plan_limits(replace(observed, looks=looks(gone=(B,))))
+    assert chosen.needs == (NeedKeyLookup(B),)
+    assert plan_limits(replace(observed, lookups=looks(key(B, 8.0, 8.0)))) is None
+    gone = plan_limits(replace(observed, lookups=looks(gone=(B,))))
     assert gone is not None
-    assert gone.change == SetLimit(A, KeyLimit(20.0, "monthly", include_byok=False))
+    assert gone.action == SetKeyLimit(A, KeyLimit(20.0, "monthly", include_byok=False))
 
 
 def test_a_limit_for_life_is_shared_by_all_keys_there_ever_are() -> None:
@@ -235,9 +239,9 @@ def test_a_new_key_gets_the_limit_or_nothing(
 ) -> None:
     old = key(A, spent, 20.0, limit_reset=settings.limit_reset)
     observed = snapshot(
-        ledger(whole_life=True), target=target(key=settings), looks=looks(old), listing=None
+        ledger(whole_life=True), target=target(key=settings), lookups=looks(old), listing=None
     )
-    new = new_key(observed, old)
+    new = build_new_key_spec(observed, old)
     assert new is not None
     assert (new.limit, new.limit_reset) == (limit, settings.limit_reset)
 
@@ -255,8 +259,8 @@ def test_of_a_limit_for_life_a_new_key_gets_no_more_than_the_old_one_had_if_more
     old: IssuedKey, book: Ledger
 ) -> None:
     old = replace(old, limit_reset=None, limit_remaining=3.0)
-    observed = snapshot(book, target=target(key=FOR_LIFE), looks=looks(old))
-    new = new_key(observed, old)
+    observed = snapshot(book, target=target(key=FOR_LIFE), lookups=looks(old))
+    new = build_new_key_spec(observed, old)
     assert new is not None
     assert new.limit == 3.0
 
@@ -267,7 +271,7 @@ def test_a_target_without_a_configured_limit_keeps_what_its_keys_have() -> None:
 
 def test_a_key_that_another_target_serves_is_left_to_that_one() -> None:
     observed = seen(key(A, 1.0, 5.0), key(B, 1.0, 5.0))
-    assert changes(replace(observed, shared={A: frozenset({"payroll"})})) == {B: 20.0}
+    assert changes(replace(observed, served_by_peers={A: frozenset({"payroll"})})) == {B: 20.0}
 
 
 def test_a_limit_that_was_refused_waits_until_everything_else_is_done() -> None:
@@ -288,34 +292,38 @@ def test_a_stop_is_urgent_and_a_return_is_not() -> None:
 def planned(observed: Snapshot) -> Plan:
     """What is planned once people were warned."""
     chosen = plan(observed, observed.now)
-    while isinstance(chosen.change, Record) and isinstance(chosen.change.edit, edits.Warn):
-        observed = after(observed, chosen.change)
+    while isinstance(chosen.action, UpdateLedger) and isinstance(
+        chosen.action.edit, edits.RecordLimitWarning
+    ):
+        observed = preview_ledger_update(observed, chosen.action)
         chosen = plan(observed, observed.now)
     return chosen
 
 
-OFF = replace(MONTHLY, over_limit=OverLimit.DISABLE)
-SPENT = ledger(paused=Paused(Reason.OVER_LIMIT, NOW - HOUR), whole_life=True)
+OFF = replace(MONTHLY, over_limit=OverLimitAction.DISABLE)
+SPENT = ledger(paused=Deactivation(Reason.OVER_LIMIT, NOW - HOUR), whole_life=True)
 
 
 def test_a_key_goes_off_if_the_target_wants_that_and_only_by_a_listing() -> None:
     observed = seen(key(A, 20.0), book=ledger(), settings=OFF)
-    off = the_edit(planned(observed), edits.SetPaused).paused
-    assert off == Paused(Reason.OVER_LIMIT, NOW)
-    change = the_change(planned(replace(observed, stored=snapshot(SPENT).stored)), SwitchOff)
+    off = the_edit(planned(observed), edits.SetDeactivation).deactivation
+    assert off == Deactivation(Reason.OVER_LIMIT, NOW)
+    change = the_change(
+        planned(replace(observed, observed_ledger=snapshot(SPENT).observed_ledger)), DeactivateKey
+    )
     assert change.claim.key == A
     for other in (
-        replace(observed, listing=None, looks=looks(key(A, 20.0))),
+        replace(observed, listing=None, lookups=looks(key(A, 20.0))),
         seen(key(A, 20.0), book=ledger(), settings=MONTHLY),
         seen(key(A, 19.9), book=ledger(), settings=OFF),
     ):
-        assert planned(other).change is None
+        assert planned(other).action is None
 
 
 def test_an_old_key_in_its_grace_period_is_stopped_and_not_disabled() -> None:
     book = replace(SPENT, retiring=(retiring(B, since=NOW - MINUTE),))
     observed = seen(key(A, 12.0, disabled=True), key(B, 8.0), book=book, settings=OFF)
-    change = the_change(planned(observed), SetLimit)
+    change = the_change(planned(observed), SetKeyLimit)
     assert (change.key, change.limit.amount) == (B, 8.0)
 
 
@@ -334,15 +342,15 @@ def test_it_is_on_again_as_soon_as_the_target_may_spend(
 ) -> None:
     observed = seen(key(A, 20.0, disabled=True), book=SPENT, settings=settings, now=now)
     observed = observed if listed else replace(observed, listing=None)
-    assert the_edit(planned(observed), edits.SetPaused).paused is None
+    assert the_edit(planned(observed), edits.SetDeactivation).deactivation is None
 
 
 def test_until_then_it_stays_off_whatever_a_listing_lacks() -> None:
     observed = seen(key(A, 12.0, disabled=True), book=SPENT, settings=OFF)
     asked = looks(key(A, 20.0, disabled=True))
     for seen_now in (None, listing()):
-        chosen = planned(replace(observed, listing=seen_now, looks=asked))
-        assert (chosen.reason, chosen.change) == (Reason.OVER_LIMIT, None)
+        chosen = planned(replace(observed, listing=seen_now, lookups=asked))
+        assert (chosen.reason, chosen.action) == (Reason.OVER_LIMIT, None)
     missing = replace(SPENT, retiring=(quarantined(B),))
     observed = seen(key(A, 12.0, disabled=True), book=missing, settings=OFF)
     assert planned(observed).reason is Reason.OVER_LIMIT
@@ -352,7 +360,7 @@ def test_a_key_that_keeps_its_limit_is_left_as_it_is_and_counts_for_nothing() ->
     kept = replace(ledger(served=served(limit_kept=True)), retiring=(retiring(B, limit_kept=True),))
     for settings in (MONTHLY, OFF, replace(OFF, limit=0.0)):
         assert (
-            planned(seen(key(A, 99.0, None), key(B, 8.0, 9.0), book=kept, settings=settings)).change
+            planned(seen(key(A, 99.0, None), key(B, 8.0, 9.0), book=kept, settings=settings)).action
             is None
         )
     rotated = replace(kept, served=served(), whole_life=True)
@@ -375,12 +383,12 @@ def test_its_successor_has_the_whole_limit_unless_its_own_was_for_life(
     settings: KeySettings, old: IssuedKey, limit: float
 ) -> None:
     book = ledger(served=served(limit_kept=True))
-    new = new_key(snapshot(book, target=target(key=settings), looks=looks(old)), old)
+    new = build_new_key_spec(snapshot(book, target=target(key=settings), lookups=looks(old)), old)
     assert new is not None
     assert new.limit == limit
 
 
 def test_a_limit_that_is_to_be_set_hides_no_hold() -> None:
     found = planned(seen(key(A, 5.0, limit=10.0), book=ledger(hold=HELD)))
-    assert isinstance(found.change, SetLimit)
+    assert isinstance(found.action, SetKeyLimit)
     assert [each.reason for each in found.findings] == [Reason.HELD]

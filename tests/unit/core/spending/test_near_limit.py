@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from rotator.core.keys.model import IssuedKey, Spent
+from rotator.core.keys.model import IssuedKey, SpendCounters
 from rotator.core.ledger import edits
-from rotator.core.ledger.model import Ledger, Spending, Warned
+from rotator.core.ledger.model import Ledger, LimitWarning, SpendingReading
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.status import view
-from rotator.core.reasons import State
-from rotator.core.spending.thresholds import plan_warning
+from rotator.core.planner.status import build_target_status
+from rotator.core.reasons import TargetState
+from rotator.core.spending.thresholds import plan_limit_warning
 from rotator.core.target import KeySettings
 from tests.unit.core.builders import (
     HELD,
@@ -42,18 +42,18 @@ def warned(
     now: datetime = NOW,
     key: IssuedKey | None = None,
     **settings: Any,
-) -> Warned | None:
+) -> LimitWarning | None:
     """The warning that is planned once the served key has spent so much this month."""
-    figures = Spent(total=spent, daily=spent, weekly=spent, monthly=spent)
+    figures = SpendCounters(total=spent, daily=spent, weekly=spent, monthly=spent)
     seen = snapshot(
         book or ledger(whole_life=True),
         target=target(key=replace(SETTINGS, **settings)),
-        listing=replace(listing(replace(key or issued(A), credits=figures)), at=now),
+        listing=replace(listing(replace(key or issued(A), credits=figures)), started_at=now),
         now=now,
         vault_now=now,
     )
-    chosen = plan_warning(seen)
-    return the_edit(chosen, edits.Warn).warned if chosen is not None else None
+    chosen = plan_limit_warning(seen)
+    return the_edit(chosen, edits.RecordLimitWarning).warning if chosen is not None else None
 
 
 @pytest.mark.parametrize(
@@ -66,8 +66,8 @@ def test_the_highest_share_that_was_passed_is_told(spent: float, share: int | No
 
 def test_a_warning_is_not_repeated_and_a_higher_one_comes() -> None:
     first = warned(15.5)
-    assert first == Warned(75, 15.5, 20.0, "monthly", JUNE)
-    book = edits.Warn(first).apply(ledger())
+    assert first == LimitWarning(75, 15.5, 20.0, "monthly", JUNE)
+    book = edits.RecordLimitWarning(first).apply(ledger())
     assert warned(17.9, book) is None
     again = warned(18.0, book)
     assert again is not None
@@ -75,7 +75,7 @@ def test_a_warning_is_not_repeated_and_a_higher_one_comes() -> None:
 
 
 def test_after_a_reset_and_for_another_limit_it_begins_anew() -> None:
-    book = ledger(warned=Warned(100, 20.0, 20.0, "monthly", JUNE))
+    book = ledger(warned=LimitWarning(100, 20.0, 20.0, "monthly", JUNE))
     assert warned(20.0, book) is None
     july = warned(10.0, book, now=NOW + timedelta(days=30))
     assert july is not None
@@ -86,7 +86,7 @@ def test_after_a_reset_and_for_another_limit_it_begins_anew() -> None:
 
 
 def test_what_deleted_keys_spent_counts() -> None:
-    gone = Spending(NOW, Spent(total=9.0, monthly=9.0), Spent())
+    gone = SpendingReading(NOW, SpendCounters(total=9.0, monthly=9.0), SpendCounters())
     found = warned(1.0, ledger(deleted_spending=gone))
     assert found is not None
     assert found.spent == 10.0
@@ -96,7 +96,7 @@ def test_what_deleted_keys_spent_counts() -> None:
 def test_a_key_that_keeps_its_own_limit_is_warned_of_by_that(
     own: float | None, share: int | None
 ) -> None:
-    gone = Spending(NOW, Spent(total=9.0, monthly=9.0), Spent())
+    gone = SpendingReading(NOW, SpendCounters(total=9.0, monthly=9.0), SpendCounters())
     book = ledger(served=served(limit_kept=True), deleted_spending=gone)
     found = warned(15.0, book, key=issued(A, limit=own, limit_reset="monthly"))
     assert (found.share if found is not None else None) == share
@@ -110,33 +110,33 @@ def test_without_a_limit_there_is_nothing_to_warn_of(limit: float | None) -> Non
 def test_a_limit_for_life_is_warned_of_once_in_a_life() -> None:
     book = ledger(whole_life=True)
     first = warned(10.0, book, limit_reset=None)
-    assert first == Warned(50, 10.0, 20.0, None, None)
-    assert warned(10.0, edits.Warn(first).apply(book), limit_reset=None) is None
+    assert first == LimitWarning(50, 10.0, 20.0, None, None)
+    assert warned(10.0, edits.RecordLimitWarning(first).apply(book), limit_reset=None) is None
 
 
 def test_while_calls_are_refused_for_a_spent_limit_the_state_says_so() -> None:
-    told = Warned(100, 20.0, 20.0, "monthly", JUNE)
+    told = LimitWarning(100, 20.0, 20.0, "monthly", JUNE)
 
-    def state(seen: Snapshot) -> State:
-        return view(seen, plan(seen, seen.now)).state
+    def state(seen: Snapshot) -> TargetState:
+        return build_target_status(seen, plan(seen, seen.now)).state
 
     spent = snapshot(ledger(warned=told), target=target(key=SETTINGS))
-    assert state(spent) is State.OVER_LIMIT
-    assert state(replace(spent, target=target(key=replace(SETTINGS, limit=30.0)))) is State.OK
+    assert state(spent) is TargetState.OVER_LIMIT
+    assert state(replace(spent, target=target(key=replace(SETTINGS, limit=30.0)))) is TargetState.OK
     july = NOW + timedelta(days=21)
     later = with_ledger(spent, served=served(due_from=NOW))
-    assert state(replace(later, now=july, vault_now=july)) is State.OK
+    assert state(replace(later, now=july, vault_now=july)) is TargetState.OK
     near = with_ledger(spent, warned=replace(told, share=90))
-    assert state(near) is State.OK
+    assert state(near) is TargetState.OK
 
 
 def test_a_warning_that_is_due_hides_nothing_from_status() -> None:
-    spent = issued(A, credits=Spent(total=19.0, monthly=19.0))
+    spent = issued(A, credits=SpendCounters(total=19.0, monthly=19.0))
     seen = snapshot(
         ledger(hold=HELD),
         target=target(key=SETTINGS),
-        listing=replace(listing(replace(spent, limit=20.0, limit_reset="monthly")), at=NOW),
+        listing=replace(listing(replace(spent, limit=20.0, limit_reset="monthly")), started_at=NOW),
     )
-    assert the_edit(plan(seen), edits.Warn).warned.share == 90
+    assert the_edit(plan(seen), edits.RecordLimitWarning).warning.share == 90
     looked = replace(seen, may_read_values=False)
-    assert view(looked, plan(looked)).state is State.HELD
+    assert build_target_status(looked, plan(looked)).state is TargetState.HELD

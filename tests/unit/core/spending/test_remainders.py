@@ -7,14 +7,23 @@ from math import inf
 
 import pytest
 
-from rotator.core.planner.rotation import new_key
-from rotator.core.spending.limits import is_over_limit, plan_limits, remainder, remainder_of
-from rotator.core.spending.thresholds import limit_is_spent, plan_warning, use_of
-from rotator.core.target import KeySettings, OverLimit
+from rotator.core.planner.rotation import build_new_key_spec
+from rotator.core.spending.limits import (
+    compute_remaining_limit,
+    get_key_remaining_limit,
+    plan_limits,
+    should_deactivate_for_limit,
+)
+from rotator.core.spending.thresholds import (
+    check_limit_exhausted,
+    compute_budget_usage,
+    plan_limit_warning,
+)
+from rotator.core.target import KeySettings, OverLimitAction
 from tests.unit.core.builders import A, B, issued, ledger
 from tests.unit.core.spending.test_limits import changes, key, seen
 
-LIFETIME = KeySettings(limit=10.0, over_limit=OverLimit.DISABLE)
+LIFETIME = KeySettings(limit=10.0, over_limit=OverLimitAction.DISABLE)
 
 
 def lifetime_key(key_hash, spent, limit):
@@ -37,15 +46,15 @@ def lifetime_key(key_hash, spent, limit):
     ],
 )
 def test_a_remainder_is_rounded_down_to_cents_unless_nothing_was_spent(limit, spent, left):
-    assert remainder(limit, spent) == left
+    assert compute_remaining_limit(limit, spent) == left
     if limit < inf:
-        assert remainder_of(issued(limit=limit, limit_remaining=limit - spent)) == left
+        assert get_key_remaining_limit(issued(limit=limit, limit_remaining=limit - spent)) == left
 
 
 def test_rotations_lose_no_cent_to_floating_point_error():
     left = 10.0
     for _ in range(142):
-        left = remainder(left, 0.07)
+        left = compute_remaining_limit(left, 0.07)
     assert left == 0.06
 
 
@@ -53,7 +62,7 @@ def test_rotations_lose_no_cent_to_floating_point_error():
 def test_a_new_key_gets_whole_cents_of_a_configured_lifetime_limit(spent, limit):
     old = lifetime_key(A, spent, 10.125)
     observed = seen(old, settings=KeySettings(limit=10.125), book=ledger(whole_life=True))
-    assert new_key(observed, old).limit == limit
+    assert build_new_key_spec(observed, old).limit == limit
 
 
 @pytest.mark.parametrize(
@@ -61,7 +70,7 @@ def test_a_new_key_gets_whole_cents_of_a_configured_lifetime_limit(spent, limit)
 )
 def test_a_new_key_gets_whole_cents_of_an_inherited_lifetime_limit(spent, limit):
     old = lifetime_key(A, spent, 10.125)
-    assert new_key(seen(old, settings=KeySettings(), book=ledger()), old).limit == limit
+    assert build_new_key_spec(seen(old, settings=KeySettings(), book=ledger()), old).limit == limit
 
 
 def test_a_raised_lifetime_limit_is_whole_cents_too():
@@ -88,10 +97,10 @@ def test_a_key_that_an_earlier_release_stopped_at_its_exact_spending_is_left_alo
 def test_a_target_is_over_its_limit_if_no_key_gets_the_last_fraction(old, spent, limit, is_over):
     keys = lifetime_key(A, spent, limit), replace(lifetime_key(B, old, 10.0), disabled=True)
     observed = seen(*keys, settings=LIFETIME)
-    assert is_over_limit(observed) is is_over
-    assert (use_of(observed).share >= 1) is is_over
-    assert plan_warning(observed).change.edit.warned.share == (100 if is_over else 90)
-    finding = limit_is_spent(observed)
+    assert should_deactivate_for_limit(observed) is is_over
+    assert (compute_budget_usage(observed).spent_fraction >= 1) is is_over
+    assert plan_limit_warning(observed).action.edit.warning.share == (100 if is_over else 90)
+    finding = check_limit_exhausted(observed)
     expected = "$10.00 limit reached. Requests are rejected" if is_over else None
     assert (finding and finding.detail[: len(expected)]) == expected
     assert not is_over or "higher" not in finding.detail
@@ -99,11 +108,15 @@ def test_a_target_is_over_its_limit_if_no_key_gets_the_last_fraction(old, spent,
 
 
 def test_a_served_key_with_nothing_left_is_over_the_limit_if_earlier_spending_is_unknown():
-    assert is_over_limit(seen(lifetime_key(A, 0.0, 0.0), settings=LIFETIME, book=ledger()))
-    assert not is_over_limit(seen(lifetime_key(A, 0.0, 0.01), settings=LIFETIME, book=ledger()))
+    assert should_deactivate_for_limit(
+        seen(lifetime_key(A, 0.0, 0.0), settings=LIFETIME, book=ledger())
+    )
+    assert not should_deactivate_for_limit(
+        seen(lifetime_key(A, 0.0, 0.01), settings=LIFETIME, book=ledger())
+    )
 
 
 def test_a_limit_of_one_cent_can_be_spent_in_full():
     cent = replace(LIFETIME, limit=0.01)
     observed = seen(lifetime_key(A, 0.001, 0.01), settings=cent, book=ledger(whole_life=True))
-    assert (is_over_limit(observed), plan_limits(observed)) == (False, None)
+    assert (should_deactivate_for_limit(observed), plan_limits(observed)) == (False, None)

@@ -7,10 +7,10 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import Spent
-from rotator.core.ledger.model import Spending
+from rotator.core.keys.model import SpendCounters
+from rotator.core.ledger.model import SpendingReading
 from rotator.core.reasons import Reason
-from rotator.core.spending.usage import Books, last, looked_at
+from rotator.core.spending.usage import UsageSnapshot, advance_usage, compute_last_period
 from tests.unit.core.builders import NOW, A, B, issued, ledger, retiring, served
 
 
@@ -18,42 +18,43 @@ from tests.unit.core.builders import NOW, A, B, issued, ledger, retiring, served
 def test_a_fraction_of_a_cent_hides_nothing_that_was_spent_today(spent: float) -> None:
     ledgers = {"app": ledger(served=served(A))}
     before, after = (
-        issued(A, usage=each, credits=Spent(each, each, each, each)) for each in (0.0, spent)
+        issued(A, usage=each, credits=SpendCounters(each, each, each, each))
+        for each in (0.0, spent)
     )
-    first = looked_at(None, NOW, {A: before}, ledgers, {})
-    second = looked_at(first, NOW + timedelta(minutes=1), {A: after}, ledgers, {})
+    first = advance_usage(None, NOW, {A: before}, ledgers, {})
+    second = advance_usage(first, NOW + timedelta(minutes=1), {A: after}, ledgers, {})
     for minute in (2, 3, 4):  # other processes read what was written down
-        stored = Books.from_json(second.to_json())
-        second = looked_at(stored, NOW + timedelta(minutes=minute), {A: after}, ledgers, {})
-    found = second.of("app").credits
+        stored = UsageSnapshot.from_json(second.to_json())
+        second = advance_usage(stored, NOW + timedelta(minutes=minute), {A: after}, ledgers, {})
+    found = second.get_target_spending("app").credits
     assert astuple(found) == pytest.approx((spent,) * 4, abs=1e-9)
 
 
 def test_a_deleted_key_that_was_forgotten_does_not_count_again_by_older_books() -> None:
     gone, stays = (
-        issued(A, credits=Spent(100.0, 0.0, 0.0, 100.0)),
-        issued(B, credits=Spent(0, 0, 0, 0)),
+        issued(A, credits=SpendCounters(100.0, 0.0, 0.0, 100.0)),
+        issued(B, credits=SpendCounters(0, 0, 0, 0)),
     )
     marked = {"app": [A, B]}
-    first = looked_at(None, NOW, {A: gone, B: stays}, {}, marked)
-    older = looked_at(first, NOW + timedelta(days=1), {B: stays}, {}, marked)
-    newer = looked_at(older, NOW + timedelta(days=70), {B: stays}, {}, marked)
-    assert newer.of_key(A) is None
-    assert newer.with_seen(older).of("app").credits.total == 100.0
+    first = advance_usage(None, NOW, {A: gone, B: stays}, {}, marked)
+    older = advance_usage(first, NOW + timedelta(days=1), {B: stays}, {}, marked)
+    newer = advance_usage(older, NOW + timedelta(days=70), {B: stays}, {}, marked)
+    assert newer.get_key_usage(A) is None
+    assert newer.merge(older).get_target_spending("app").credits.total == 100.0
 
 
-def books_after(before: Books | None, minutes: int, spent: float) -> Books:
-    key = issued(A, credits=Spent(spent, spent, spent, spent))
+def books_after(before: UsageSnapshot | None, minutes: int, spent: float) -> UsageSnapshot:
+    key = issued(A, credits=SpendCounters(spent, spent, spent, spent))
     at = NOW + timedelta(minutes=minutes)
-    return looked_at(before, at, {A: key}, {"app": ledger(served=served(A))}, {})
+    return advance_usage(before, at, {A: key}, {"app": ledger(served=served(A))}, {})
 
 
 def test_a_closed_month_keeps_six_decimals() -> None:
-    before = Books.from_json(books_after(None, 0, 1.234567).to_json())
-    key = issued(A, credits=Spent(1.234569, 0.0, 0.0, 0.0))
+    before = UsageSnapshot.from_json(books_after(None, 0, 1.234567).to_json())
+    key = issued(A, credits=SpendCounters(1.234569, 0.0, 0.0, 0.0))
     next_month = (NOW + timedelta(days=31)).replace(day=1)
-    after = looked_at(before, next_month, {A: key}, {}, {})
-    assert last("monthly", before, after).targets["app"].credits == 1.234569
+    after = advance_usage(before, next_month, {A: key}, {}, {})
+    assert compute_last_period("monthly", before, after).targets["app"].credits == 1.234569
 
 
 @pytest.mark.parametrize("spent", [10.00006, 10.00004])
@@ -63,9 +64,11 @@ def test_books_are_shared_with_a_release_that_rounds_to_four_decimals(spent: flo
     rounded = [0, *[round(spent, 4)] * 3, 0.0, 0.0, 0.0]
     assert document["targets"]["app"][:7] == document["keys"][A[:16]][2:9] == rounded
     document["targets"]["app"], document["keys"][A[:16]][2:] = rounded, rounded
-    books = books_after(Books.from_json(document), 1, spent)
-    assert astuple(books.of("app").credits) == pytest.approx((spent,) * 4, abs=1e-9)
-    assert books.at_least(NOW) == frozenset()
+    books = books_after(UsageSnapshot.from_json(document), 1, spent)
+    assert astuple(books.get_target_spending("app").credits) == pytest.approx(
+        (spent,) * 4, abs=1e-9
+    )
+    assert books.find_undercounted_targets(NOW) == frozenset()
 
 
 @pytest.mark.parametrize(
@@ -82,22 +85,29 @@ def test_a_deleted_key_makes_the_sum_a_lower_bound_only_if_it_can_have_been_used
     recorded: tuple, spent: float, at_least: bool
 ) -> None:
     """A rotation that is killed after its create leaves a key that rotator deletes later."""
-    keys = {A: issued(A), B: issued(B, credits=Spent(spent, spent, spent, spent))}
+    keys = {A: issued(A), B: issued(B, credits=SpendCounters(spent, spent, spent, spent))}
     ledgers = {"app": ledger(served=served(A), retiring=recorded)}
-    before = looked_at(None, NOW, keys, ledgers, {"app": [A, B]})
-    after = looked_at(before, NOW + timedelta(hours=1), {A: keys[A]}, ledgers, {"app": [A]})
-    assert bool(after.with_unseen(ledgers).at_least(NOW - timedelta(days=90))) is at_least
+    before = advance_usage(None, NOW, keys, ledgers, {"app": [A, B]})
+    after = advance_usage(before, NOW + timedelta(hours=1), {A: keys[A]}, ledgers, {"app": [A]})
+    assert (
+        bool(
+            after.with_unobserved_keys(ledgers).find_undercounted_targets(NOW - timedelta(days=90))
+        )
+        is at_least
+    )
 
 
 def test_the_first_books_count_a_deleted_key_that_two_targets_shared_once():
     def deleted_with(dollars, *, by_us):
-        spent = Spending(NOW, Spent(dollars, dollars, dollars, dollars), Spent())
+        spent = SpendingReading(
+            NOW, SpendCounters(dollars, dollars, dollars, dollars), SpendCounters()
+        )
         key = retiring(B, spending=spent, delete_claimed=by_us)
         return ledger(deleted=(key,), deleted_spending=spent)
 
     ledgers = {"left": deleted_with(3.0, by_us=False), "stayed": deleted_with(10.0, by_us=True)}
-    books = looked_at(None, NOW, {}, ledgers, {})
-    assert {name: books.of(name).credits.monthly for name in ledgers} == {
+    books = advance_usage(None, NOW, {}, ledgers, {})
+    assert {name: books.get_target_spending(name).credits.monthly for name in ledgers} == {
         "left": 3.0,
         "stayed": 7.0,
     }

@@ -8,33 +8,33 @@ from functools import partial
 
 import pytest
 
-from rotator.core.keys.attachments import LISTED, Attachable, Attachment
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.attachments import LISTABLE_KINDS, Attachment, AttachmentKind
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.ledger.codec import encode_ledger
-from rotator.core.model.request import Demand, Rollback
-from rotator.core.planner.plan import plan
+from rotator.core.model.request import OperatorRequest, RollbackSelection
+from rotator.core.planner.plan import plan_target
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
-from rotator.engine.observation.attachments import missing_rights
+from rotator.engine.observation.attachments import describe_missing_permissions
 from rotator.engine.observation.observe import observe
-from rotator.wait_budget import EMERGENCY
+from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, Lab, target
 from tests.unit.engine.invariants import FIELD
 
 STRICT, OTHER = "2c5b0b8e-7d3c-4f0e-9a51-6d1f5a0c7e42", "7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
 LOOSE = "a99d4cbb-52e5-4b66-9f57-0b1f2f1d6f01"
-GUARDRAIL = Attachment(Attachable.GUARDRAIL, STRICT)
-LISTS = {Attachment(kind, f"{kind}-1") for kind in Attachable if kind.is_list}
+GUARDRAIL = Attachment(AttachmentKind.GUARDRAIL, STRICT)
+LISTS = {Attachment(kind, f"{kind}-1") for kind in AttachmentKind if kind.is_allowlist}
 ALL: set[Attachment] = {GUARDRAIL, *LISTS}
 HOUR = timedelta(hours=1)
-NOW, LEAKED = Demand(), Demand(compromised=True)
+NOW, LEAKED = OperatorRequest(), OperatorRequest(compromised=True)
 
 
 def adopted(*places: Attachment) -> Lab:
     """Return a target whose key a person made and attached to some things; rotator knows the key."""
     lab = Lab()
-    made = lab.account.make(NewKey("made long ago", limit=50.0, limit_reset="daily"))
+    made = lab.account.make(NewKeySpec("made long ago", limit=50.0, limit_reset="daily"))
     lab.account.lists = {each: frozenset() for each in LISTS}
     put(lab, made.key.hash, *places)
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
@@ -46,7 +46,7 @@ def put(lab: Lab, key: str, *places: Attachment) -> None:
     """Let a person attach a key to some things, and to no others."""
     take_out(lab, key)
     for each in places:
-        if each.kind.is_list:
+        if each.kind.is_allowlist:
             lab.account.lists[each] |= {key}
         elif each.kind.is_policy:
             lab.account.policies[each] = lab.account.policies.get(each, frozenset()) | {key}
@@ -71,7 +71,7 @@ def served(lab: Lab) -> str:
 def attached(lab: Lab, key: str | None = None) -> set[Attachment]:
     """Return what a key is attached to, or else the served one."""
     key, guardrails = key or served(lab), lab.account.guardrails
-    found = {Attachment(Attachable.GUARDRAIL, guardrails[key])} if key in guardrails else set()
+    found = {Attachment(AttachmentKind.GUARDRAIL, guardrails[key])} if key in guardrails else set()
     found |= lab.account.policies_of(key)
     return found | {place for place, listed in lab.account.lists.items() if key in listed}
 
@@ -85,10 +85,10 @@ def leak(lab: Lab) -> None:
 def findings(lab: Lab) -> set[Reason]:
     """Return what `status` says of the target, in a process of its own."""
     seen = observe(lab.another("status").context, lab.targets[0], may_read_values=False)
-    return {each.reason for each in plan(seen.snapshot).findings if each.attention}
+    return {each.reason for each in plan_target(seen.snapshot).findings if each.attention}
 
 
-READS = (*(f"{kind}s" for kind in LISTED), "policies", "assignment")
+READS = (*(f"{kind}s" for kind in LISTABLE_KINDS), "policies", "assignment")
 
 
 def fail(lab: Lab, *calls: str, kind: Kind = Kind.ERROR) -> None:
@@ -125,7 +125,7 @@ def test_a_key_that_cannot_have_it_goes_and_the_old_one_stays() -> None:
     assert ledger.failure is not None
     assert ledger.failure.reason is Reason.NOT_GUARDED
     why, now = ledger.failure.detail, lab.clock.now()
-    assert lab.context.gate.refused_until(why, "another", now), "one tries for all"
+    assert lab.context.rate_limiter.create_backoff_until(why, "another", now), "one tries for all"
     lab.live(4 * HOUR)
     assert not any(lab.account.accepts(each) for each in lab.account.keys if each != old)
 
@@ -194,7 +194,7 @@ def test_a_hanging_service_costs_an_emergency_three_seconds_and_no_other_call() 
         took.append(off[old] - began)
         others.append([each for each in lab.faults.calls[before:] if each not in about])
     assert others[0] == others[1]
-    assert took[1] - took[0] <= EMERGENCY
+    assert took[1] - took[0] <= EMERGENCY_WAIT_SECONDS
 
 
 @pytest.mark.parametrize("hangs", [False, True])
@@ -244,7 +244,7 @@ def test_a_rollback_serves_no_key_with_less() -> None:
     put(lab, old, *ALL)
     lab.run(demand=NOW)
     take_out(lab, old)
-    lab.run(demand=Demand(rollback=Rollback(old)))
+    lab.run(demand=OperatorRequest(rollback=RollbackSelection(old)))
     assert (served(lab), attached(lab)) == (old, ALL)
 
 
@@ -253,17 +253,17 @@ def test_without_the_right_a_known_attachment_is_not_lost_and_else_all_is_as_bef
     known.run(demand=NOW)
     for lab in (known, unknown):
         old = served(lab)
-        lab.account.withheld.add(Attachable.PROVIDER_KEY)
+        lab.account.withheld.add(AttachmentKind.PROVIDER_KEY)
         lab.process.boot()
         lab.run(demand=NOW)
         assert (served(lab) == old) is (lab is known)
-        assert "lacks a right" in (missing_rights(lab.context) or "")
+        assert "lacks a right" in (describe_missing_permissions(lab.context) or "")
 
 
 def test_a_key_that_says_itself_that_it_has_a_guardrail_is_not_replaced_without() -> None:
     lab = adopted(GUARDRAIL)
     old = served(lab)
-    lab.account.withheld.add(Attachable.GUARDRAIL)
+    lab.account.withheld.add(AttachmentKind.GUARDRAIL)
     lab.run(demand=NOW)
     assert served(lab) == old
     lab.account.withheld.clear()
@@ -321,7 +321,7 @@ def test_the_first_attachment_of_an_account_is_not_missed() -> None:
 def test_what_was_read_before_a_key_was_there_says_nothing_of_it() -> None:
     lab = adopted()
     lab.run(demand=NOW)
-    made = lab.account.make(NewKey("pasted", limit=5.0))
+    made = lab.account.make(NewKeySpec("pasted", limit=5.0))
     put(lab, made.key.hash, *ALL)
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
     lab.run(demand=NOW)
@@ -332,7 +332,7 @@ def test_what_was_read_before_a_key_was_there_says_nothing_of_it() -> None:
 def test_after_a_leak_the_new_key_has_the_place_of_the_old_one_on_a_full_list() -> None:
     lab = rotated()
     lab.clock.advance(HOUR)
-    others = {lab.account.make(NewKey(f"by hand {number}")).key.hash for number in range(98)}
+    others = {lab.account.make(NewKeySpec(f"by hand {number}")).key.hash for number in range(98)}
     for place, listed in lab.account.lists.items():
         lab.account.lists[place] = listed | others
     leak(lab)
@@ -471,7 +471,7 @@ def test_no_fault_keeps_a_changed_configuration_from_the_key(kind: Kind) -> None
 
 def test_a_configured_guardrail_that_cannot_be_given_is_tried_again_and_told() -> None:
     lab = configured(STRICT)
-    lab.account.withheld.add(Attachable.GUARDRAIL)
+    lab.account.withheld.add(AttachmentKind.GUARDRAIL)
     configured(OTHER, lab)
     assert attached(lab) == {GUARDRAIL}
     assert Reason.UNGUARDED in findings(lab)

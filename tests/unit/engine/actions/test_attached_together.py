@@ -12,12 +12,12 @@ import pytest
 
 from rotator.adapters.clock import SystemClock
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
-from rotator.core.keys.model import NewKey
-from rotator.core.model.request import Demand
-from rotator.core.model.snapshot import Identity, Settings
+from rotator.core.keys.model import NewKeySpec
+from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity
 from rotator.engine.context import Context
 from rotator.engine.fleet import Fleet
-from rotator.engine.rate_limiter import Gate
+from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.resync import resync
 from rotator.secret import Secret
 from sandbox.openrouter import LISTS, OpenRouterAccount
@@ -58,18 +58,18 @@ class Process:
             secrets=FakeSecrets(self.vault, faults),
             ledgers=FakeLedgers(self.vault, faults),
             audit=FakeAudit(FakeTrail(clock.now), faults),
-            identity=Identity("test", INSTALLATION, name, None, None),
-            settings=Settings(CLAIM_TIMEOUT, timedelta(days=7), 3),
-            gate=Gate(clock, 6000),
-            draw=lambda: f"{name}{next(draws):015x}",
-            current=lambda each: each,
+            identity=ProcessIdentity("test", INSTALLATION, name, None, None),
+            settings=PlannerSettings(CLAIM_TIMEOUT, timedelta(days=7), 3),
+            rate_limiter=RateLimiter(clock, 6000),
+            new_id=lambda: f"{name}{next(draws):015x}",
+            refresh_target=lambda each: each,
             fleet=Fleet.for_targets(self.targets),
         )
-        made = self.issuer.create(NewKey("made by hand", limit=5.0, limit_reset="daily"))
+        made = self.issuer.create(NewKeySpec("made by hand", limit=5.0, limit_reset="daily"))
         self.vault.put(PATH, {FIELD: made.secret.reveal()})
 
-    def run(self, demand: Demand | None = None) -> None:
-        resync(self.context, self.targets, demand=lambda _: demand)
+    def run(self, demand: OperatorRequest | None = None) -> None:
+        resync(self.context, self.targets, get_request=lambda _: demand)
 
     def served(self) -> str:
         return Secret((self.vault.current(PATH) or {})[FIELD]).sha256()
@@ -90,7 +90,7 @@ def test_no_key_is_missing_after_the_next_listing_and_no_list_was_ever_empty(
     monkeypatch.setattr(OpenRouterAccount, "change_list", noted)
     with Sandbox(with_vault=False, now=clock.now) as sandbox:
         processes = [Process(sandbox, clock, f"{number:x}") for number in range(PROCESSES)]
-        theirs = [processes[0].issuer.create(NewKey("of a person")).key.hash for _ in range(2)]
+        theirs = [processes[0].issuer.create(NewKeySpec("of a person")).key.hash for _ in range(2)]
         first = [each.served() for each in processes]
         place = sandbox.account.add_list(path, theirs[0], *first)
         begin, done = Barrier(PROCESSES), Event()
@@ -99,7 +99,7 @@ def test_no_key_is_missing_after_the_next_listing_and_no_list_was_ever_empty(
             process.run()
             begin.wait(60)
             for _ in range(ROTATIONS):
-                process.run(Demand())
+                process.run(OperatorRequest())
 
         def edit() -> None:
             """Save a page of the console again and again that was loaded a moment ago."""

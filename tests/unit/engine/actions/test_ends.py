@@ -6,8 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import NewKey
-from rotator.core.target import KeySettings, Policy
+from rotator.core.keys.model import NewKeySpec
+from rotator.core.target import KeySettings, RotationPolicy
 from tests.unit.engine.harness import PATH, Lab, target
 from tests.unit.engine.invariants import FIELD
 
@@ -16,9 +16,9 @@ DAY = timedelta(days=1)
 
 @pytest.mark.parametrize(("days", "most"), [(90, 5), (10, 26), (1, 26)])
 def test_an_application_is_supplied_for_months_with_few_keys(days: int, most: int) -> None:
-    lab, life = Lab((target(policy=Policy(), key=KeySettings()),)), days * DAY
+    lab, life = Lab((target(policy=RotationPolicy(), key=KeySettings()),)), days * DAY
     lab.account.max_lifetime = life
-    made = lab.account.make(NewKey("by hand", expires_at=lab.clock.now() + life))
+    made = lab.account.make(NewKeySpec("by hand", expires_at=lab.clock.now() + life))
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: made.secret.reveal()})
     for _ in range(min(240, 24 * days)):
         lab.run(full=True)

@@ -8,17 +8,17 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.cli.commands.plan import what_of
-from rotator.core.model.outcome import Verdict
-from rotator.core.model.request import Demand
-from rotator.core.planner.plan import plan
-from rotator.core.planner.status import view
+from rotator.cli.commands.plan import describe_next_step
+from rotator.core.model.outcome import ResultCode
+from rotator.core.model.request import OperatorRequest
+from rotator.core.planner.plan import plan_target
+from rotator.core.planner.status import build_target_status
 from rotator.core.reasons import Reason
 from rotator.core.target import HookEvent, KeySettings
 from rotator.engine.observation.observe import observe
 from rotator.engine.operations.rotate import rotate_key
-from rotator.errors import Transient
-from rotator.services.status_query import Row
+from rotator.errors import TransientError
+from rotator.services.status_query import StatusRow
 from tests.unit.engine.harness import POLICY, Lab, operation
 
 LIFE = timedelta(hours=26)
@@ -40,7 +40,7 @@ class Heard:
     def run(self, event: HookEvent, target: str, facts: Mapping[str, str]) -> None:
         assert (target, facts["target"]) == ("app", "app")
         if event in self.fail:
-            raise Transient("hook", "restart", "exit code 1")
+            raise TransientError("hook", "restart", "exit code 1")
         self.calls.append((event, facts["key"]))
 
 
@@ -86,8 +86,8 @@ def test_an_old_key_stays_until_the_hook_succeeds(event: HookEvent) -> None:
 
 def test_who_rotates_by_hand_hears_of_a_hook_that_failed() -> None:
     lab = lab_with(Heard(fail=frozenset({HookEvent.PUBLISHED})))
-    outcome = rotate_key(operation(lab.context, lab.targets[0]), Demand(named=True))
-    assert outcome.verdict is Verdict.ROTATED
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(names_target=True))
+    assert outcome.verdict is ResultCode.ROTATED
     assert "A hook failed" in outcome.detail
     assert "exit code 1" in outcome.detail
 
@@ -97,9 +97,9 @@ def test_the_plan_says_that_a_failed_hook_runs_again() -> None:
     lab.run()
     lab.clock.advance(timedelta(minutes=1))
     snapshot = observe(lab.context, lab.targets[0], may_read_values=False).snapshot
-    chosen = plan(snapshot)
-    row = Row(view(snapshot, chosen), chosen)
-    assert what_of(row) == "run the hooks (not_announced)"
+    chosen = plan_target(snapshot)
+    row = StatusRow(build_target_status(snapshot, chosen), chosen)
+    assert describe_next_step(row) == "run the hooks (not_announced)"
 
 
 def test_a_hook_that_always_fails_does_not_stop_rotations() -> None:
@@ -116,7 +116,7 @@ def test_a_leaked_key_does_not_wait_for_a_hook() -> None:
     lab.run(full=True)
     leaked = lab.served_hash() or ""
     lab.excused.add(leaked)
-    outcome = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
     assert outcome.new is not None
     assert not lab.account.accepts(leaked)
 
@@ -128,5 +128,8 @@ def test_keys_from_before_the_hooks_are_old_news() -> None:
     lab.process.context = replace(lab.context, hooks=heard)
     lab.live(POLICY.grace)
     assert not heard.calls
-    assert rotate_key(operation(lab.context, lab.targets[0]), Demand()).new == lab.served_hash()
+    assert (
+        rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest()).new
+        == lab.served_hash()
+    )
     assert heard.calls == [(HookEvent.PUBLISHED, lab.served_hash())]

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from rotator.core.keys.model import KeyLimit, NewKey
-from rotator.core.model.request import Demand
+from rotator.core.keys.model import KeyLimit, NewKeySpec
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.engine.operations.rollback import roll_back_key
@@ -44,7 +44,7 @@ def test_the_key_in_a_text_is_the_served_one_and_only_its_characters_are_ever_re
 ) -> None:
     lab = Lab((target(key=KeySettings()),))
     limit = KeyLimit(50.0, "monthly", include_byok=False)
-    made = lab.account.make(NewKey("by hand", limit=limit.amount, limit_reset=limit.reset))
+    made = lab.account.make(NewKeySpec("by hand", limit=limit.amount, limit_reset=limit.reset))
     _put(lab, _filled(form, made.secret.reveal()))
     lab.run(full=True)
     book = lab.ledger()
@@ -55,7 +55,7 @@ def test_the_key_in_a_text_is_the_served_one_and_only_its_characters_are_ever_re
     served = lab.served_hash()
     assert served not in (None, made.key.hash)
     assert made.key.hash in lab.account.deleted
-    assert limit.is_of(lab.account.keys[served or ""])
+    assert limit.matches_key(lab.account.keys[served or ""])
     assert _value(lab) == _filled(form, key_in(_value(lab)))
     lab.check_at_rest()
 
@@ -97,7 +97,7 @@ def test_a_text_with_a_key_of_another_account_stays_foreign_and_only_the_key_is_
     assert book.foreign is not None
     lab.live(timedelta(days=1))
     assert _value(lab) == f"KEY=sk-or-v1-{'f' * 64}"
-    lab.run(demand=Demand(overwrite_foreign=True))
+    lab.run(demand=OperatorRequest(overwrite_foreign=True))
     assert lab.account.accepts(lab.served_hash() or "")
     assert _value(lab) == f"KEY={key_in(_value(lab))}"
 

@@ -11,10 +11,10 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.model.outcome import Verdict
-from rotator.core.model.request import Demand
+from rotator.core.model.outcome import ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
-from rotator.core.target import Access, AfterDeadline, SecretRef
+from rotator.core.target import AccessState, DeadlineAction, SecretRef
 from rotator.engine.operations.customers import apply_customer_settings
 from rotator.engine.operations.emergency import stop_leak
 from rotator.engine.operations.hold import place_hold
@@ -31,7 +31,7 @@ HOUR = timedelta(hours=1)
 
 def sharing() -> tuple[Lab, str]:
     """Return two targets, app and search, that serve one key."""
-    policy = replace(POLICY, drain=replace(POLICY.drain, then=AfterDeadline.DISABLE))
+    policy = replace(POLICY, drain=replace(POLICY.drain, then=DeadlineAction.DISABLE))
     lab = Lab(targets=(target(policy=policy),))
     lab.run(full=True)
     key = lab.served_hash() or ""
@@ -45,7 +45,7 @@ def value_in(lab: Lab) -> str:
     return str((lab.vault.current(PATH) or {})[FIELD])
 
 
-def let(lab: Lab, name: str, access: Access) -> None:
+def let(lab: Lab, name: str, access: AccessState) -> None:
     """Suspend or resume a target, and let the daemon see it."""
     lab.targets = tuple(
         replace(each, access=access) if each.name == name else each for each in lab.targets
@@ -58,7 +58,7 @@ def put_back() -> tuple[Lab, str]:
     lab = Lab()
     lab.run(full=True)
     old, value = lab.served_hash() or "", value_in(lab)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     lab.live(1.5 * HOUR)
     assert not lab.account.accepts(old), "it is in quarantine"
     lab.excused.update(lab.account.keys)
@@ -70,18 +70,20 @@ def test_an_emergency_does_not_enable_the_key_that_it_is_about() -> None:
     lab, leaked = put_back()
     enabled: list[str] = []
     lab.account.on_enable = enabled.append
-    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
     assert leaked not in enabled
 
 
 def test_a_key_that_leaked_from_one_target_is_not_enabled_for_another() -> None:
     lab, leaked = sharing()
     lab.excused.add(leaked)
-    let(lab, "search", Access.SUSPENDED)
-    lab.run(demand=Demand(compromised=True))  # and the command ends here: it never comes to search
+    let(lab, "search", AccessState.SUSPENDED)
+    lab.run(
+        demand=OperatorRequest(compromised=True)
+    )  # and the command ends here: it never comes to search
     lab.live(timedelta(minutes=10))
     assert not lab.account.accepts(leaked)
-    let(lab, "search", Access.ACTIVE)
+    let(lab, "search", AccessState.ACTIVE)
     assert not lab.account.accepts(leaked)
     assert lab.account.accepts(lab.served_hash(SEARCH) or "")
 
@@ -89,9 +91,9 @@ def test_a_key_that_leaked_from_one_target_is_not_enabled_for_another() -> None:
 def test_a_finished_emergency_leaves_the_key_off_for_a_suspended_target_too() -> None:
     lab, leaked = sharing()
     lab.excused.add(leaked)
-    let(lab, "search", Access.SUSPENDED)
-    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
-    let(lab, "search", Access.ACTIVE)
+    let(lab, "search", AccessState.SUSPENDED)
+    rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
+    let(lab, "search", AccessState.ACTIVE)
     assert not lab.account.accepts(leaked)
     assert lab.account.accepts(lab.served_hash(SEARCH) or "")
 
@@ -99,11 +101,11 @@ def test_a_finished_emergency_leaves_the_key_off_for_a_suspended_target_too() ->
 def test_a_rollback_without_a_name_does_not_choose_a_key_that_leaked_from_another_target() -> None:
     lab, leaked = sharing()
     for number, each in enumerate(lab.targets):
-        rotate_key(operation(lab.another(f"cli{number}").context, each), Demand())
+        rotate_key(operation(lab.another(f"cli{number}").context, each), OperatorRequest())
     lab.excused.update(lab.account.keys)
     lab.live(1.5 * HOUR)
     assert not lab.account.accepts(leaked), "nobody used it any more"
-    rotate_key(operation(lab.context, lab.targets[1]), Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[1]), OperatorRequest(compromised=True))
     roll_back_key(operation(lab.context, lab.targets[0]), None)
     assert not lab.account.accepts(leaked)
 
@@ -114,9 +116,9 @@ def test_a_key_that_a_person_disabled_stays_off_after_a_suspension() -> None:
     key = lab.served_hash() or ""
     lab.excused.add(key)
     lab.account.set_disabled(key, disabled=True)  # in the console, because it leaked
-    let(lab, "app", Access.SUSPENDED)
+    let(lab, "app", AccessState.SUSPENDED)
     lab.clock.advance(HOUR)
-    let(lab, "app", Access.ACTIVE)
+    let(lab, "app", AccessState.ACTIVE)
     assert not lab.account.accepts(key)
 
 
@@ -125,7 +127,7 @@ def test_a_rollback_that_fails_leaves_no_leaked_key_on() -> None:
     lab.run(full=True)
     leaked = lab.served_hash() or ""
     lab.excused.add(leaked)
-    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
     lab.excused.update(lab.account.keys)
     lab.faults.choose = lambda service, name, _acts: (
         Kind.REFUSED if (service, name) == ("vault", "write") else None
@@ -141,7 +143,9 @@ def test_an_enable_that_lands_late_leaves_no_leaked_key_on() -> None:
     lab.faults.choose = lambda _service, name, _acts: Kind.LATE if name == "enable" else None
     lab.run()  # the daemon enables the key, and the call is under way for five seconds
     lab.faults.choose = lambda *_: None
-    rotate_key(operation(lab.another("cli").context, lab.targets[0]), Demand(compromised=True))
+    rotate_key(
+        operation(lab.another("cli").context, lab.targets[0]), OperatorRequest(compromised=True)
+    )
     lab.excused.update(lab.account.keys)
     lab.live(12 * HOUR)
     assert not lab.account.accepts(leaked)
@@ -152,7 +156,7 @@ def test_a_leaked_key_that_a_person_enables_goes_off_again_though_the_first_try_
     lab.run(full=True)
     leaked = lab.served_hash() or ""
     lab.excused.add(leaked)
-    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
     lab.account.change(leaked, disabled=False)
     lab.faults.choose = lambda _service, name, _acts: Kind.DIE_BEFORE if name == "disable" else None
     lab.run(full=True)
@@ -168,7 +172,7 @@ def test_a_process_that_stood_still_does_not_enable_a_key_that_leaked_meanwhile(
     lab.run(full=True)
     leaked = lab.served_hash() or ""
     lab.excused.add(leaked)
-    let(lab, "app", Access.SUSPENDED)
+    let(lab, "app", AccessState.SUSPENDED)
     enabled: list[str] = []
     lab.account.on_enable = enabled.append
 
@@ -181,11 +185,13 @@ def test_a_process_that_stood_still_does_not_enable_a_key_that_leaked_meanwhile(
         return None
 
     def meanwhile(seconds: float) -> None:
-        rotate_key(operation(lab.another("cli").context, lab.targets[0]), Demand(compromised=True))
+        rotate_key(
+            operation(lab.another("cli").context, lab.targets[0]), OperatorRequest(compromised=True)
+        )
         lab.clock.sleep(seconds)
 
     lab.faults.choose, lab.faults.sleep = stands_still, meanwhile
-    let(lab, "app", Access.ACTIVE)
+    let(lab, "app", AccessState.ACTIVE)
     assert lab.served_hash() != leaked, "the emergency came in between"
     assert not enabled
 
@@ -193,22 +199,22 @@ def test_a_process_that_stood_still_does_not_enable_a_key_that_leaked_meanwhile(
 def test_a_key_is_not_enabled_for_a_moment_before_its_target_is_suspended_again() -> None:
     lab = Lab()
     lab.run(full=True)
-    let(lab, "app", Access.SUSPENDED)
+    let(lab, "app", AccessState.SUSPENDED)
     lab.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "enable" else None
-    let(lab, "app", Access.ACTIVE)  # the ledger says so, but OpenRouter refuses
+    let(lab, "app", AccessState.ACTIVE)  # the ledger says so, but OpenRouter refuses
     lab.faults.choose = lambda *_: None
     enabled: list[str] = []
     lab.account.on_enable = enabled.append
-    let(lab, "app", Access.SUSPENDED)
+    let(lab, "app", AccessState.SUSPENDED)
     assert not enabled
 
 
 def test_an_old_key_keeps_the_grace_of_the_target_that_served_it_last() -> None:
     lab, key = sharing()
-    rotate_key(operation(lab.another("first").context, lab.targets[0]), Demand())
+    rotate_key(operation(lab.another("first").context, lab.targets[0]), OperatorRequest())
     lab.live(5.5 * HOUR)
     assert lab.served_hash(SEARCH) == key
-    rotate_key(operation(lab.another("second").context, lab.targets[1]), Demand())
+    rotate_key(operation(lab.another("second").context, lab.targets[1]), OperatorRequest())
     lab.live(timedelta(minutes=10))
     assert lab.account.accepts(key), "search's applications have an hour to take the new one"
     lab.live(12 * HOUR)
@@ -219,10 +225,11 @@ def leaked_from_search() -> tuple[Lab, str]:
     """Return a life in which a former key of both targets leaked, as a person said for search."""
     lab, leaked = sharing()
     for number, each in enumerate(lab.targets):
-        rotate_key(operation(lab.another(f"cli{number}").context, each), Demand())
+        rotate_key(operation(lab.another(f"cli{number}").context, each), OperatorRequest())
     lab.excused.update(lab.account.keys)
     rotate_key(
-        operation(lab.another("emergency").context, lab.targets[1]), Demand(compromised=True)
+        operation(lab.another("emergency").context, lab.targets[1]),
+        OperatorRequest(compromised=True),
     )
     return lab, leaked
 
@@ -231,7 +238,7 @@ def test_an_emergency_writes_its_word_into_every_ledger_that_knows_the_key() -> 
     lab, leaked = leaked_from_search()
     for name in ("app", "search"):
         book = lab.ledger(name)
-        entry = book.entry(leaked) if book is not None else None
+        entry = book.find_retiring_key(leaked) if book is not None else None
         assert entry is not None
         assert entry.compromised
 
@@ -240,7 +247,7 @@ def test_a_person_who_names_a_leaked_key_gets_it_back_whoever_else_had_it() -> N
     lab, leaked = leaked_from_search()
     assert not lab.account.accepts(leaked)
     outcome = roll_back_key(operation(lab.another("back").context, lab.targets[0]), leaked)
-    assert outcome.verdict is Verdict.ROLLED_BACK, outcome
+    assert outcome.verdict is ResultCode.ROLLED_BACK, outcome
     lab.live(2 * HOUR)
     assert lab.served_hash() == leaked
     assert lab.account.accepts(leaked)
@@ -252,7 +259,7 @@ def test_a_key_that_a_person_wanted_back_does_not_leak_again_by_what_a_daemon_re
     lab.run(full=True)
     key, value = lab.served_hash() or "", value_in(lab)
     lab.excused.add(key)
-    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
     lab.run(full=True)
     roll_back_key(operation(lab.another("back").context, lab.targets[0]), key)
     lab.vault.put(SEARCH, {FIELD: value})
@@ -264,10 +271,10 @@ def test_a_key_that_a_person_wanted_back_does_not_leak_again_by_what_a_daemon_re
 def test_who_does_not_know_the_other_targets_looks_at_them_before_a_key_is_enabled() -> None:
     lab, leaked = sharing()
     lab.excused.add(leaked)
-    let(lab, "search", Access.SUSPENDED)
-    lab.run(demand=Demand(compromised=True))
+    let(lab, "search", AccessState.SUSPENDED)
+    lab.run(demand=OperatorRequest(compromised=True))
     lab.live(timedelta(minutes=10))
-    lab.targets = (lab.targets[0], replace(lab.targets[1], access=Access.ACTIVE))
+    lab.targets = (lab.targets[0], replace(lab.targets[1], access=AccessState.ACTIVE))
     apply_customer_settings(operation(lab.another("cli").context, lab.targets[1]))
     assert not lab.account.accepts(leaked)
     assert lab.account.accepts(lab.served_hash(SEARCH) or "")
@@ -277,15 +284,15 @@ def test_the_emergency_of_a_suspended_target_is_heard_everywhere_too() -> None:
     """app had the key before, and a daemon that knows only app cannot ask search."""
     lab, leaked = sharing()
     lab.excused.add(leaked)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     lab.live(timedelta(minutes=10))
-    let(lab, "search", Access.SUSPENDED)
+    let(lab, "search", AccessState.SUSPENDED)
     done = rotate_key(
-        operation(lab.another("cli").context, lab.targets[1]), Demand(compromised=True)
+        operation(lab.another("cli").context, lab.targets[1]), OperatorRequest(compromised=True)
     )
     assert done.reason is Reason.SUSPENDED
     book = lab.ledger()
-    entry = book.entry(leaked) if book is not None else None
+    entry = book.find_retiring_key(leaked) if book is not None else None
     assert entry is not None
     assert entry.compromised
 
@@ -294,9 +301,11 @@ def test_a_suspended_target_that_serves_the_key_hears_of_it_too() -> None:
     """Once it may work again, a daemon that knows only this target must not enable the key."""
     lab, leaked = sharing()
     lab.excused.add(leaked)
-    let(lab, "app", Access.SUSPENDED)
-    let(lab, "search", Access.SUSPENDED)
-    rotate_key(operation(lab.another("cli").context, lab.targets[1]), Demand(compromised=True))
+    let(lab, "app", AccessState.SUSPENDED)
+    let(lab, "search", AccessState.SUSPENDED)
+    rotate_key(
+        operation(lab.another("cli").context, lab.targets[1]), OperatorRequest(compromised=True)
+    )
     book = lab.ledger()
     assert book is not None
     assert book.served is not None
@@ -308,7 +317,7 @@ def test_a_rollback_tells_the_ledgers_of_other_configurations_too() -> None:
     lab, leaked = leaked_from_search()
     lab.targets = lab.targets[:1]
     outcome = roll_back_key(operation(lab.another("back").context, lab.targets[0]), leaked)
-    assert outcome.verdict is Verdict.ROLLED_BACK, outcome
+    assert outcome.verdict is ResultCode.ROLLED_BACK, outcome
     assert not lab.promises.leaked_from(leaked)
 
 
@@ -317,7 +326,7 @@ def in_quarantine() -> tuple[Lab, str]:
     lab = Lab()
     lab.run(full=True)
     old = lab.served_hash() or ""
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     lab.live(1.5 * HOUR)
     lab.excused.update(lab.account.keys)
     return lab, old
@@ -332,7 +341,7 @@ def test_a_rollback_does_not_forgive_a_leak_that_is_reported_while_it_is_under_w
 
     back.faults.choose, back.faults.sleep = nth("openrouter.enable", 1, Kind.SLOW), meanwhile
     outcome = roll_back_key(operation(back.context, app), None)
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.COMPROMISED)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.COMPROMISED)
     assert not lab.account.accepts(key)
     assert lab.account.accepts(lab.served_hash() or "")
 
@@ -354,7 +363,7 @@ def test_a_hold_keeps_no_leaked_key_that_works() -> None:
     lab.run(full=True)
     leaked, value = lab.served_hash() or "", value_in(lab)
     lab.excused.add(leaked)
-    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
     place_hold(operation(lab.context, lab.targets[0]), "freeze")
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: value})
     lab.run(full=True)
@@ -373,7 +382,8 @@ def test_a_rollback_that_is_refused_forgives_nothing_in_other_ledgers() -> None:
     lab.targets = (replace(lab.targets[0], secret=SecretRef("secret/new", FIELD)), lab.targets[1])
     lab.run(full=True)
     rotate_key(
-        operation(lab.another("emergency").context, lab.targets[1]), Demand(compromised=True)
+        operation(lab.another("emergency").context, lab.targets[1]),
+        OperatorRequest(compromised=True),
     )
     outcome = roll_back_key(operation(lab.another("back").context, lab.targets[0]), leaked)
     assert outcome.reason is Reason.NO_OLDER_KEY

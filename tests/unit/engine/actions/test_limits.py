@@ -7,13 +7,13 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.core.keys.model import window_start
-from rotator.core.model.actions import NeedListing
-from rotator.core.model.request import Demand
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.model.actions import NeedKeyListing
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
-from rotator.core.target import KeySettings, LimitReset, OverLimit, Policy
+from rotator.core.target import KeySettings, LimitReset, OverLimitAction, RotationPolicy
 from rotator.engine.observation import key_watch
-from rotator.engine.observation.observe import observe, satisfy
+from rotator.engine.observation.observe import observe, satisfy_needs
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind
 from tests.support.tiers import FULL
@@ -68,7 +68,7 @@ def test_without_the_rule_each_rotation_hands_out_a_limit_of_its_own(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """So the test above would notice."""
-    monkeypatch.setattr(key_watch, "_is_news", lambda *_: False)
+    monkeypatch.setattr(key_watch, "_needs_reconcile", lambda *_: False)
     year = Year(TARGETS, WANTS)
     year.live(year.now + timedelta(days=6), rotate=0.03)
     assert overspent(year) > 5 * PER_HOUR
@@ -99,7 +99,7 @@ def test_what_is_spent_right_before_a_new_key_is_made_counts_from_the_next_listi
 def test_limits_are_changed_as_rarely_as_the_page_on_performance_says() -> None:
     monthly = KeySettings(limit=300.0, limit_reset="monthly")
     targets = tuple(
-        target(f"t{each}", path=f"secret/t{each}", policy=Policy(), key=monthly)
+        target(f"t{each}", path=f"secret/t{each}", policy=RotationPolicy(), key=monthly)
         for each in range(5)
     )
     year = Year(targets, {each.name: 0.1 for each in targets} | {"t1": 0.8}, seed=5)
@@ -136,7 +136,7 @@ def test_a_limit_that_openrouter_refuses_holds_nothing_else_up() -> None:
 def test_over_the_limit_a_key_is_off_within_a_listing_and_on_after_the_reset() -> None:
     """And never otherwise, whatever the figures say around a reset, and whoever dies."""
     targets = tuple(
-        replace(each, key=replace(each.key, over_limit=OverLimit.DISABLE)) for each in TARGETS
+        replace(each, key=replace(each.key, over_limit=OverLimitAction.DISABLE)) for each in TARGETS
     )
     year = Year(targets, WANTS, dies=0.005)
     since: dict[str, datetime] = {}
@@ -146,7 +146,7 @@ def test_over_the_limit_a_key_is_off_within_a_listing_and_on_after_the_reset() -
     def looked() -> None:
         for each in targets:
             served = year.lab.served_hash(each.secret.path)
-            began = window_start(each.key.reset(None), year.now)
+            began = get_limit_period_start(each.key.resolve_limit_reset(None), year.now)
             spent = year.windows(each).get(began, 0.0)
             over = spent >= (each.key.limit or 0.0) - 1e-9
             off = served is not None and year.account._keys[served].disabled
@@ -175,7 +175,7 @@ def test_no_limit_is_corrected_by_settings_that_have_changed_meanwhile() -> None
     lab.targets = (raised,)  # this is what the configuration says, and not what the process knows
     lab.account.change(served, limit=100.0)
     observation = observe(lab.context, old)
-    satisfy(lab.context, observation, (NeedListing(),))
+    satisfy_needs(lab.context, observation, (NeedKeyListing(),))
     before = len(lab.faults.calls)
     reconcile(lab.context, old, observation=observation)
     assert "openrouter.limit" not in lab.faults.calls[before:]
@@ -191,7 +191,7 @@ def test_two_rotators_with_different_settings_set_no_limit_back_and_forth() -> N
     assert served is not None
     servers = [
         (
-            replace(each, current=lambda target: target),
+            replace(each, refresh_target=lambda target: target),
             replace(TARGETS[0], key=KeySettings(limit=limit, limit_reset="daily")),
         )
         for each, limit in ((year.daemon.context, 50.0), (Daemon(lab, "rival").context, 80.0))
@@ -201,7 +201,7 @@ def test_two_rotators_with_different_settings_set_no_limit_back_and_forth() -> N
         for context, each in servers:
             lab.clock.advance(timedelta(seconds=30))
             observation = observe(context, each)
-            satisfy(context, observation, (NeedListing(),))
+            satisfy_needs(context, observation, (NeedKeyListing(),))
             reconcile(context, each, observation=observation)
     assert year.account._keys[served].limit == 80.0
     assert year.limits_set() - before <= 8
@@ -231,13 +231,13 @@ def test_a_limit_that_two_keys_have_spent_does_not_come_back_with_a_third(*, lea
 
     year.live(year.now + timedelta(hours=2))
     year.account.spend(served(), 200.0)
-    reconcile(year.daemon.context, monthly, demand=Demand())
+    reconcile(year.daemon.context, monthly, request=OperatorRequest())
     year.account.spend(second := served(), 110.0)
     year.daemon.boot()
     year.live(year.now + timedelta(hours=2))
     assert year.account._keys[second].limit == 110.0
     year.daemon.boot()  # as a command, which has listed no keys
-    reconcile(year.daemon.context, monthly, demand=Demand(compromised=leaked))
+    reconcile(year.daemon.context, monthly, request=OperatorRequest(compromised=leaked))
     assert served() != second
     assert year.account._keys[served()].limit == 0.0
 
@@ -248,9 +248,9 @@ def test_a_key_that_was_stopped_at_a_limit_of_zero_gets_its_limit_back_after_the
     year.live(year.now + timedelta(hours=1))
     year.account.spend(year.lab.served_hash(daily.secret.path) or "", 20.0)
     year.live(year.now + timedelta(hours=1))
-    reconcile(year.daemon.context, daily, demand=Demand())
+    reconcile(year.daemon.context, daily, request=OperatorRequest())
     served = year.account._keys[year.lab.served_hash(daily.secret.path) or ""]
     year.live(year.now + timedelta(hours=8))
     assert served.limit == 0.0
-    year.live(window_start("daily", year.now) + timedelta(days=1, minutes=10))
+    year.live(get_limit_period_start("daily", year.now) + timedelta(days=1, minutes=10))
     assert served.limit == 20.0

@@ -8,13 +8,13 @@ from math import inf
 
 import pytest
 
-from rotator.core.keys.model import KeyLimit, NewKey
+from rotator.core.keys.model import KeyLimit, NewKeySpec
 from rotator.core.ledger.codec import encode_ledger
-from rotator.core.model.request import Demand
-from rotator.core.planner.lost_limit import REMEMBERED_FOR
-from rotator.core.reasons import State
-from rotator.core.target import Access, KeySettings
-from rotator.daemon.notifications import looks_at
+from rotator.core.model.request import OperatorRequest
+from rotator.core.planner.lost_limit import LOST_LIMIT_RETENTION
+from rotator.core.reasons import TargetState
+from rotator.core.target import AccessState, KeySettings
+from rotator.daemon.notifications import collect_target_alerts
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.events import TargetAttention
 from tests.support.fakes.faults import Kind, nth
@@ -27,7 +27,7 @@ MONTHLY = replace(POLICY, every=timedelta(days=30))
 
 def paste(lab, limit=None):
     name = f"console {lab.account.minted}"
-    minted = lab.account.make(NewKey(name, limit=limit, limit_reset="monthly"))
+    minted = lab.account.make(NewKeySpec(name, limit=limit, limit_reset="monthly"))
     lab.excused.add(minted.key.hash)
     lab.vault.put(PATH, {**lab.vault.current(PATH), FIELD: minted.secret.reveal()})
     return minted.key.hash
@@ -55,7 +55,7 @@ def reports(lab):
 
 
 def notifications(lab):
-    return dict(looks_at({"app": lab.run()}, None, {}))["app"].troubles
+    return dict(collect_target_alerts({"app": lab.run()}, None, {}))["app"].alerts
 
 
 def test_a_pasted_key_without_a_limit_is_reported_once_and_changes_nothing(caplog):
@@ -65,7 +65,7 @@ def test_a_pasted_key_without_a_limit_is_reported_once_and_changes_nothing(caplo
     assert all(part in detail for part in ("$5 monthly", old[:12], new[:12], "`limit`"))
     assert [r.getMessage() for r in caplog.records] == [f"target app: {detail}"]
     assert list(notifications(lab).values()) == [detail]
-    assert (lab.account.keys[new].limit, lab.run().seen.state) == (None, State.OK)
+    assert (lab.account.keys[new].limit, lab.run().status.state) == (None, TargetState.OK)
 
 
 def test_a_limit_that_was_set_just_before_the_paste_counts():
@@ -78,7 +78,7 @@ def test_a_limit_that_was_set_just_before_the_paste_counts():
 
 def test_a_rollback_to_a_key_without_a_limit_is_reported():
     lab = started(limit=None)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     set_in_console(lab, 5.0)
     lab.run(full=True)
     roll_back_key(operation(lab.context, lab.targets[0]), None)
@@ -109,7 +109,7 @@ def test_a_limit_that_was_removed_just_before_an_old_key_is_put_back_is_not_repo
 def test_a_new_first_key_after_all_old_ones_were_deleted_is_reported(crash):
     lab = started()
     active = lab.targets
-    lab.targets = (replace(active[0], access=Access.ENDED),)
+    lab.targets = (replace(active[0], access=AccessState.ENDED),)
     lab.live(2 * POLICY.quarantine + 10 * MINUTE)
     assert lab.account.keys == {}
     lab.began.clear()
@@ -123,7 +123,7 @@ def test_a_new_first_key_after_all_old_ones_were_deleted_is_reported(crash):
 def test_a_rotation_before_the_report_does_not_lose_it():
     lab = started()
     paste(lab)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     assert len(reports(lab)) == 1
 
 
@@ -138,7 +138,9 @@ def test_the_replacement_of_a_deleted_key_inherits_a_limit_that_was_set_later():
     assert reports(lab) == []
 
 
-@pytest.mark.parametrize("then", [paste, lambda lab: lab.run(demand=Demand()), lambda lab: None])
+@pytest.mark.parametrize(
+    "then", [paste, lambda lab: lab.run(demand=OperatorRequest()), lambda lab: None]
+)
 def test_a_limit_that_was_removed_in_the_console_is_not_reported(then):
     lab = started()
     set_in_console(lab, None)
@@ -165,7 +167,7 @@ def test_the_ledger_forgets_a_reported_loss(end):
     elif end == "configuration":
         lab.targets = (replace(lab.targets[0], key=KeySettings(limit=inf)),)
     else:
-        lab.clock.advance(REMEMBERED_FOR + MINUTE)
+        lab.clock.advance(LOST_LIMIT_RETENTION + MINUTE)
     assert len(reports(lab)) == 1
     assert notifications(lab) == {}
     assert "lost_limit" not in encode_ledger(lab.ledger())

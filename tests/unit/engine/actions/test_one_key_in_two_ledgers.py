@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.core.model.outcome import Verdict
-from rotator.core.model.request import Demand
-from rotator.core.target import Access
+from rotator.core.model.outcome import ResultCode
+from rotator.core.model.request import OperatorRequest
+from rotator.core.target import AccessState
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
@@ -20,7 +20,7 @@ def off_for_both() -> tuple[Lab, str]:
     """Return a life in which a former key of two targets is in quarantine."""
     lab, key = sharing()
     for number, each in enumerate(lab.targets):
-        rotate_key(operation(lab.another(f"cli{number}").context, each), Demand())
+        rotate_key(operation(lab.another(f"cli{number}").context, each), OperatorRequest())
     lab.excused.update(lab.account.keys)
     lab.live(2.5 * HOUR)
     assert not lab.account.accepts(key)
@@ -29,7 +29,7 @@ def off_for_both() -> tuple[Lab, str]:
 
 def test_a_suspended_target_does_not_disable_the_key_that_another_goes_back_to() -> None:
     lab, key = off_for_both()
-    let(lab, "search", Access.SUSPENDED)
+    let(lab, "search", AccessState.SUSPENDED)
     back = lab.another("back")
 
     def meanwhile(_seconds: float) -> None:
@@ -37,7 +37,8 @@ def test_a_suspended_target_does_not_disable_the_key_that_another_goes_back_to()
 
     back.faults.choose, back.faults.sleep = nth("openrouter.whoami", 1, Kind.SLOW_AFTER), meanwhile
     assert (
-        roll_back_key(operation(back.context, lab.targets[0]), key).verdict is Verdict.ROLLED_BACK
+        roll_back_key(operation(back.context, lab.targets[0]), key).verdict
+        is ResultCode.ROLLED_BACK
     )
     assert lab.account.accepts(key)
 
@@ -48,7 +49,7 @@ def test_a_key_that_another_target_disables_just_now_is_not_deleted() -> None:
     app, search = lab.targets
     lab.targets = (app,)
     roll_back_key(operation(lab.another("back").context, app), key)
-    rotate_key(operation(lab.another("on").context, app), Demand())
+    rotate_key(operation(lab.another("on").context, app), OperatorRequest())
     lab.clock.advance(3 * HOUR)
     lab.targets = (app, search)
     retiring = lab.another("retire")
@@ -61,7 +62,7 @@ def test_a_key_that_another_target_disables_just_now_is_not_deleted() -> None:
             reconcile(lab.another("daemon").context, search)
 
     retiring.faults.sleep = meanwhile
-    assert retire_keys(operation(retiring.context, app), key).verdict is Verdict.DONE
+    assert retire_keys(operation(retiring.context, app), key).verdict is ResultCode.DONE
     assert key in lab.account.keys
 
 
@@ -70,7 +71,7 @@ def test_a_rollback_waits_while_another_target_removes_the_key(call: str) -> Non
     lab, key = sharing()
     app, search = lab.targets
     for number, each in enumerate(lab.targets):
-        rotate_key(operation(lab.another(f"cli{number}").context, each), Demand())
+        rotate_key(operation(lab.another(f"cli{number}").context, each), OperatorRequest())
     removing, verdicts = lab.another("daemon"), []
     removing.faults.choose = nth(call, 1, Kind.SLOW)
     removing.faults.sleep = lambda _: verdicts.append(
@@ -79,5 +80,5 @@ def test_a_rollback_waits_while_another_target_removes_the_key(call: str) -> Non
     for _ in ("disable", "delete"):
         lab.clock.advance(3 * HOUR)
         reconcile(removing.context, search)
-    assert verdicts == [Verdict.FAILED]
+    assert verdicts == [ResultCode.FAILED]
     assert lab.account.accepts(lab.served_hash() or "")

@@ -7,12 +7,12 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.model.outcome import Verdict
-from rotator.core.model.request import Demand
+from rotator.core.model.outcome import ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
-from rotator.core.target import Access, OnDisabled
+from rotator.core.target import AccessState, OnDisabledAction
 from rotator.engine.operations.rotate import rotate_key
-from rotator.engine.rate_limiter import Gate
+from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.reconcile import reconcile
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers
@@ -27,7 +27,7 @@ ROTATED = POLICY.every + timedelta(minutes=30) if POLICY.every else timedelta()
 LEDGER = f"{FakeLedgers.prefix}targets/app"
 
 
-def turn(lab: Lab, access: Access) -> None:
+def turn(lab: Lab, access: AccessState) -> None:
     """Suspend, end or resume the first target."""
     lab.targets = (replace(lab.targets[0], access=access),)
 
@@ -41,12 +41,12 @@ def test_a_suspended_target_has_no_working_key_and_resumes_with_the_same() -> No
     lab.live(ROTATED)
     served = lab.served_hash()
     assert len(working(lab)) == 2
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.run()
     assert not working(lab)
     lab.live(timedelta(days=3))
     assert lab.served_hash() == served
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.run()
     assert working(lab) >= {served}
     lab.come_to_rest()
@@ -56,11 +56,11 @@ def test_a_ledger_set_back_to_a_suspension_takes_no_grace_from_a_key_in_use() ->
     lab = Lab()
     lab.run()
     first = lab.served_hash()
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.run()
     suspended = lab.vault.current(LEDGER)
     assert suspended is not None
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.live(ROTATED)
     assert lab.served_hash() != first
     lab.vault.put(LEDGER, suspended)
@@ -71,7 +71,7 @@ def test_a_ledger_set_back_to_a_suspension_takes_no_grace_from_a_key_in_use() ->
 def test_a_key_that_was_switched_off_at_the_second_try_leaves_no_failure() -> None:
     lab = Lab()
     lab.run()
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.faults.choose = nth("openrouter.disable", 1, Kind.ERROR)
     assert lab.run().failure is not None
     assert working(lab)
@@ -83,24 +83,28 @@ def test_a_target_that_ended_is_refused_at_once_and_has_a_way_back() -> None:
     lab = Lab()
     lab.run(full=True)
     served = lab.served_hash()
-    turn(lab, Access.ENDED)
+    turn(lab, AccessState.ENDED)
     lab.run()
     assert not working(lab)
     lab.live(POLICY.quarantine - timedelta(minutes=1))
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.run()
     assert working(lab) == {served}
 
 
-@pytest.mark.parametrize(("access", "seconds"), [(Access.ENDED, 4), (Access.SUSPENDED, 0)])
+@pytest.mark.parametrize(
+    ("access", "seconds"), [(AccessState.ENDED, 4), (AccessState.SUSPENDED, 0)]
+)
 def test_who_ends_waits_for_a_place_and_who_is_suspended_does_not(
-    access: Access, seconds: int
+    access: AccessState, seconds: int
 ) -> None:
     """Else a thousand trials that end at one midnight would take all places of the next half hour."""
     others = (target(each, path=f"secret/{each}") for each in ("two", "three"))
     lab = Lab(targets=(target(), *others))
     lab.run(full=True)
-    lab.process.context = replace(lab.context, gate=Gate(lab.clock, writes_per_minute=30))
+    lab.process.context = replace(
+        lab.context, rate_limiter=RateLimiter(lab.clock, writes_per_minute=30)
+    )
     lab.targets = tuple(replace(each, access=access) for each in lab.targets)
     began = lab.clock.monotonic()
     lab.run(full=True)
@@ -111,13 +115,13 @@ def test_who_ends_waits_for_a_place_and_who_is_suspended_does_not(
 def test_after_the_quarantine_nothing_is_left_of_a_target_that_ended() -> None:
     lab = Lab()
     lab.live(ROTATED)
-    turn(lab, Access.ENDED)
+    turn(lab, AccessState.ENDED)
     lab.live(POLICY.quarantine + timedelta(minutes=1))
     assert lab.vault.current(PATH) == {"OTHER": "stays"}
     assert not lab.account.keys
     lab.live(timedelta(days=2))
     lab.check_at_rest()
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.run()
     assert working(lab) == {lab.served_hash()}
 
@@ -126,7 +130,7 @@ def test_the_end_of_a_target_writes_nothing_that_stops_an_earlier_release() -> N
     """After a downgrade, each customer who ever left would need attention, and could not return."""
     lab = Lab()
     lab.run(full=True)
-    turn(lab, Access.ENDED)
+    turn(lab, AccessState.ENDED)
     lab.live(POLICY.quarantine + timedelta(minutes=1))
     assert not lab.account.keys
     assert not [each for each in lab.vault.paths[LEDGER] if "vacant" in (each.data or {})]
@@ -137,10 +141,10 @@ def test_a_customer_that_is_back_in_the_last_moment_keeps_its_field() -> None:
     lab = Lab()
     lab.run()
     served = lab.served_hash()
-    turn(lab, Access.ENDED)
+    turn(lab, AccessState.ENDED)
     lab.run()
     ended = lab.targets[0]
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.clock.advance(ended.policy.quarantine + timedelta(minutes=1))
     reconcile(lab.context, ended)
     assert lab.served_hash() == served
@@ -150,7 +154,7 @@ def test_a_customer_that_is_back_in_the_last_moment_keeps_its_field() -> None:
 def test_the_keys_of_a_target_that_ended_go_although_somebody_deleted_its_secret() -> None:
     lab = Lab()
     lab.run(full=True)
-    turn(lab, Access.ENDED)
+    turn(lab, AccessState.ENDED)
     lab.run()
     lab.promises.other = None
     lab.vault.delete(PATH)
@@ -162,11 +166,11 @@ def test_the_keys_of_a_target_that_ended_go_although_somebody_deleted_its_secret
 def test_a_field_that_is_removed_late_does_not_take_the_key_of_an_active_target() -> None:
     lab = Lab()
     lab.run(full=True)
-    turn(lab, Access.ENDED)
+    turn(lab, AccessState.ENDED)
     lab.faults.choose = nth("vault.write", 1, Kind.VERY_LATE)
     lab.live(POLICY.quarantine + timedelta(minutes=1))
     assert lab.faults.hit
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.live(timedelta(hours=1))
     assert working(lab) == {lab.served_hash()}
 
@@ -178,7 +182,7 @@ def test_a_key_that_an_active_target_serves_stays_on_whoever_suspends_the_other(
     lab.vault.put("secret/two", lab.vault.current(PATH) or {})
     lab.run(full=True)
     first, two = lab.targets
-    lab.targets = (replace(first, access=Access.SUSPENDED), two)
+    lab.targets = (replace(first, access=AccessState.SUSPENDED), two)
     report = reconcile(lab.another().context, lab.targets[0])
     assert report.plan is not None
     assert Reason.STILL_SERVED in {each.reason for each in report.plan.findings}
@@ -189,7 +193,7 @@ def test_a_key_that_an_active_target_serves_stays_on_whoever_suspends_the_other(
 def test_a_failure_is_over_once_all_keys_are_off() -> None:
     lab = Lab()
     lab.run(full=True)
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.faults.choose = nth("openrouter.disable", 1, Kind.ERROR)
     lab.live(timedelta(hours=2))
     assert lab.faults.hit
@@ -200,7 +204,7 @@ def test_a_key_that_a_person_enables_while_suspended_is_off_again_soon() -> None
     lab = Lab()
     lab.run(full=True)
     served = lab.served_hash() or ""
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.run()
     watcher = Watcher(lab)
     assert watcher.watch() == ()
@@ -212,17 +216,17 @@ def test_a_key_that_a_person_enables_while_suspended_is_off_again_soon() -> None
 def test_a_person_who_asks_for_a_rotation_hears_why_there_is_none() -> None:
     lab = Lab()
     lab.run(full=True)
-    turn(lab, Access.SUSPENDED)
-    for demand in (Demand(), Demand(compromised=True)):
+    turn(lab, AccessState.SUSPENDED)
+    for demand in (OperatorRequest(), OperatorRequest(compromised=True)):
         outcome = rotate_key(operation(lab.context, lab.targets[0]), demand)
-        assert (outcome.verdict, outcome.reason) == (Verdict.ATTENTION, Reason.SUSPENDED)
+        assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.SUSPENDED)
     assert not working(lab)
 
 
-@pytest.mark.parametrize("access", [Access.SUSPENDED, Access.ENDED])
+@pytest.mark.parametrize("access", [AccessState.SUSPENDED, AccessState.ENDED])
 @pytest.mark.parametrize("kind", [Kind.DIE_BEFORE, Kind.DIE_AFTER, Kind.ERROR, Kind.VERY_LATE])
 def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
-    access: Access, kind: Kind, sample
+    access: AccessState, kind: Kind, sample
 ) -> None:
     """Suspended or ended for a while, and active again, with one trouble at each call in turn."""
 
@@ -236,7 +240,7 @@ def test_a_single_trouble_at_any_call_leaves_no_working_key_and_the_way_back(
         lab.live(timedelta(hours=1))
         if working(lab):
             raise BrokenPromiseError("a key of a paused target works")
-        turn(lab, Access.ACTIVE)
+        turn(lab, AccessState.ACTIVE)
         lab.live(timedelta(hours=1))
         lab.come_to_rest()
         return lab.faults.calls[before:]
@@ -255,11 +259,11 @@ def test_a_key_that_leaks_while_it_is_off_never_works_again() -> None:
     lab.live(ROTATED)
     leaked = working(lab)
     assert len(leaked) == 2
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.run()
-    said = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
+    said = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
     assert said.reason is Reason.SUSPENDED
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.run()
     assert working(lab) == {lab.served_hash()}
     assert lab.served_hash() not in leaked
@@ -269,7 +273,7 @@ def test_a_key_that_could_only_be_disabled_late_has_its_whole_quarantine() -> No
     lab = Lab()
     lab.run(full=True)
     served = lab.served_hash() or ""
-    turn(lab, Access.ENDED)
+    turn(lab, AccessState.ENDED)
     lab.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
     lab.live(POLICY.quarantine)
     assert working(lab) == {served}, "OpenRouter was away for all that time"
@@ -277,7 +281,7 @@ def test_a_key_that_could_only_be_disabled_late_has_its_whole_quarantine() -> No
     while working(lab):
         lab.live(timedelta(minutes=1))
     lab.live(POLICY.quarantine - timedelta(minutes=5))
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.run()
     assert working(lab) == {served}
 
@@ -289,13 +293,13 @@ def test_a_leaked_key_goes_although_a_suspended_target_has_it_too(suspended: int
     lab.vault.put("secret/two", lab.vault.current(PATH) or {})
     lab.run(full=True)
     targets = list(lab.targets)
-    targets[suspended] = replace(targets[suspended], access=Access.SUSPENDED)
+    targets[suspended] = replace(targets[suspended], access=AccessState.SUSPENDED)
     lab.targets = tuple(targets)
     lab.run(full=True)
     leaked = lab.served_hash() or ""
     lab.excused.add(leaked)
-    outcome = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
-    assert outcome.verdict is (Verdict.ATTENTION if suspended == 0 else Verdict.ROTATED), (
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
+    assert outcome.verdict is (ResultCode.ATTENTION if suspended == 0 else ResultCode.ROTATED), (
         outcome.detail
     )
     assert not lab.account.accepts(leaked)
@@ -311,11 +315,11 @@ def test_a_customer_whose_ledger_was_lost_while_suspended_works_again_afterwards
     lab = Lab()
     lab.run(full=True)
     served = lab.served_hash() or ""
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.run()
     lab.vault.forget("state/targets/app")
     lab.run(full=True)
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.run(full=True)
     assert working(lab) == {served}
 
@@ -323,13 +327,15 @@ def test_a_customer_whose_ledger_was_lost_while_suspended_works_again_afterwards
 def test_what_a_person_disables_days_after_a_pause_stays_disabled() -> None:
     lab = Lab()
     lab.targets = (
-        target(policy=replace(POLICY, every=timedelta(days=365), on_disabled=OnDisabled.HOLD)),
+        target(
+            policy=replace(POLICY, every=timedelta(days=365), on_disabled=OnDisabledAction.HOLD)
+        ),
     )
     lab.run(full=True)
     served = lab.served_hash() or ""
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.run()
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.run(full=True)
     assert working(lab) == {served}
     lab.live(timedelta(days=3))
@@ -350,6 +356,6 @@ def test_a_key_that_was_enabled_by_hand_goes_with_all_others_after_a_pause() -> 
     lab.account.change(old, disabled=False)
     lab.live(POLICY.quarantine)
     lab.account.change(old, disabled=True)  # it was a stale answer, or he thought better of it
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.live(POLICY.quarantine + timedelta(hours=2))
     assert old not in lab.account.keys

@@ -7,14 +7,14 @@ from itertools import count
 
 import pytest
 
-from rotator.core.keys.attachments import Attachable, Attachment
-from rotator.core.keys.model import NewKey, Tag
+from rotator.core.keys.attachments import Attachment, AttachmentKind
+from rotator.core.keys.model import KeyTag, NewKeySpec
 from rotator.core.ledger.codec import decode_ledger, encode_ledger
-from rotator.core.model.request import Demand, Rollback
+from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
-from rotator.engine.observation.attachments import missing_rights
-from rotator.errors import Refused
-from rotator.wait_budget import EMERGENCY
+from rotator.engine.observation.attachments import describe_missing_permissions
+from rotator.errors import RejectedError
+from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.actions.test_attached import (
     ALL,
@@ -36,11 +36,11 @@ from tests.unit.engine.actions.test_attached import (
 )
 from tests.unit.engine.harness import PATH, Lab
 
-BUDGET = Attachment(Attachable.BUDGET_POLICY, "five-dollars")
-MODELS = Attachment(Attachable.MODEL_AVAILABILITY_POLICY, "approved-models")
-MIRROR = Attachment(Attachable.MODERATION_POLICY, "synced-filters")
-REPLACED_MIRROR = Attachment(Attachable.BUDGET_POLICY, "synced-budget")
-TAGS = (Tag("team", "search"), Tag("production"))
+BUDGET = Attachment(AttachmentKind.BUDGET_POLICY, "five-dollars")
+MODELS = Attachment(AttachmentKind.MODEL_AVAILABILITY_POLICY, "approved-models")
+MIRROR = Attachment(AttachmentKind.MODERATION_POLICY, "synced-filters")
+REPLACED_MIRROR = Attachment(AttachmentKind.BUDGET_POLICY, "synced-budget")
+TAGS = (KeyTag("team", "search"), KeyTag("production"))
 
 
 def with_everything() -> Lab:
@@ -135,7 +135,7 @@ def test_an_emergency_does_not_wait_and_the_policy_follows(calls: tuple[str, ...
     fail(lab, *calls)
     leak(lab)
     assert not lab.account.accepts(old)
-    assert lab.clock.monotonic() - began <= EMERGENCY
+    assert lab.clock.monotonic() - began <= EMERGENCY_WAIT_SECONDS
     assert attached(lab) == set()
     assert Reason.UNGUARDED in findings(lab)
     lab.process.boot()
@@ -168,7 +168,7 @@ def test_a_rollback_serves_no_key_with_fewer_policies() -> None:
     old = served(lab)
     lab.run(demand=NOW)
     take_out(lab, old)
-    lab.run(demand=Demand(rollback=Rollback(old)))
+    lab.run(demand=OperatorRequest(rollback=RollbackSelection(old)))
     assert (served(lab), attached(lab)) == (old, {BUDGET})
 
 
@@ -209,16 +209,16 @@ def test_without_permission_a_key_that_is_known_to_have_a_policy_is_not_replaced
     lab.account.withheld.add(policy.kind)
     lab.run(demand=NOW)
     assert (served(lab) != old) is rotates
-    assert missing_rights(lab.context) is not None
+    assert describe_missing_permissions(lab.context) is not None
 
 
 def test_an_emergency_does_without_tags_that_are_refused() -> None:
     lab = with_everything()
     old, check = served(lab), lab.account.on_make
 
-    def refuse_tags(new: NewKey) -> None:
+    def refuse_tags(new: NewKeySpec) -> None:
         if new.tags:
-            raise Refused("openrouter", "create key", "too many distinct tags", status=400)
+            raise RejectedError("openrouter", "create key", "too many distinct tags", status=400)
         check(new)
 
     lab.account.on_make = refuse_tags
@@ -237,7 +237,7 @@ def test_a_400_for_a_key_that_was_just_created_is_retried(place: Attachment) -> 
 
     def lagging(key: str, to: Attachment) -> None:
         if lab.clock.monotonic() < visible_at:
-            raise Refused("openrouter", "attach a key", "unknown key", status=400)
+            raise RejectedError("openrouter", "attach a key", "unknown key", status=400)
         attach(key, to)
 
     setattr(lab.account, method, lagging)

@@ -9,14 +9,14 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.ledger.model import KeyTerms, ServedKey
-from rotator.core.model.request import Demand
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
-from rotator.errors import CheckAndSetConflict
+from rotator.errors import CheckAndSetConflictError
 from rotator.events import KeyVerify, Result
-from rotator.ports import MintedKey, Written
+from rotator.ports import MintedKey, WrittenVersion
 from rotator.secret import Secret, SecretFields
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, target
@@ -30,7 +30,7 @@ def test_a_conflict_with_our_own_write_is_a_success(monkeypatch: pytest.MonkeyPa
     lab.clock.advance(timedelta(hours=13))
     write = lab.context.secrets.write
 
-    def repeated(path: str, fields: SecretFields, cas: int) -> Written:
+    def repeated(path: str, fields: SecretFields, cas: int) -> WrittenVersion:
         write(path, fields, cas)
         return write(path, fields, cas)
 
@@ -55,11 +55,11 @@ def test_a_stranger_who_writes_another_field_costs_one_more_try(
     write = lab.context.secrets.write
     meddled: list[bool] = []
 
-    def meddling(path: str, fields: SecretFields, cas: int) -> Written:
+    def meddling(path: str, fields: SecretFields, cas: int) -> WrittenVersion:
         if not meddled:
             meddled.append(True)
             lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
-            raise CheckAndSetConflict("vault", "write", "did not match", status=400)
+            raise CheckAndSetConflictError("vault", "write", "did not match", status=400)
         return write(path, fields, cas)
 
     monkeypatch.setattr(lab.context.secrets, "write", meddling)
@@ -75,11 +75,11 @@ def test_a_stranger_who_writes_our_field_keeps_his_value_and_our_key_goes(
     lab.run()
     lab.clock.advance(timedelta(hours=13))
 
-    def meddling(path: str, fields: SecretFields, cas: int) -> Written:
+    def meddling(path: str, fields: SecretFields, cas: int) -> WrittenVersion:
         if (lab.vault.current(PATH) or {})[FIELD] != "theirs":
             lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), FIELD: "theirs"})
             lab.excused.add(lab.served_hash() or "")
-        raise CheckAndSetConflict("vault", "write", "did not match", status=400)
+        raise CheckAndSetConflictError("vault", "write", "did not match", status=400)
 
     monkeypatch.setattr(lab.context.secrets, "write", meddling)
     report = lab.run()
@@ -213,7 +213,7 @@ def test_a_key_that_is_not_as_it_was_ordered_is_given_up_before_anybody_gets_it(
 
 def test_an_answer_about_somebody_elses_key_does_no_harm_to_that_key() -> None:
     lab = due_lab()
-    old, theirs = lab.served_hash(), lab.account.make(NewKey("payroll, made by hand"))
+    old, theirs = lab.served_hash(), lab.account.make(NewKeySpec("payroll, made by hand"))
 
     def instead(service: str, name: str, acts: bool, effect: Callable[[], object]) -> object:
         del service, acts
@@ -282,7 +282,7 @@ def test_an_old_key_that_was_put_back_for_a_while_during_a_rotation_gets_its_gra
     done = just_before(lab, "vault.read", put_back_and_away, after="openrouter.create")
     if dies:
         lab.faults.choose = nth("vault.write_ledger", 3, Kind.DIE_BEFORE)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     assert done
     if dies:
         lab.clock.advance(2 * CLAIM_TIMEOUT)
@@ -293,7 +293,7 @@ def test_an_old_key_that_was_put_back_for_a_while_during_a_rotation_gets_its_gra
     assert book is not None
     assert book.served is not None
     assert book.served.hash == lab.served_hash()
-    entry = book.entry(old)
+    entry = book.find_retiring_key(old)
     assert entry is not None
     assert entry.since >= began
 
@@ -379,7 +379,7 @@ def silent(lab: Lab, **left_out: None) -> None:
     """From now on OpenRouter's answer to a create leaves these fields out."""
     make = lab.account.make
 
-    def told(new: NewKey) -> MintedKey:
+    def told(new: NewKeySpec) -> MintedKey:
         minted = make(new)
         return replace(minted, key=replace(minted.key, **left_out))  # type: ignore[arg-type]
 

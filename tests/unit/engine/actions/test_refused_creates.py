@@ -6,10 +6,10 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.target import Target
 from rotator.engine.reconcile import reconcile
-from rotator.errors import Refused
+from rotator.errors import RejectedError
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.harness import Lab, target
 
@@ -29,11 +29,11 @@ class Account:
         self.tries: list[str] = []
         self.lab.account.on_make = self._make
 
-    def _make(self, new: NewKey) -> None:
+    def _make(self, new: NewKeySpec) -> None:
         name = next(each for each in self.wakes if f"/{each}/" in new.name)
         self.tries.append(name)
         if name in self.refused:
-            raise Refused("openrouter", "create key", self.refused[name], status=402)
+            raise RejectedError("openrouter", "create key", self.refused[name], status=402)
 
     def live(self, until: timedelta) -> None:
         """Look at each target when it asks for it."""

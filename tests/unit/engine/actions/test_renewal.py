@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.keys.installation import DOCUMENT, Installation
-from rotator.engine.observation.installation import read_installation
-from rotator.engine.storage.documents import write_documents_again
+from rotator.core.keys.installation import INSTALLATION_DOCUMENT, Installation
+from rotator.engine.installation import read_installation
+from rotator.engine.storage.documents import refresh_expiring_documents
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.engine.harness import INSTALLATION, PATH, POLICY, Lab, target
 
@@ -33,7 +33,7 @@ def test_that_needs_no_management_key() -> None:
     served = lab.served_hash()
     for _ in range(12):
         lab.clock.advance(timedelta(days=1))
-        lab.context.gate.refuse("the management key is refused")
+        lab.context.rate_limiter.block_writes("the management key is refused")
         lab.run()
     assert lab.served_hash() == served is not None
 
@@ -53,8 +53,8 @@ def test_a_version_is_written_again_late_in_its_life() -> None:
 def test_the_installation_outlives_every_version() -> None:
     lab = Lab()
     lab.vault.delete_version_after[""] = timedelta(minutes=5)
-    lab.vault.put(f"{FakeLedgers.prefix}{DOCUMENT}", {"id": INSTALLATION, "schema": 1})
+    lab.vault.put(f"{FakeLedgers.prefix}{INSTALLATION_DOCUMENT}", {"id": INSTALLATION, "schema": 1})
     for _ in range(20):
         lab.clock.advance(timedelta(minutes=1))
-        write_documents_again(lab.context, [DOCUMENT])
+        refresh_expiring_documents(lab.context, [INSTALLATION_DOCUMENT])
     assert read_installation(lab.context.ledgers) == Installation(INSTALLATION)

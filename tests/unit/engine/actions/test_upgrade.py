@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from rotator.core.target import KeySettings, OverLimit
-from rotator.engine.usage import spent_so_far
+from rotator.core.target import KeySettings, OverLimitAction
+from rotator.engine.usage import collect_current_usage
 from tests.compatibility.stored_state import documents
 from tests.unit.engine.harness import PATH, POLICY, target
 from tests.unit.engine.invariants import FIELD
@@ -36,7 +36,7 @@ class Upgraded(Year):
         spent: tuple[float, ...] = (15.0, 0.0, 0.0),
         *,
         per_hour: float = 0.05,
-        over_limit: OverLimit = OverLimit.REFUSE,
+        over_limit: OverLimitAction = OverLimitAction.REFUSE,
     ) -> None:
         aim = replace(TARGET, key=replace(TARGET.key, over_limit=over_limit))
         super().__init__((aim,), {aim.name: per_hour})
@@ -90,7 +90,7 @@ def test_from_the_next_rotation_on_the_target_has_its_limit() -> None:
 
 
 def test_a_key_that_keeps_its_limit_is_not_switched_off_for_another() -> None:
-    life = Upgraded(None, over_limit=OverLimit.DISABLE)
+    life = Upgraded(None, over_limit=OverLimitAction.DISABLE)
     life.live(AT + timedelta(days=2))
     assert life.account.works(life.old[0])
     assert life.had() == life.wanted()
@@ -109,7 +109,7 @@ def test_what_such_a_key_spent_is_in_the_reports() -> None:
     life = Upgraded(None)
     life.live(MONTH_ENDS)
     keys = {each.hash: each for each in life.daemon.context.issuer.list_keys(None)}
-    found, _ = spent_so_far(life.daemon.context, [TARGET], keys, life.now, threads=1)
+    found, _ = collect_current_usage(life.daemon.context, [TARGET], keys, life.now, threads=1)
     assert found.targets["app"].credits.monthly == pytest.approx(15.0 + life.had())
 
 

@@ -7,11 +7,11 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.model.outcome import Verdict
+from rotator.core.model.outcome import ResultCode
 from rotator.core.reasons import Reason
-from rotator.core.target import Access
+from rotator.core.target import AccessState
 from rotator.engine.context import Context
-from rotator.engine.customers.registry import Groups
+from rotator.engine.customers.registry import CustomerRegistry
 from rotator.engine.operations.customers import resume_customer
 from rotator.engine.operations.suspend import suspend_customer
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, nth
@@ -44,10 +44,10 @@ def test_the_settings_count_again_once_they_say_the_same() -> None:
     lab.live(timedelta(days=2))
     assert not working(lab)
     assert suspended(lab) == "me@here"
-    turn(lab, Access.SUSPENDED)
+    turn(lab, AccessState.SUSPENDED)
     lab.run()
     assert not suspended(lab)
-    turn(lab, Access.ACTIVE)
+    turn(lab, AccessState.ACTIVE)
     lab.run()
     assert working(lab) >= {served}
     lab.come_to_rest()
@@ -58,12 +58,17 @@ def test_a_lock_ends_only_by_a_person() -> None:
     served = lab.served_hash()
     suspend_customer(operation(lab.context, lab.targets[0]), lock=True)
     suspend_customer(operation(lab.context, lab.targets[0]))
-    for access in (Access.SUSPENDED, Access.ACTIVE, Access.ENDED, Access.ACTIVE):
+    for access in (
+        AccessState.SUSPENDED,
+        AccessState.ACTIVE,
+        AccessState.ENDED,
+        AccessState.ACTIVE,
+    ):
         turn(lab, access)
         lab.live(timedelta(hours=1))
         assert not working(lab)
         assert suspended(lab) == "me@here"
-    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is Verdict.DONE
+    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is ResultCode.DONE
     assert working(lab) >= {served}
     lab.come_to_rest()
 
@@ -72,7 +77,7 @@ def test_a_person_ends_it_before_the_settings_ever_said_the_same() -> None:
     lab = customer()
     served = lab.served_hash()
     suspend_customer(operation(lab.context, lab.targets[0]))
-    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is Verdict.DONE
+    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is ResultCode.DONE
     assert working(lab) >= {served}
     lab.come_to_rest()
 
@@ -139,9 +144,12 @@ def test_a_process_that_dies_before_the_list_says_it_changes_nobody_else(
 ) -> None:
     lab = Lab()
     lab.vault.put("secret/shop", LIST)
-    person, daemon = Groups([SHOP], accepts=True), Groups([SHOP], accepts=True)
+    person, daemon = (
+        CustomerRegistry([SHOP], writable=True),
+        CustomerRegistry([SHOP], writable=True),
+    )
     for each in (person, daemon):
-        each.follow(own_faults(lab)[0])
+        each.sync(own_faults(lab)[0])
     lab.targets = tuple(daemon.targets())
     lab.run()
     (first, _), before = lab.targets, working(lab)
@@ -149,9 +157,14 @@ def test_a_process_that_dies_before_the_list_says_it_changes_nobody_else(
     context, faults = own_faults(lab)
     faults.plan[number] = kind
     with pytest.raises(ProcessDeath):
-        person.change(context, SHOP, {"app": {"state": "suspended"}}, named=True)
-    for groups in (daemon, Groups([SHOP], accepts=True)):  # one that ran on, and one that starts
-        groups.follow(own_faults(lab)[0])
+        person.write_settings(
+            context, SHOP, {"app": {"state": "suspended"}}, bypass_stop_limit=True
+        )
+    for groups in (
+        daemon,
+        CustomerRegistry([SHOP], writable=True),
+    ):  # one that ran on, and one that starts
+        groups.sync(own_faults(lab)[0])
         lab.targets = tuple(groups.targets())
         lab.live(timedelta(hours=1))
         assert working(lab) == before - {lab.served_hash()}
@@ -167,7 +180,7 @@ def test_a_key_that_went_off_while_vault_was_away_works_again_after_the_suspensi
 
     lab.faults.choose, lab.faults.before_each = away, lambda *_: None  # it needs no claim
     lab.excused.update(lab.account.keys)
-    assert suspend_customer(operation(lab.context, lab.targets[0])).verdict is Verdict.DONE
+    assert suspend_customer(operation(lab.context, lab.targets[0])).verdict is ResultCode.DONE
     assert not working(lab)
-    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is Verdict.DONE
+    assert resume_customer(operation(lab.context, lab.targets[0])).verdict is ResultCode.DONE
     assert working(lab) == {served}

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.customers.group import MemberPlan
-from rotator.core.keys.marker import Marker
-from rotator.core.keys.model import NewKey, Spent
+from rotator.core.customers.group import CustomerPlan
+from rotator.core.keys.marker import KeyMarker
+from rotator.core.keys.model import NewKeySpec, SpendCounters
 from rotator.core.target import LimitReset
 from rotator.engine.context import Context
-from rotator.engine.customers.registry import Groups
+from rotator.engine.customers.registry import CustomerRegistry
 from tests.support.fakes.issuer import FakeIssuer
 from tests.unit.core.builders import DAY
 from tests.unit.engine.customers.test_members import group, opened
@@ -19,25 +19,25 @@ from tests.unit.engine.customers.test_plans import CUSTOMERS, SHOP, limits, spen
 
 
 def test_a_process_without_plans_hears_of_a_new_price_and_of_a_release() -> None:
-    (vault, context), today = opened(), Groups([SHOP], accepts=True)
+    (vault, context), today = opened(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
-    today.follow(context)
-    before = Groups([group("shop")], accepts=True)
-    before.follow(context)
+    today.sync(context)
+    before = CustomerRegistry([group("shop")], writable=True)
+    before.sync(context)
     assert limits(before) == {50.0}
     spent(context, 55.0)
     for price in (60.0, 52.0):
-        dearer = replace(SHOP, plans={"pro": MemberPlan(limit=price, limit_reset="monthly")})
+        dearer = replace(SHOP, plans={"pro": CustomerPlan(limit=price, limit_reset="monthly")})
         today.configure([dearer])
-        today.follow(context)
-        before.follow(context)
+        today.sync(context)
+        before.sync(context)
         assert limits(today) == limits(before) == {60.0}
-    assert today.release(context, dearer)
-    today.follow(context)
-    before.follow(context)
+    assert today.release_deferred_stops(context, dearer)
+    today.sync(context)
+    before.sync(context)
     assert limits(today) == limits(before) == {52.0}
-    assert not today.follow(context)
-    assert not before.follow(context)
+    assert not today.sync(context)
+    assert not before.sync(context)
 
 
 def spend_today(context: Context, amount: float) -> None:
@@ -45,36 +45,36 @@ def spend_today(context: Context, amount: float) -> None:
     issuer = context.issuer
     assert isinstance(issuer, FakeIssuer)
     for name in CUSTOMERS:
-        marker = Marker("prod", context.identity.installation, f"shop/{name}", "0" * 16)
-        key = issuer.account.make(NewKey(str(marker))).key
-        seen = Spent(total=amount, daily=amount, weekly=amount, monthly=amount)
+        marker = KeyMarker("prod", context.identity.installation, f"shop/{name}", "0" * 16)
+        key = issuer.account.make(NewKeySpec(str(marker))).key
+        seen = SpendCounters(total=amount, daily=amount, weekly=amount, monthly=amount)
         issuer.account.change(key.hash, credits=seen)
 
 
 @pytest.mark.parametrize("reset", ["daily", "monthly"])
 def test_what_was_spent_today_counts_when_a_plan_is_lowered(reset: LimitReset) -> None:
-    (vault, context), groups = opened(), Groups([SHOP], accepts=True)
+    (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
-    groups.follow(context)
+    groups.sync(context)
     spent(context, 0.0)  # written down once a day
     spend_today(context, 35.0)
-    groups.configure([replace(SHOP, plans={"pro": MemberPlan(limit=30.0, limit_reset=reset)})])
-    groups.follow(context)
+    groups.configure([replace(SHOP, plans={"pro": CustomerPlan(limit=30.0, limit_reset=reset)})])
+    groups.sync(context)
     assert limits(groups) == {50.0}
-    assert any("rotator release shop" in note for note in groups.notes())
+    assert any("rotator release shop" in note for note in groups.warnings())
 
 
 def test_once_asked_the_account_need_not_answer_for_customers_to_be_followed() -> None:
-    (vault, context), groups = opened(), Groups([SHOP], accepts=True)
+    (vault, context), groups = opened(), CustomerRegistry([SHOP], writable=True)
     vault.put("secret/shop", CUSTOMERS)
-    groups.follow(context)
+    groups.sync(context)
     spend_today(context, 35.0)
     groups.configure([replace(SHOP, plans={"pro": replace(SHOP.plans["pro"], limit=30.0)})])
-    groups.follow(context)
+    groups.sync(context)
     context.clock.sleep(DAY.total_seconds() / 24)
     issuer = context.issuer
     assert isinstance(issuer, FakeIssuer)
     issuer.account.manages = False
     vault.put("secret/shop", {**CUSTOMERS, "new": {"plan": "pro"}})
-    groups.follow(context)
+    groups.sync(context)
     assert limits(groups) == {50.0, 30.0}

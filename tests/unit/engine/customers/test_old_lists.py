@@ -9,17 +9,17 @@ from typing import Any
 import pytest
 
 from rotator.core.customers.roster import encode_roster
-from rotator.core.ledger.size_limits import size_of
-from rotator.core.target import Access, AtMost
+from rotator.core.secret_size import measure_json_bytes
+from rotator.core.target import AccessState, SafetyThreshold
 from rotator.engine.context import Context
-from rotator.engine.customers.registry import Groups
-from rotator.engine.customers.store import document_name
+from rotator.engine.customers.registry import CustomerRegistry
+from rotator.engine.customers.store import roster_document_name
 from tests.support.fakes.faults import Faults, Kind, ProcessDeath, next_write
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine.customers.test_members import by_name, group
 from tests.unit.engine.harness import Lab
 
-SHOP = replace(group("shop"), max_ended=AtMost(count=10_000))
+SHOP = replace(group("shop"), max_ended=SafetyThreshold(count=10_000))
 LIST = "secret/shop"
 ON, OFF = {"state": "active"}, {"state": "suspended"}
 FIRST: dict[str, Any] = dict.fromkeys(("acme", "beta", "gamma"), ON)
@@ -39,24 +39,24 @@ class Company:
         stores = FakeSecrets(self.vault, faults), FakeLedgers(self.vault, faults)
         return faults, replace(self.lab.context, secrets=stores[0], ledgers=stores[1])
 
-    def follow(self, *lists: dict[str, Any]) -> Groups:
+    def follow(self, *lists: dict[str, Any]) -> CustomerRegistry:
         """Write lists one after the other, and let a new process follow each."""
         for each in lists:
             groups = self.follow_once(each)
         return groups
 
-    def follow_once(self, *lists: dict[str, Any]) -> Groups:
+    def follow_once(self, *lists: dict[str, Any]) -> CustomerRegistry:
         """Write lists one after the other, and let a new process follow all of them in one look."""
         for each in lists:
             self.vault.put(LIST, each)
-        groups = Groups([SHOP], accepts=True)
-        groups.follow(self.context)
+        groups = CustomerRegistry([SHOP], writable=True)
+        groups.sync(self.context)
         return groups
 
 
-def off(groups: Groups) -> set[str]:
+def off(groups: CustomerRegistry) -> set[str]:
     found = by_name(groups).items()
-    return {name for name, each in found if each.access is not Access.ACTIVE}
+    return {name for name, each in found if each.access is not AccessState.ACTIVE}
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ def company() -> Company:
 def test_two_who_pay_before_the_next_look_are_both_active(company: Company) -> None:
     groups = company.follow_once(LAST | {"beta": ON}, FIRST)
     assert not off(groups)
-    assert not list(groups.notes())
+    assert not list(groups.warnings())
     assert company.vault.current(LIST) == FIRST
 
 
@@ -99,7 +99,7 @@ def test_an_old_list_among_other_writes_is_put_right(
     groups = company.follow_once(*lists)
     assert company.vault.current(LIST) == right
     assert off(groups) == {f"shop/{name}" for name, each in right.items() if each == OFF}
-    assert any("earlier list" in note for note in groups.notes())
+    assert any("earlier list" in note for note in groups.warnings())
     before = len(company.vault.paths[LIST])
     company.follow_once()
     assert len(company.vault.paths[LIST]) == before
@@ -152,8 +152,8 @@ def test_a_process_that_dies_over_an_old_list_brings_nobody_back(
     company.faults.choose = next_write(kind)
     with pytest.raises(ProcessDeath):
         company.follow(FIRST)
-    groups = Groups([SHOP], accepts=True)
-    groups.follow(company.context)
+    groups = CustomerRegistry([SHOP], writable=True)
+    groups.sync(company.context)
     assert off(groups) == {"shop/acme", "shop/beta"}
     assert company.vault.current(LIST) == LAST
 
@@ -161,59 +161,59 @@ def test_a_process_that_dies_over_an_old_list_brings_nobody_back(
 def test_of_two_processes_one_puts_it_right_and_both_say_so(company: Company) -> None:
     company.vault.put(LIST, FIRST)
     versions = []
-    both = [Groups([SHOP], accepts=True) for _ in range(2)]
+    both = [CustomerRegistry([SHOP], writable=True) for _ in range(2)]
     for groups in both * 2:
-        groups.follow(company.process()[1])
+        groups.sync(company.process()[1])
         assert off(groups) == {"shop/acme", "shop/beta"}
-        assert any("earlier list" in note for note in groups.notes())
+        assert any("earlier list" in note for note in groups.warnings())
         versions.append(len(company.vault.paths[LIST]))
     assert len(set(versions)) == 1
 
 
 def test_a_process_that_only_looks_changes_nothing_and_says_the_same(company: Company) -> None:
     company.vault.put(LIST, FIRST)
-    groups = Groups([SHOP])
-    groups.follow(company.context)
+    groups = CustomerRegistry([SHOP])
+    groups.sync(company.context)
     assert off(groups) == {"shop/acme", "shop/beta"}
-    assert any("earlier list" in note for note in groups.notes())
+    assert any("earlier list" in note for note in groups.warnings())
     assert company.vault.current(LIST) == FIRST
 
 
 def test_people_see_it_for_two_days(company: Company) -> None:
     groups = company.follow(FIRST)
-    assert any("earlier list" in note for note in groups.notes())
+    assert any("earlier list" in note for note in groups.warnings())
     company.lab.clock.sleep(timedelta(days=2).total_seconds())
-    assert groups.follow(company.context)
-    assert not list(groups.notes())
+    assert groups.sync(company.context)
+    assert not list(groups.warnings())
 
 
 def test_people_see_it_until_its_customers_have_what_it_says(company: Company) -> None:
     groups = company.follow(FIRST)
     for name, is_seen in (("acme", True), ("beta", False)):
-        groups.change(company.context, SHOP, {name: ON}, named=True)
-        groups.follow(company.context)
-        assert any("earlier list" in note for note in groups.notes()) is is_seen
+        groups.write_settings(company.context, SHOP, {name: ON}, bypass_stop_limit=True)
+        groups.sync(company.context)
+        assert any("earlier list" in note for note in groups.warnings()) is is_seen
 
 
 def test_a_command_that_brings_several_back_is_no_old_list(company: Company) -> None:
     groups = company.follow(LAST)
-    groups.change(company.context, SHOP, {"acme": ON, "beta": ON})
-    groups.follow(company.context)
+    groups.write_settings(company.context, SHOP, {"acme": ON, "beta": ON})
+    groups.sync(company.context)
     assert not off(groups)
-    assert not list(groups.notes())
+    assert not list(groups.warnings())
 
 
 def test_a_command_and_a_write_that_it_finds_are_two(company: Company) -> None:
     groups = company.follow(FIRST, FIRST)
     company.vault.put(LIST, FIRST | {"beta": OFF})
-    groups.change(company.context, SHOP, {"acme": OFF}, named=True)
+    groups.write_settings(company.context, SHOP, {"acme": OFF}, bypass_stop_limit=True)
     assert off(company.follow(FIRST)) == {"shop/acme", "shop/beta"}
 
 
 def test_a_command_mends_an_old_list_that_it_finds(company: Company) -> None:
     groups = company.follow(LAST)
     company.vault.put(LIST, FIRST)
-    groups.change(company.context, SHOP, {"gamma": OFF}, named=True)
+    groups.write_settings(company.context, SHOP, {"gamma": OFF}, bypass_stop_limit=True)
     assert company.vault.current(LIST) == SUSPENDED
     assert off(company.follow_once()) == {"shop/acme", "shop/beta", "shop/gamma"}
 
@@ -222,9 +222,11 @@ def test_a_command_mends_an_old_list_that_it_finds(company: Company) -> None:
 def test_what_writes_changed_takes_no_room_from_customers(company: Company) -> None:
     many = {f"customer-{number:05}": ON for number in range(9000)}
     groups = company.follow(many)
-    path = FakeLedgers.prefix + document_name(SHOP, LIST)
-    bare = encode_roster(replace(groups.members()[0].followed.roster, writes=(), old=None))
-    assert size_of(company.vault.current(path)) - size_of(bare) < 64 * 1024
+    path = FakeLedgers.prefix + roster_document_name(SHOP, LIST)
+    bare = encode_roster(
+        replace(groups.customer_lists()[0].sync_result.roster, write_history=(), stale_write=None)
+    )
+    assert measure_json_bytes(company.vault.current(path)) - measure_json_bytes(bare) < 64 * 1024
     groups = company.follow(dict.fromkeys(many, OFF))
     assert len(off(groups)) >= 9000
     assert "writes" not in (company.vault.current(path) or {})

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from rotator.core.customers.group import MemberPlan
-from rotator.core.customers.scheduled_settings import changing
-from rotator.core.keys.model import window_start
-from rotator.core.target import AtMost, Target
+from rotator.core.customers.group import CustomerPlan
+from rotator.core.customers.scheduled_settings import append_schedule_step
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.target import SafetyThreshold, Target
 from tests.support.tiers import FULL
 from tests.unit.engine.actions.test_limits import UNSURE
 from tests.unit.engine.customers.test_year_of_plans import Shop
@@ -52,8 +52,10 @@ class Customer:
         return self.plan if self.then is None or now < self.then[0] else self.then[1]
 
     def settings(self) -> dict[str, Any]:
-        plan = self.plan if self.then is None else changing(self.plan, *self.then)
-        state = "active" if self.ends is None else changing("active", self.ends, "ended")
+        plan = self.plan if self.then is None else append_schedule_step(self.plan, *self.then)
+        state = (
+            "active" if self.ends is None else append_schedule_step("active", self.ends, "ended")
+        )
         bought = {"limit": self.credit} if "credit" in plan else {}
         return {"state": state, "plan": plan, **bought}
 
@@ -72,11 +74,11 @@ class Till(Shop):
             self.year.near = timedelta(minutes=5), timedelta(minutes=20)
         self.year.wants = {f"shop/{name}": pace.uniform(0.01, FASTEST) for name in names}
         self.customers = {name: Customer(name, self.year.now) for name in names}
-        plans = {name: MemberPlan(price, "monthly") for name, price in PRICES.items()}
+        plans = {name: CustomerPlan(price, "monthly") for name, price in PRICES.items()}
         self.group = replace(
             self.group,
-            plans={**plans, "credit": MemberPlan(prepaid=True, policy="fast")},
-            max_ended=AtMost(share=1.0),
+            plans={**plans, "credit": CustomerPlan(prepaid=True, policy="fast")},
+            max_ended=SafetyThreshold(share=1.0),
         )
         self.groups.configure([self.group])
         self.again: list[tuple[datetime, str]] = []
@@ -98,12 +100,12 @@ class Till(Shop):
             return 0.0
         if (plan := each.plan_at(now)) == "credit":
             return each.credit - self.spent(each.name)
-        return PRICES[plan] - self.spent(each.name, window_start("monthly", now).date())
+        return PRICES[plan] - self.spent(each.name, get_limit_period_start("monthly", now).date())
 
     def pay(self, each: Customer, what: str) -> None:
         """Let something happen. What is true by then must be written now, and is once more later."""
         now, rng = self.year.now, self.rng
-        month = window_start("monthly", window_start("monthly", now) + 32 * DAY)
+        month = get_limit_period_start("monthly", get_limit_period_start("monthly", now) + 32 * DAY)
         each.plan, each.then = (
             each.plan_at(now),
             each.then if each.then and each.then[0] > now else None,
@@ -170,7 +172,7 @@ def test_each_customer_can_spend_what_was_paid_for_and_no_more() -> None:
 
     def is_followed(each: Customer) -> bool:
         """Tell whether rotator has looked twice since something changed: what was paid, or the month."""
-        midnight = window_start("daily", year.now)
+        midnight = get_limit_period_start("daily", year.now)
         return year.now - each.changed > 2 * LATE and year.now - midnight > SOON
 
     def refused(target: Target) -> None:
@@ -203,7 +205,7 @@ def test_a_thousand_changes_at_one_midnight_are_a_thousand_calls_and_nobody_wait
     """Half of the customers go down to a limit below what they spent last month, and half end."""
     shop = Till(seed=1, customers=0)
     year, names = shop.year, [f"p{number}" for number in range(1000)]
-    shop.group = replace(shop.group, max_ended=AtMost(count=3))
+    shop.group = replace(shop.group, max_ended=SafetyThreshold(count=3))
     shop.groups.configure([shop.group])
     month = datetime(2026, 5, 1, tzinfo=UTC)
     year.lab.clock.advance(month - 6 * LATE - year.now)
@@ -217,7 +219,10 @@ def test_a_thousand_changes_at_one_midnight_are_a_thousand_calls_and_nobody_wait
     write()
     year.looked = shop.follow
     year.live(month - 2 * LATE)
-    later = {"plan": changing("pro", month, "free")}, {"state": changing("active", month, "ended")}
+    later = (
+        {"plan": append_schedule_step("pro", month, "free")},
+        {"state": append_schedule_step("active", month, "ended")},
+    )
     shop.secret = {name: later[number % 2] for number, name in enumerate(names)}
     write()
     assert shop.done.pop("release"), "a person agreed when it was written"
@@ -243,7 +248,7 @@ def test_who_comes_back_after_months_has_what_they_pay_on_top_of_what_they_spent
     each.plan, each.credit, year.wants["shop/p0"] = "credit", 280.0, 20.0
     shop.write(each)
     year.live(year.now + 2 * DAY)
-    each.ends = window_start("daily", year.now)
+    each.ends = get_limit_period_start("daily", year.now)
     shop.write(each)
     year.live(year.now + 2 * DAY)
     year.lab.clock.advance(100 * DAY)

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from rotator.core.customers.group import Group, MemberPlan
-from rotator.core.customers.settings import Raise
-from rotator.core.keys.model import window_start
-from rotator.core.target import KeySettings, LimitReset, Policy, Target
+from rotator.core.customers.group import CustomerPlan, Group
+from rotator.core.customers.settings import LimitIncrease
+from rotator.core.keys.model import get_limit_period_start
+from rotator.core.target import KeySettings, LimitReset, RotationPolicy, Target
 from rotator.engine.context import Context
-from rotator.engine.customers.registry import Groups, WrongSettings
+from rotator.engine.customers.registry import CustomerRegistry, CustomerValidationError
 from tests.support.fakes.faults import Faults
 from tests.support.fakes.sandbox import SandboxIssuer
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
@@ -48,12 +48,15 @@ class Shop:
         self.group: Group = replace(
             group("shop"),
             field="OPENROUTER_API_KEY",
-            policies={"standard": Policy(), "fast": replace(POLICY, every=timedelta(days=3))},
+            policies={
+                "standard": RotationPolicy(),
+                "fast": replace(POLICY, every=timedelta(days=3)),
+            },
             key=KeySettings(limit=10.0, limit_reset="monthly"),
             max_limit=MOST,
             plans={name: self.plan(name) for name in PRICES},
         )
-        self.groups = Groups([self.group], accepts=True)
+        self.groups = CustomerRegistry([self.group], writable=True)
         self.secret: dict[str, Any] = {}
         self.done: Counter[str] = Counter()
         self.change("replace_list")
@@ -72,9 +75,9 @@ class Shop:
             ledgers=FakeLedgers(lab.vault, faults),
         )
 
-    def plan(self, name: str) -> MemberPlan:
+    def plan(self, name: str) -> CustomerPlan:
         price = round(PRICES[name] * self.rng.uniform(0.5, 2), 2)
-        return MemberPlan(price, PERIODS[name], self.rng.choice((None, "fast")))
+        return CustomerPlan(price, PERIODS[name], self.rng.choice((None, "fast")))
 
     def change(self, what: str) -> None:
         """Do one thing, and let rotator follow it."""
@@ -88,11 +91,15 @@ class Shop:
         elif what == "own_limit":
             self.secret[name] = {**self.secret.get(name, {}), "limit": rng.uniform(0, 2 * MOST)}
         elif what == "raise":
-            given = Raise(rng.uniform(1, MOST), self.year.now + timedelta(days=rng.uniform(0.5, 9)))
+            given = LimitIncrease(
+                rng.uniform(1, MOST), self.year.now + timedelta(days=rng.uniform(0.5, 9))
+            )
             try:
-                self.groups.change(self.context, self.group, {name: {}}, {name: given}, named=True)
+                self.groups.write_settings(
+                    self.context, self.group, {name: {}}, {name: given}, bypass_stop_limit=True
+                )
                 self.secret = dict(self.year.lab.vault.current("secret/shop") or {})
-            except WrongSettings:
+            except CustomerValidationError:
                 self.done["refused"] += 1
         elif what == "sale":
             plans = {
@@ -108,16 +115,16 @@ class Shop:
         self.year.lab.vault.put("secret/shop", self.secret)
         self.follow()
 
-    def sell(self, plans: dict[str, MemberPlan]) -> None:
+    def sell(self, plans: dict[str, CustomerPlan]) -> None:
         self.group = replace(self.group, plans=plans)
         self.groups.configure([self.group])
 
     def follow(self) -> None:
-        if self.groups.follow(self.context):
+        if self.groups.sync(self.context):
             self.year.configure(*self.groups.targets())
-        if any("rotator release" in note for note in self.groups.notes()):
+        if any("rotator release" in note for note in self.groups.warnings()):
             self.done["release"] += 1
-            self.groups.release(self.context, self.group)
+            self.groups.release_deferred_stops(self.context, self.group)
             self.follow()
 
 
@@ -129,7 +136,7 @@ def test_nobody_spends_more_than_the_limit_that_counts_whatever_is_sold() -> Non
 
     def spends(target: Target, amount: float) -> None:
         """Add up what goes beyond the limit that counts. Of a lowered one, the rest was allowed before."""
-        began = window_start(target.key.reset(None), year.now)
+        began = get_limit_period_start(target.key.resolve_limit_reset(None), year.now)
         days = year.spent[target.name].items()
         spent = sum(each for day, each in days if day >= began.date())
         beyond = spent - (target.key.limit or 0.0)

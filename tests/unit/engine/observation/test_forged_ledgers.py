@@ -8,12 +8,12 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.ledger.codec import encode_ledger
 from rotator.core.ledger.model import Ledger, RetiringKey
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
-from rotator.engine.context import ledger_name
+from rotator.engine.context import ledger_document_name
 from tests.support.fakes.vault import FakeLedgers
 from tests.unit.engine.harness import PATH, Lab
 from tests.unit.engine.invariants import FIELD
@@ -42,7 +42,7 @@ def _retired(lab: Lab, key_hash: str) -> RetiringKey:
 def _forge(lab: Lab, book: Ledger) -> None:
     """Write a ledger past the program."""
     document = json.loads(json.dumps(encode_ledger(book)))
-    lab.vault.put(FakeLedgers.prefix + ledger_name("app"), document)
+    lab.vault.put(FakeLedgers.prefix + ledger_document_name("app"), document)
 
 
 @pytest.mark.parametrize("lie", LIES)
@@ -53,7 +53,7 @@ def test_a_served_key_that_its_ledger_calls_retired_is_not_disabled(lie: str) ->
     assert served is not None
     assert book is not None
     assert book.served is not None
-    decoy = lab.account.make(NewKey("a decoy")).key.hash
+    decoy = lab.account.make(NewKeySpec("a decoy")).key.hash
     lab.vault.put("secret/elsewhere", {FIELD: "no key"})
     entry = LIES[lie](_retired(lab, served))
     told = replace(book.served, hash=decoy, value_sha256=decoy)

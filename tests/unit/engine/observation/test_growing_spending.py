@@ -6,10 +6,10 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import NewKey
-from rotator.core.model.request import Demand
+from rotator.core.keys.model import NewKeySpec
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
-from rotator.core.target import Drain, Evidence, KeySettings, Policy
+from rotator.core.target import DrainEvidence, DrainPolicy, KeySettings, RotationPolicy
 from tests.unit.engine.harness import PATH, Lab, target
 from tests.unit.engine.invariants import FIELD
 
@@ -19,8 +19,8 @@ MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
 class Drained:
     """A target with the default waits, just rotated. Its old key's `last_used_at` never moves again."""
 
-    def __init__(self, evidence=Evidence.LAST_USED):
-        policy = Policy(every=365 * DAY, drain=Drain(evidence=evidence))
+    def __init__(self, evidence=DrainEvidence.LAST_USED):
+        policy = RotationPolicy(every=365 * DAY, drain=DrainPolicy(evidence=evidence))
         self.lab = lab = Lab((target(policy=policy, key=KeySettings()),))
         lab.clock.on_advance = self._charge  # replaces the harness's applications
         self.requests = []
@@ -28,7 +28,7 @@ class Drained:
         self.old = lab.served_hash()
         lab.account.use(self.old)
         lab.clock.advance(2 * DAY)
-        lab.run(demand=Demand())
+        lab.run(demand=OperatorRequest())
         lab.clock.advance(timedelta(seconds=2))  # so that a run after one day is past the grace
         self.published = lab.clock.now()
         assert lab.served_hash() != self.old
@@ -55,14 +55,14 @@ class Drained:
             lab.run()
 
     def findings(self):
-        return [finding.reason for finding in self.lab.reports["app"].seen.findings]
+        return [finding.reason for finding in self.lab.reports["app"].status.findings]
 
 
 RUNNERS = pytest.mark.parametrize("cron", [None, 6 * HOUR, DAY], ids=["daemon", "6h", "daily"])
 
 
 @RUNNERS
-@pytest.mark.parametrize("evidence", list(Evidence))
+@pytest.mark.parametrize("evidence", list(DrainEvidence))
 @pytest.mark.parametrize(
     ("first", "pause"),
     [(MINUTE, 20 * MINUTE), (5 * MINUTE, DAY), (3 * HOUR, DAY), (23 * HOUR, DAY)],
@@ -98,7 +98,7 @@ def test_a_key_that_still_spends_at_the_deadline_is_blocked_and_its_use_is_shown
     drain.requests = [HOUR + days * DAY for days in range(9)]
     drain.run_until(9 * DAY, cron=DAY)
     assert drain.findings() == [Reason.BLOCKED]
-    (shown,) = drain.lab.reports["app"].seen.retiring
+    (shown,) = drain.lab.reports["app"].status.retiring
     assert shown.key.last_used_at == drain.published + 8 * DAY - 15 * MINUTE
 
 
@@ -128,7 +128,7 @@ def test_a_key_that_was_replaced_manually_is_kept_while_it_spends():
     drain.old = lab.served_hash()
     lab.account.use(drain.old)
     lab.clock.advance(2 * HOUR)
-    other = lab.account.make(NewKey("made in the console"))
+    other = lab.account.make(NewKeySpec("made in the console"))
     lab.vault.put(PATH, {FIELD: other.secret.reveal(), "OTHER": "stays"})
     drain.published, drain.requests = lab.clock.now(), [7 * HOUR + days * DAY for days in range(3)]
     drain.run_until(3 * DAY, cron=DAY)

@@ -7,15 +7,15 @@ from dataclasses import replace
 
 import pytest
 
-from rotator.core.keys.installation import Installation, Wanted
+from rotator.core.keys.installation import Installation, InstallationConfig
 from rotator.engine.context import Context
-from rotator.engine.observation.installation import open_installation, read_installation
-from rotator.errors import Refused, Transient
+from rotator.engine.installation import open_installation, read_installation
+from rotator.errors import RejectedError, TransientError
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.harness import Lab
 
 ID = "0123456789abcdef"
-WANTED = Wanted("prod", None, "secret/rotator", frozenset())
+WANTED = InstallationConfig("prod", None, "secret/rotator", frozenset())
 FAILED = "vault: make the installation's id: it is not there after the write"
 
 
@@ -32,12 +32,12 @@ def losing(choose: Callable[[int], Kind]) -> Context:
 
     lab.faults.before_each = lambda *_: None  # there is no audit trail for it
     lab.faults.choose = lost
-    return replace(lab.context, draw=lambda: ID)
+    return replace(lab.context, new_id=lambda: ID)
 
 
 def test_an_id_that_is_not_there_after_several_writes_is_given_up() -> None:
     context = losing(lambda _: Kind.NO_EFFECT_LOST)
-    with pytest.raises(Transient, match=rf"^{FAILED}$"):
+    with pytest.raises(TransientError, match=rf"^{FAILED}$"):
         open_installation(context, WANTED)
     assert read_installation(context.ledgers) is None
 
@@ -53,5 +53,5 @@ def test_an_id_of_a_schema_that_is_no_whole_number_is_not_understood(schema: obj
     ledgers = losing(lambda _: Kind.SLOW).ledgers
     ledgers.write("installation", {"id": ID, "schema": schema}, 0)
     text = r"^vault: read installation under the state prefix: it cannot be understood"
-    with pytest.raises(Refused, match=text):
+    with pytest.raises(RejectedError, match=text):
         read_installation(ledgers)

@@ -8,10 +8,10 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import NewKey
-from rotator.core.model.request import Demand, Rollback
+from rotator.core.keys.model import NewKeySpec
+from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
-from rotator.core.target import KeySettings, OnDisabled, SecretRef
+from rotator.core.target import KeySettings, OnDisabledAction, SecretRef
 from rotator.engine.operations.hold import place_hold, release_hold
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rotate import rotate_key
@@ -77,7 +77,7 @@ def _compromised(lab: Lab) -> tuple[str, str]:
     assert old_hash is not None
     lab.clock.advance(timedelta(minutes=10))
     lab.excused.add(old_hash)
-    lab.run(demand=Demand(compromised=True))
+    lab.run(demand=OperatorRequest(compromised=True))
     assert lab.account.keys[old_hash].disabled
     return old, old_hash
 
@@ -159,7 +159,7 @@ def test_dead_keys_put_back_into_many_targets_are_no_outage() -> None:
 def test_a_compromised_key_is_served_as_any_other_once_it_was_rolled_back_to_by_its_hash() -> None:
     lab = Lab()
     _, old_hash = _compromised(lab)
-    lab.run(demand=Demand(rollback=Rollback(old_hash)))
+    lab.run(demand=OperatorRequest(rollback=RollbackSelection(old_hash)))
     lab.live(timedelta(hours=3))
     assert lab.served_hash() == old_hash
     assert lab.account.accepts(old_hash)
@@ -217,7 +217,7 @@ def test_a_foreign_value_is_reported_and_never_overwritten_until_allowed() -> No
     lab.live(timedelta(hours=30))
     assert lab.served_hash() == foreign
     assert lab.account.accepts(former)
-    lab.run(demand=Demand(overwrite_foreign=True))
+    lab.run(demand=OperatorRequest(overwrite_foreign=True))
     assert lab.account.accepts(lab.served_hash() or "")
     lab.live(timedelta(hours=9))
     lab.check_at_rest()
@@ -241,7 +241,7 @@ def test_the_value_of_a_deleted_key_put_back_is_a_dead_key_and_is_replaced_at_on
 def test_a_foreign_value_that_a_key_explains_later_is_taken_up_at_the_next_resync() -> None:
     lab = Lab()
     lab.run()
-    minted = lab.account.make(NewKey("made by hand"))
+    minted = lab.account.make(NewKeySpec("made by hand"))
     lab.account.keys.pop(minted.key.hash)
     _paste(lab, minted.secret.reveal())
     lab.excused.add(minted.key.hash)
@@ -265,12 +265,12 @@ def test_a_served_key_disabled_by_hand_is_left_alone_by_default() -> None:
     lab.live(timedelta(hours=13))
     assert lab.served_hash() == served
     assert not lab.account.accepts(served)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     assert lab.account.accepts(lab.served_hash() or "")
 
 
 def test_a_served_key_disabled_by_hand_is_replaced_where_the_policy_says_so() -> None:
-    lab = Lab(targets=(target(policy=replace(POLICY, on_disabled=OnDisabled.ROTATE)),))
+    lab = Lab(targets=(target(policy=replace(POLICY, on_disabled=OnDisabledAction.ROTATE)),))
     lab.run()
     served = lab.served_hash()
     assert served is not None
@@ -406,7 +406,7 @@ def test_a_target_moved_to_another_path_starts_there_with_a_first_key() -> None:
 def test_a_target_that_moves_takes_its_spending_cap_and_workspace_along() -> None:
     plain = target(key=KeySettings())
     lab = Lab((plain,))
-    by_hand = NewKey("by hand", 20.0, "monthly", workspace_id="w-1", creator_user_id="user-1")
+    by_hand = NewKeySpec("by hand", 20.0, "monthly", workspace_id="w-1", creator_user_id="user-1")
     _paste(lab, lab.account.make(by_hand).secret.reveal())
     lab.run()
     lab.vault.put("secret/new", {"OTHER": "stays"})
@@ -479,7 +479,7 @@ def test_a_retiring_key_that_is_served_at_a_path_left_behind_is_left_alone_and_r
     assert lab.account.accepts(old)
     book = lab.ledger()
     assert book is not None
-    entry = book.entry(old)
+    entry = book.find_retiring_key(old)
     assert entry is not None
     assert entry.why is Reason.LEFT_BEHIND
     assert len(lab.vault.paths["state/targets/app"]) - writes < 12, "it does not claim for ever"
@@ -553,7 +553,7 @@ def test_nobody_is_told_to_enable_an_old_key_of_another_target_that_was_pasted()
     lab.vault.put("secret/other", {})
     lab.run(full=True)
     old, value = lab.served_hash() or "", _value(lab)
-    rotate_key(operation(lab.context, lab.targets[0]), Demand())
+    rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest())
     lab.live(timedelta(hours=1, minutes=30))
     assert not lab.account.accepts(old)
     lab.excused.update(lab.account.keys)
@@ -571,9 +571,9 @@ def test_a_leaked_key_that_is_pasted_into_another_target_is_replaced_there() -> 
     lab.run(full=True)
     leaked, value = lab.served_hash() or "", _value(lab)
     lab.excused.update(lab.account.keys)
-    assert rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True)).keys == (
-        leaked,
-    )
+    assert rotate_key(
+        operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True)
+    ).keys == (leaked,)
     _paste(lab, value, "secret/other")
     lab.run(full=True)
     assert not lab.account.accepts(leaked)
@@ -591,7 +591,7 @@ def test_a_key_that_two_targets_use_is_replaced_in_both_if_the_emergency_was_cut
     operator = lab.another("operator")
     operator.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
     with pytest.raises(ProcessDeath):
-        rotate_key(operation(operator.context, lab.targets[0]), Demand(compromised=True))
+        rotate_key(operation(operator.context, lab.targets[0]), OperatorRequest(compromised=True))
     lab.live(timedelta(minutes=2))
     assert lab.served_hash() != leaked
 
@@ -629,7 +629,7 @@ def test_a_key_that_was_served_while_nobody_looked_gets_its_grace_again() -> Non
     ledger = lab.ledger()
     assert ledger is not None
     assert ledger.served is None
-    assert ledger.entry(old_hash) is not None
+    assert ledger.find_retiring_key(old_hash) is not None
     _paste(lab, old)
     _empty(lab)
     pasted = lab.clock.now()
@@ -637,6 +637,6 @@ def test_a_key_that_was_served_while_nobody_looked_gets_its_grace_again() -> Non
     ledger = lab.ledger()
     assert ledger is not None
     assert ledger.served is not None
-    entry = ledger.entry(old_hash)
+    entry = ledger.find_retiring_key(old_hash)
     assert entry is not None
     assert entry.since >= pasted

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from rotator.core.ledger.codec import encode_ledger
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Demand
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.vault import FakeLedgers
@@ -19,7 +19,7 @@ from tests.unit.core.builders import ledger
 from tests.unit.engine.harness import Lab, operation, target
 
 LEDGER = f"{FakeLedgers.prefix}targets/app"
-LEAKED = Demand(compromised=True)
+LEAKED = OperatorRequest(compromised=True)
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def lab() -> Lab:
     """A target with an old key in its grace period."""
     made = Lab()
     made.run(full=True)
-    made.run(demand=Demand())
+    made.run(demand=OperatorRequest())
     made.excused.update(made.account.keys)
     return made
 
@@ -47,14 +47,16 @@ def write(lab: Lab, **changes: Any) -> dict[str, Any]:
     return written
 
 
-def rotate(lab: Lab, demand: Demand = LEAKED, *, reads_newer: bool = True) -> Outcome:
-    return rotate_key(operation(lab.context, lab.targets[0]), demand, reads_newer=reads_newer)
+def rotate(lab: Lab, demand: OperatorRequest = LEAKED, *, reads_newer: bool = True) -> Outcome:
+    return rotate_key(
+        operation(lab.context, lab.targets[0]), demand, allow_newer_ledgers=reads_newer
+    )
 
 
 def test_such_a_target_is_left_alone(lab: Lab) -> None:
     before = write(lab)
     outcome = rotate(lab, reads_newer=False)
-    assert (outcome.verdict, outcome.reason) == (Verdict.ATTENTION, Reason.LEDGER_NEWER)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.LEDGER_NEWER)
     assert document(lab) == before
 
 
@@ -65,7 +67,7 @@ def test_an_emergency_replaces_the_key_and_keeps_what_it_does_not_know(
     old = set(lab.account.keys)
     write(lab, schema=schema, hold=None)
     outcome = rotate(lab)
-    assert outcome.verdict is Verdict.ROTATED, outcome
+    assert outcome.verdict is ResultCode.ROTATED, outcome
     assert not any(lab.account.accepts(each) for each in old)
     assert lab.account.accepts(lab.served_hash() or "")
     found = document(lab)
@@ -83,7 +85,7 @@ def test_it_goes_on_where_another_process_wrote_meanwhile(lab: Lab) -> None:
             lab.vault.put(LEDGER, {**document(lab), "later": 1})
 
     lab.faults.after_each = meanwhile
-    assert rotate(lab).verdict is Verdict.ROTATED
+    assert rotate(lab).verdict is ResultCode.ROTATED
     assert {"told", "later"} <= document(lab).keys()
 
 
@@ -93,7 +95,7 @@ def test_a_key_that_a_newer_target_uses_too_is_replaced_there_as_well(lab: Lab) 
     lab.run(full=True)
     write(lab)
     leaked = lab.served_hash()
-    assert rotate(lab).verdict is Verdict.ROTATED
+    assert rotate(lab).verdict is ResultCode.ROTATED
     assert not lab.account.accepts(leaked or "")
 
 
@@ -110,7 +112,7 @@ def test_a_change_of_a_kind_that_this_version_does_not_know_is_waited_for(lab: L
 
     leaked = lab.served_hash()
     lab.clock.on_advance = time_passes
-    assert rotate(lab).verdict is Verdict.ROTATED
+    assert rotate(lab).verdict is ResultCode.ROTATED
     assert lab.clock.now() - ends < timedelta(seconds=10)
 
 

@@ -9,17 +9,34 @@ from typing import Any
 
 import pytest
 
-from rotator.core.keys.model import IssuedKey, NewKey
-from rotator.core.model.actions import NeedListing, NeedLook, NeedProbe, NeedValue, NeedVersions
-from rotator.core.model.request import Demand
-from rotator.core.model.snapshot import Draft, LedgerSeen, SecretSeen, Snapshot, ValueSeen
+from rotator.core.keys.model import IssuedKey, NewKeySpec
+from rotator.core.model.actions import (
+    NeedKeyListing,
+    NeedKeyLookup,
+    NeedSecretValue,
+    NeedSecretVersions,
+    NeedServedKeyProbe,
+)
+from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import (
+    ClaimIds,
+    ObservedLedger,
+    ObservedSecret,
+    ObservedValue,
+    Snapshot,
+)
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings, SecretRef
-from rotator.engine.actions.attempt import Attempt
+from rotator.engine.actions.attempt import ActionAttempt
 from rotator.engine.fleet import Fleet
-from rotator.engine.observation.key_listing import list_account
-from rotator.engine.observation.observe import ledger_seen, observe, satisfy, secret_seen
-from rotator.errors import Refused, ServiceError
+from rotator.engine.observation.key_listing import list_account_keys
+from rotator.engine.observation.observe import (
+    build_observed_secret,
+    observe,
+    parse_ledger_record,
+    satisfy_needs,
+)
+from rotator.errors import RejectedError, ServiceError
 from rotator.ports import LedgerRecord, SecretVersion
 from rotator.secret import Secret
 from tests.support.fakes.faults import Kind, nth
@@ -39,7 +56,7 @@ def living() -> Lab:
 
 def drawn(snapshot: Snapshot) -> Snapshot:
     """The same with the drawn numbers of no importance."""
-    return replace(snapshot, draft=Draft("a", "b"))
+    return replace(snapshot, claim_ids=ClaimIds("a", "b"))
 
 
 def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None:
@@ -48,29 +65,29 @@ def test_a_snapshot_holds_what_vault_and_this_process_know_of_a_target() -> None
     served = lab.served_hash() or ""
     lab.context.fleet.configure((*lab.targets, target("other")))
     lab.context.fleet.index.record_served_key("other", served, observed_at=0.0)
-    demand = Demand(named=False)
-    seen = observe(lab.context, lab.targets[0], demand=demand, may_read_values=False)
+    demand = OperatorRequest(names_target=False)
+    seen = observe(lab.context, lab.targets[0], request=demand, may_read_values=False)
     record, now = lab.context.ledgers.read("targets/app"), lab.context.secrets.metadata(PATH)
     assert drawn(seen.snapshot) == Snapshot(
         target=lab.targets[0],
         identity=lab.context.identity,
         settings=lab.context.settings,
-        draft=Draft("a", "b"),
+        claim_ids=ClaimIds("a", "b"),
         now=lab.clock.now(),
         vault_now=max(record.vault_time, now.vault_time),
-        stored=ledger_seen(record),
-        secret=SecretSeen(now.version, now.created_time, now.live),
-        shared={served: frozenset({"other"})},
-        witnesses=(served,),
-        dead=1,
-        demand=seen.snapshot.demand,
+        observed_ledger=parse_ledger_record(record),
+        secret=ObservedSecret(now.version, now.created_time, now.live),
+        served_by_peers={served: frozenset({"other"})},
+        canary_keys=(served,),
+        invalid_peer_key_count=1,
+        request=seen.snapshot.request,
         may_read_values=False,
     )
-    assert seen.snapshot.demand is not None
-    assert not seen.snapshot.demand.named
-    assert seen.snapshot.draft.op != seen.snapshot.draft.nonce
+    assert seen.snapshot.request is not None
+    assert not seen.snapshot.request.names_target
+    assert seen.snapshot.claim_ids.op != seen.snapshot.claim_ids.nonce
     assert observe(lab.context, lab.targets[0]).snapshot.may_read_values
-    assert (seen.value, seen.looked_at) == (None, {})
+    assert (seen.secret_value, seen.lookup_times) == (None, {})
 
 
 def test_what_a_plan_needs_is_put_into_its_snapshot_the_listing_first() -> None:
@@ -79,59 +96,59 @@ def test_what_a_plan_needs_is_put_into_its_snapshot_the_listing_first() -> None:
     served = lab.served_hash() or ""
     calls = len(lab.faults.calls)
     needs = (
-        NeedLook(served),
-        NeedValue(),
-        NeedVersions((2, 99)),
-        NeedProbe(),
-        NeedListing(),
+        NeedKeyLookup(served),
+        NeedSecretValue(),
+        NeedSecretVersions((2, 99)),
+        NeedServedKeyProbe(),
+        NeedKeyListing(),
     )
-    satisfy(lab.context, seen, needs)
+    satisfy_needs(lab.context, seen, needs)
     found = seen.snapshot
     assert lab.faults.calls[calls] == "openrouter.list"
     assert found.listing is not None
-    assert (found.listing.keys, found.listing.fresh) == (lab.account.keys, True)
-    assert found.looks[served].key == lab.account.keys[served]
-    assert seen.looked_at == {served: lab.clock.monotonic()}
-    assert found.secret.value == ValueSeen(served)
-    assert seen.value is not None
-    assert seen.value.sha256() == served
-    assert found.served_works is True
+    assert (found.listing.keys, found.listing.is_fresh) == (lab.account.keys, True)
+    assert found.lookups[served].key == lab.account.keys[served]
+    assert seen.lookup_times == {served: lab.clock.monotonic()}
+    assert found.secret.value == ObservedValue(served)
+    assert seen.secret_value is not None
+    assert seen.secret_value.sha256() == served
+    assert found.served_key_accepted is True
     older = next(each for each in lab.account.keys if each != served)
-    assert found.versions == {2: older, 99: None}
+    assert found.version_digests == {2: older, 99: None}
 
 
 def test_a_version_that_may_not_be_read_is_noted_as_nothing_and_the_next_one_is_read() -> None:
     lab = living()
     seen = observe(lab.context, lab.targets[0])
     lab.faults.choose = nth("vault.read", 1, Kind.FORBIDDEN)
-    satisfy(lab.context, seen, (NeedVersions((2, 3)),))
-    assert seen.snapshot.versions == {2: None, 3: lab.served_hash()}
+    satisfy_needs(lab.context, seen, (NeedSecretVersions((2, 3)),))
+    assert seen.snapshot.version_digests == {2: None, 3: lab.served_hash()}
 
 
 def test_the_served_value_is_read_before_it_is_asked_about_and_then_not_again() -> None:
     lab = living()
     seen = observe(lab.context, lab.targets[0])
     calls = len(lab.faults.calls)
-    satisfy(lab.context, seen, (NeedProbe(),))
-    satisfy(lab.context, seen, (NeedProbe(),))
+    satisfy_needs(lab.context, seen, (NeedServedKeyProbe(),))
+    satisfy_needs(lab.context, seen, (NeedServedKeyProbe(),))
     made = lab.faults.calls[calls:]
     assert made == ["vault.read", "openrouter.whoami", "openrouter.whoami"]
     lab.excused.add(lab.served_hash() or "")
     lab.account.refuses.add(lab.served_hash() or "")
-    satisfy(lab.context, seen, (NeedProbe(),))
-    assert seen.snapshot.served_works is False
+    satisfy_needs(lab.context, seen, (NeedServedKeyProbe(),))
+    assert seen.snapshot.served_key_accepted is False
 
 
 def test_a_field_that_is_no_string_holds_something_and_one_that_is_not_there_does_not() -> None:
     lab = Lab((target(key=KeySettings(workspace_id="w1")),))
     seen = observe(lab.context, lab.targets[0])
-    satisfy(lab.context, seen, (NeedValue(),))
-    assert seen.snapshot.secret.value == ValueSeen(None)
+    satisfy_needs(lab.context, seen, (NeedSecretValue(),))
+    assert seen.snapshot.secret.value == ObservedValue(None)
     number = hashlib.sha256(b"5").hexdigest()
     lab.excused.add(number)
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: 5})
-    satisfy(lab.context, seen, (NeedValue(),))
-    assert seen.snapshot.secret.value == ValueSeen(number)
+    satisfy_needs(lab.context, seen, (NeedSecretValue(),))
+    assert seen.snapshot.secret.value == ObservedValue(number)
     assert seen.snapshot.secret.version == len(lab.vault.paths[PATH])
 
 
@@ -139,40 +156,44 @@ def test_after_a_change_what_was_written_is_known_and_the_rest_is_asked_for_anew
     lab = living()
     seen = observe(lab.context, lab.targets[0])
     served = lab.served_hash() or ""
-    satisfy(lab.context, seen, (NeedLook(served), NeedValue(), NeedVersions((2,)), NeedProbe()))
+    satisfy_needs(
+        lab.context,
+        seen,
+        (NeedKeyLookup(served), NeedSecretValue(), NeedSecretVersions((2,)), NeedServedKeyProbe()),
+    )
     before = seen.snapshot
     lab.clock.advance(timedelta(hours=13))
     lab.run()
-    lab.context.fleet.dead_keys.record_listing({"other"}, missing_workspaces={"w9"})
-    stored = ledger_seen(lab.context.ledgers.read("targets/app"))
-    fresh = Attempt(lab.context, seen, stored, "", Reason.EVERY).following()
+    lab.context.fleet.dead_keys.record_listing({"other"}, unknown_workspaces={"w9"})
+    stored = parse_ledger_record(lab.context.ledgers.read("targets/app"))
+    fresh = ActionAttempt(lab.context, seen, stored, "", Reason.EVERY).next_observation()
     now = lab.context.secrets.metadata(PATH)
     assert drawn(fresh.snapshot) == drawn(
         replace(
             before,
             now=lab.clock.now(),
             vault_now=stored.created_time or before.vault_now,
-            stored=stored,
-            secret=SecretSeen(now.version, now.created_time, live=True),
-            looks={},
-            versions={},
-            served_works=None,
-            dead=1,
-            unlisted=frozenset({"w9"}),
+            observed_ledger=stored,
+            secret=ObservedSecret(now.version, now.created_time, live=True),
+            lookups={},
+            version_digests={},
+            served_key_accepted=None,
+            invalid_peer_key_count=1,
+            unknown_workspaces=frozenset({"w9"}),
         )
     )
-    assert fresh.snapshot.draft not in (before.draft, Draft("", ""))
-    assert (fresh.value, fresh.looked_at) == (None, {})
+    assert fresh.snapshot.claim_ids not in (before.claim_ids, ClaimIds("", ""))
+    assert (fresh.secret_value, fresh.lookup_times) == (None, {})
 
 
 def test_a_listing_tells_nothing_of_a_key_that_was_changed_since() -> None:
     lab = living()
     seen = observe(lab.context, lab.targets[0])
-    satisfy(lab.context, seen, (NeedListing(),))
+    satisfy_needs(lab.context, seen, (NeedKeyListing(),))
     old, served = lab.account.keys
-    attempt = Attempt.of(lab.context, seen, Reason.DRAINED)
-    attempt.touched = (old,)
-    fresh = attempt.following()
+    attempt = ActionAttempt.start(lab.context, seen, Reason.DRAINED)
+    attempt.changed_keys = (old,)
+    fresh = attempt.next_observation()
     assert fresh.snapshot.listing is not None
     assert set(fresh.snapshot.listing.keys) == {served}
 
@@ -181,7 +202,7 @@ def test_a_newer_version_than_the_ledger_serves_stays_in_what_is_planned_from() 
     lab = living()
     lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
     seen = observe(lab.context, lab.targets[0])
-    fresh = Attempt.of(lab.context, seen, Reason.EVERY).following()
+    fresh = ActionAttempt.start(lab.context, seen, Reason.EVERY).next_observation()
     assert fresh.snapshot.secret == seen.snapshot.secret
 
 
@@ -189,23 +210,23 @@ WHEN = datetime(2026, 3, 1, tzinfo=UTC)
 
 
 def test_a_ledger_that_is_not_there_or_not_understood_is_seen_with_its_version_and_why() -> None:
-    def seen_of(document: dict[str, Any] | None) -> LedgerSeen:
-        return ledger_seen(LedgerRecord(3, WHEN, WHEN, document=document))
+    def seen_of(document: dict[str, Any] | None) -> ObservedLedger:
+        return parse_ledger_record(LedgerRecord(3, WHEN, WHEN, document=document))
 
-    assert seen_of(None) == LedgerSeen(3, WHEN, None)
+    assert seen_of(None) == ObservedLedger(3, WHEN, None)
     for document, trouble in (
         ({"schema": 99}, Reason.LEDGER_NEWER),
         ({"schema": 1, "what": "?"}, Reason.LEDGER_UNREADABLE),
     ):
         found = seen_of(document)
         assert (found.version, found.created_time, found.ledger) == (3, WHEN, None)
-        assert found.trouble is trouble
-        assert found.detail not in ("", "None")
+        assert found.error is trouble
+        assert found.error_detail not in ("", "None")
 
 
 def test_a_version_that_was_deleted_is_seen_with_its_number_and_time_and_is_not_live() -> None:
-    found = secret_seen(SecretVersion(4, WHEN, WHEN, fields=None), SecretRef(PATH, FIELD))
-    assert found == SecretSeen(4, WHEN, live=False)
+    found = build_observed_secret(SecretVersion(4, WHEN, WHEN, fields=None), SecretRef(PATH, FIELD))
+    assert found == ObservedSecret(4, WHEN, live=False)
 
 
 @pytest.mark.parametrize("call", ["metadata", "read"])
@@ -220,7 +241,7 @@ def test_what_the_ledger_says_is_served_counts_where_the_secret_cannot_be_read(
     lab.faults.choose = lambda _service, name, _acts: kind if name == call else None
     if call == "read":
         with pytest.raises(ServiceError):
-            satisfy(lab.context, seen, (NeedValue(),))
+            satisfy_needs(lab.context, seen, (NeedSecretValue(),))
     else:
         with pytest.raises(ServiceError):
             observe(lab.context, lab.targets[0])
@@ -235,7 +256,7 @@ def test_of_a_target_whose_secret_moved_it_is_not_known_yet_what_it_serves() -> 
     lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), "THEIRS": "new"})
     seen = observe(lab.context, lab.targets[0])
     assert lab.context.fleet.index.targets_not_observed_since(0.0, excluding="other") == lab.targets
-    satisfy(lab.context, seen, (NeedValue(),))
+    satisfy_needs(lab.context, seen, (NeedSecretValue(),))
     assert lab.context.fleet.index.targets_not_observed_since(0.0, excluding="other") == ()
 
 
@@ -245,7 +266,7 @@ def test_a_value_without_a_ledger_counts_as_served_by_its_own_hash() -> None:
     lab.excused.add(digest)
     lab.vault.put(PATH, {FIELD: "made by hand", "OTHER": "stays"})
     seen = observe(lab.context, lab.targets[0])
-    satisfy(lab.context, seen, (NeedValue(),))
+    satisfy_needs(lab.context, seen, (NeedSecretValue(),))
     assert lab.context.fleet.index.other_targets_serving(digest, "other") == {"app"}
 
 
@@ -254,7 +275,7 @@ def test_a_read_value_brings_vault_s_clock_with_it() -> None:
     seen = observe(lab.context, lab.targets[0])
     before = seen.snapshot.vault_now
     lab.clock.advance(timedelta(minutes=1))
-    satisfy(lab.context, seen, (NeedValue(),))
+    satisfy_needs(lab.context, seen, (NeedSecretValue(),))
     assert seen.snapshot.vault_now >= before + timedelta(minutes=1)
 
 
@@ -271,42 +292,42 @@ class Workspaces(FakeIssuer):
         self.listed.append(workspace)
         if workspace is None:
             if self.default is None:
-                raise Refused("openrouter", "list", "no default workspace", status=400)
+                raise RejectedError("openrouter", "list", "no default workspace", status=400)
             workspace = self.default
         if not workspace:
             return ()
         if workspace not in self.there:
-            raise Refused("openrouter", "list", "no such workspace", status=404)
-        made = self.account.make(NewKey(workspace, workspace_id=workspace)).key
+            raise RejectedError("openrouter", "list", "no such workspace", status=404)
+        made = self.account.make(NewKeySpec(workspace, workspace_id=workspace)).key
         return (replace(made, hash=workspace),)
 
 
 def test_a_listing_that_leaves_a_workspace_out_goes_on_with_the_next() -> None:
     lab = Lab()
     context = replace(lab.context, issuer=Workspaces(lab, "w2", "w3"))
-    account = list_account(context, frozenset({"w1", "w2"}), frozenset({"w3"}))
+    account = list_account_keys(context, frozenset({"w1", "w2"}), frozenset({"w3"}))
     assert set(account.keys) == account.workspaces == {"w2", "w3"}
-    assert set(account.left_out) == {"w1"}
+    assert set(account.workspace_errors) == {"w1"}
 
 
 def test_an_account_without_a_default_workspace_is_listed_like_any_other() -> None:
     lab = Lab()
     issuer = Workspaces(lab, "w1", default=None)
     context = replace(lab.context, issuer=issuer)
-    account = list_account(context, frozenset({"w1"}))
-    assert (set(account.keys), account.left_out) == ({"w1"}, {})
+    account = list_account_keys(context, frozenset({"w1"}))
+    assert (set(account.keys), account.workspace_errors) == ({"w1"}, {})
     for named in (frozenset[str](), frozenset({"w2"})):
         with pytest.raises(
-            Refused, match="no default"
+            RejectedError, match="no default"
         ):  # an empty listing would make all keys dead
-            list_account(context, named)
+            list_account_keys(context, named)
 
 
 def test_the_default_workspace_is_not_listed_twice_if_a_ledger_names_it() -> None:
     lab = Lab()
     issuer = Workspaces(lab, "w1", "w2", default="w1")
     context = replace(lab.context, issuer=issuer)
-    account = list_account(context, frozenset({"w1", "w2"}))
+    account = list_account_keys(context, frozenset({"w1", "w2"}))
     assert account.workspaces == {"w1", "w2"}
     assert issuer.listed == [None, "w2"]
 
@@ -315,7 +336,7 @@ def test_a_listing_for_a_plan_is_also_of_the_target_s_own_workspace() -> None:
     lab = Lab((target(key=KeySettings(workspace_id="w1")),))
     context = replace(lab.context, issuer=Workspaces(lab, "w1", "w2"))
     seen = observe(context, lab.targets[0])
-    satisfy(context, seen, (NeedListing(),))
+    satisfy_needs(context, seen, (NeedKeyListing(),))
     assert seen.snapshot.listing is not None
-    assert seen.account is not None
-    assert set(seen.account.keys) == {"w1"}
+    assert seen.account_listing is not None
+    assert set(seen.account_listing.keys) == {"w1"}

@@ -8,9 +8,9 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.ledger.codec import encode_ledger
-from rotator.core.model.request import Demand
-from rotator.core.reasons import Reason, State
-from rotator.core.target import Access, AfterDeadline
+from rotator.core.model.request import OperatorRequest
+from rotator.core.reasons import Reason, TargetState
+from rotator.core.target import AccessState, DeadlineAction
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.faults import Kind, nth
@@ -18,7 +18,7 @@ from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
 from tests.unit.engine.observation.test_restarted_waits import DEADLINE, MINUTE, status
 
 DISABLING = replace(
-    POLICY, every=timedelta(days=30), drain=replace(POLICY.drain, then=AfterDeadline.DISABLE)
+    POLICY, every=timedelta(days=30), drain=replace(POLICY.drain, then=DeadlineAction.DISABLE)
 )
 
 
@@ -42,7 +42,7 @@ def recreated():
 
 
 def assert_cleared(lab):
-    assert Reason.SECRET_RECREATED not in status(lab).reasons
+    assert Reason.SECRET_RECREATED not in status(lab).problem_reasons
     assert "secret_recreated" not in str(encode_ledger(lab.ledger()))
 
 
@@ -50,8 +50,8 @@ def test_the_old_key_needs_attention_immediately_and_is_not_disabled_by_any_dead
     lab, old = recreated()
     for _ in range(2):
         seen = status(lab)
-        assert seen.state is State.ATTENTION
-        (finding,) = seen.troubles
+        assert seen.state is TargetState.ATTENTION
+        (finding,) = seen.attention_findings
         assert (finding.reason, finding.key) == (Reason.SECRET_RECREATED, old)
         assert f"rotator retire app {old[:12]}" in finding.detail
         lab.live(2 * DEADLINE)
@@ -64,7 +64,9 @@ def test_an_interrupted_publish_does_not_lose_the_finding(kind):
     lab.faults.choose = nth("vault.write", 1, kind)
     lab.live(2 * DEADLINE)
     assert lab.account.accepts(old)
-    assert (Reason.SECRET_RECREATED, old) in {(x.reason, x.key) for x in status(lab).troubles}
+    assert (Reason.SECRET_RECREATED, old) in {
+        (x.reason, x.key) for x in status(lab).attention_findings
+    }
 
 
 def test_a_deleted_version_is_no_recreated_secret():
@@ -87,12 +89,12 @@ def test_retire_disables_the_key_and_clears_the_finding():
 def test_a_leak_is_not_delayed(before_recreation):
     lab, old = deleted() if before_recreation else recreated()
     lab.excused.update(lab.account.keys)
-    rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
+    rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
     assert not lab.account.accepts(old)
     assert_cleared(lab)
 
 
-@pytest.mark.parametrize("access", [Access.SUSPENDED, Access.ENDED])
+@pytest.mark.parametrize("access", [AccessState.SUSPENDED, AccessState.ENDED])
 def test_a_suspension_is_not_delayed(access):
     lab, old = recreated()
     lab.targets = (replace(lab.targets[0], access=access),)

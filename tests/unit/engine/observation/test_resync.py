@@ -9,17 +9,17 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.marker import Marker
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.marker import KeyMarker
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.ledger.codec import encode_ledger
-from rotator.core.ledger.model import Failure
-from rotator.core.model.actions import Enable, Plan
-from rotator.core.model.request import Demand
+from rotator.core.ledger.model import FailureRecord
+from rotator.core.model.actions import EnableServedKey, Plan
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings, Target
 from rotator.engine import reconcile
 from rotator.engine.observation import resolve_plan
-from rotator.engine.reconcile import Report
+from rotator.engine.reconcile import ReconcileReport
 from rotator.engine.resync import ResyncReport, resync
 from rotator.events import Resync
 from tests.support.fakes.faults import Kind, nth
@@ -32,11 +32,11 @@ def test_keys_that_are_not_ours_are_counted_and_those_of_a_copied_configuration_
 ) -> None:
     lab = Lab()
     lab.run()
-    lab.account.make(NewKey("made by hand"))
-    lab.account.make(NewKey(str(Marker("test", "ff" * 8, "app", "0" * 16))))
-    lab.account.make(NewKey(str(Marker("another", "ff" * 8, "app", "0" * 16))))
+    lab.account.make(NewKeySpec("made by hand"))
+    lab.account.make(NewKeySpec(str(KeyMarker("test", "ff" * 8, "app", "0" * 16))))
+    lab.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "app", "0" * 16))))
     report = resync(lab.context, lab.targets)
-    assert (report.keys, report.foreign) == (4, 3)
+    assert (report.key_count, report.foreign_key_count) == (4, 3)
     assert "belong to another installation: 1." in caplog.text
     assert len(lab.account.keys) == 4, "none of them is touched"
 
@@ -49,7 +49,7 @@ def test_a_comparison_whose_count_cannot_be_written_down_says_so_and_stands(
     lab.faults.choose = nth("audit.append", 1, Kind.ERROR)
     report = resync(lab.context, lab.targets)
     assert lab.faults.hit == [("audit.append", Kind.ERROR)]
-    assert (report.failed, report.keys) == (None, 1)
+    assert (report.listing_error, report.key_count) == (None, 1)
     assert "the audit trail cannot be written" in caplog.text
 
 
@@ -57,9 +57,9 @@ def test_a_listing_that_fails_is_no_refusal_and_a_new_target_gets_its_first_key(
     lab = Lab()
     lab.faults.choose = lambda _service, name, _acts: Kind.ERROR if name == "list" else None
     report = resync(lab.context, lab.targets)
-    assert report.failed is not None
-    assert report.keys == 0
-    assert lab.context.gate.refused() is None
+    assert report.listing_error is not None
+    assert report.key_count == 0
+    assert lab.context.rate_limiter.blocked_reason() is None
     assert lab.account.accepts(lab.served_hash() or "")
 
 
@@ -103,8 +103,8 @@ def test_a_plan_that_would_break_a_promise_is_a_defect_and_none_of_it_is_carried
     lab.run()
     served = lab.served_hash()
     assert served is not None
-    wrong = Plan(Reason.GONE, Enable("1" * 64))
-    monkeypatch.setattr("rotator.core.planner.plan._plan", lambda *_: wrong)
+    wrong = Plan(Reason.GONE, EnableServedKey("1" * 64))
+    monkeypatch.setattr("rotator.core.planner.plan._choose_plan", lambda *_: wrong)
     with caplog.at_level(logging.ERROR):
         report = lab.run()
     assert report.failure is not None
@@ -119,7 +119,7 @@ def test_a_plan_that_never_has_seen_enough_is_given_up_for_now(
     lab = Lab()
     lab.run()
     lab.clock.advance(timedelta(hours=13))
-    monkeypatch.setattr(resolve_plan, "_LOOKS", 1)
+    monkeypatch.setattr(resolve_plan, "_MAX_OBSERVATION_ROUNDS", 1)
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
@@ -144,7 +144,7 @@ def test_a_rotation_that_is_asked_for_in_a_comparison_is_made_though_it_is_obser
         before_each(service, name, acts)
 
     lab.faults.before_each = before
-    lab.run(demand=Demand(), full=True)
+    lab.run(demand=OperatorRequest(), full=True)
     assert not left
     assert lab.served_hash() != first
 
@@ -154,8 +154,8 @@ def test_a_comparison_goes_on_counting_the_failures_that_no_ledger_could_keep() 
     lab.run()
     now = lab.clock.now()
     lab.faults.choose = lambda service, *_: Kind.ERROR if service == "vault" else None
-    earlier = {"app": Failure(Reason.UNAVAILABLE, "vault was away", now, 3, now)}
-    (report,) = resync(lab.context, lab.targets, earlier=earlier).reports
+    earlier = {"app": FailureRecord(Reason.UNAVAILABLE, "vault was away", now, 3, now)}
+    (report,) = resync(lab.context, lab.targets, previous_failures=earlier).reports
     assert report.failure is not None
     assert report.failure.count == 4
 
@@ -176,7 +176,7 @@ def test_two_old_keys_that_stay_are_written_down_once_each() -> None:
     lab = Lab()
     lab.run()
     for nonce in ("0" * 16, "1" * 16):
-        lab.account.make(NewKey(str(Marker("test", INSTALLATION, "app", nonce))))
+        lab.account.make(NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", nonce))))
     lab.run(full=True)
     lab.live(timedelta(hours=9))
     reasons = [event.reason for event in lab.trail.events("target.attention")]
@@ -189,7 +189,7 @@ def test_every_workspace_that_a_target_names_is_listed() -> None:
     lab.promises.other = None
     lab.run(full=True)
     report = resync(lab.context, lab.targets)
-    assert (report.keys, report.foreign) == (3, 0)
+    assert (report.key_count, report.foreign_key_count) == (3, 0)
     assert lab.context.fleet.dead_keys.dead_targets() == frozenset()
 
 
@@ -198,8 +198,8 @@ def test_a_listing_that_is_refused_for_our_credential_stops_all_changes() -> Non
     lab.run()
     lab.faults.choose = nth("openrouter.list", 1, Kind.UNAUTHORISED)
     report = resync(lab.context, lab.targets)
-    assert report.failed == "openrouter: list: refused"
-    assert lab.context.gate.refused() == report.failed
+    assert report.listing_error == "openrouter: list: refused"
+    assert lab.context.rate_limiter.blocked_reason() == report.listing_error
 
 
 def test_the_dead_are_those_whose_key_is_gone_disabled_by_others_or_expired() -> None:
@@ -223,7 +223,9 @@ def test_the_dead_are_those_whose_key_is_gone_disabled_by_others_or_expired() ->
     lab.targets = (target("a_new", path="secret/a_new"), *lab.targets)
     found: list[frozenset[str]] = []
 
-    def for_each(work: Callable[[Target], Report], targets: Iterable[Target]) -> Iterable[Report]:
+    def for_each(
+        work: Callable[[Target], ReconcileReport], targets: Iterable[Target]
+    ) -> Iterable[ReconcileReport]:
         found.append(lab.context.fleet.dead_keys.dead_targets())
         return (
             [work(each) for each in targets if each.name == "alive"]
@@ -231,11 +233,11 @@ def test_the_dead_are_those_whose_key_is_gone_disabled_by_others_or_expired() ->
             else [work(each) for each in targets]
         )
 
-    reports = resync(lab.context, lab.targets, for_each=for_each).reports
+    reports = resync(lab.context, lab.targets, map_targets=for_each).reports
     assert found[1] == {"gone", "disabled", "expired"}
     (alive,) = reports
     assert alive.snapshot is not None
-    assert alive.snapshot.dead == len(found[1])
+    assert alive.snapshot.invalid_peer_key_count == len(found[1])
 
 
 @pytest.mark.parametrize("trouble", ["forgotten", "unreadable"])
@@ -266,7 +268,7 @@ def _apart(*, known: bool) -> Lab:
     return lab
 
 
-def _of(report: ResyncReport, name: str) -> Report:
+def _of(report: ResyncReport, name: str) -> ReconcileReport:
     return next(each for each in report.reports if each.target.name == name)
 
 
@@ -277,10 +279,12 @@ def test_a_workspace_that_openrouter_does_not_know_leaves_the_other_targets_look
     dead = lab.served_hash() or ""
     lab.excused.add(dead)
     del lab.account.keys[dead]
-    stray = lab.account.make(NewKey(str(Marker("test", INSTALLATION, "app", "0" * 16)))).key.hash
+    stray = lab.account.make(
+        NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", "0" * 16)))
+    ).key.hash
     lab.account.use(stray)
     report = resync(lab.context, lab.targets)
-    assert report.failed is None
+    assert report.listing_error is None
     assert lab.account.accepts(lab.served_hash() or ""), "the dead key was noticed"
     lab.live(timedelta(hours=6))
     assert stray not in lab.account.keys, "the orphan was removed"
@@ -324,11 +328,13 @@ def test_a_key_of_a_workspace_that_is_not_listed_does_not_count_as_dead() -> Non
     lab.account.workspaces = set()
     found: list[frozenset[str]] = []
 
-    def for_each(work: Callable[[Target], Report], targets: Iterable[Target]) -> Iterable[Report]:
+    def for_each(
+        work: Callable[[Target], ReconcileReport], targets: Iterable[Target]
+    ) -> Iterable[ReconcileReport]:
         found.append(lab.context.fleet.dead_keys.dead_targets())
         return [work(each) for each in targets]
 
-    resync(lab.context, lab.targets, for_each=for_each)
+    resync(lab.context, lab.targets, map_targets=for_each)
     assert set(found) == {frozenset()}
 
 
@@ -356,7 +362,7 @@ def test_a_listing_of_one_workspace_that_fails_for_another_reason_is_none(kind: 
     lab.faults.choose = nth("openrouter.list", 2, kind)
     report = resync(lab.context, lab.targets)
     assert lab.faults.hit == [("openrouter.list", kind)]
-    assert report.failed is not None
+    assert report.listing_error is not None
 
 
 def test_a_workspace_that_the_management_key_may_not_list_ends_no_listing_of_the_others() -> None:
@@ -364,7 +370,7 @@ def test_a_workspace_that_the_management_key_may_not_list_ends_no_listing_of_the
     lab.faults.choose = nth("openrouter.list", 2, Kind.FORBIDDEN)
     report = resync(lab.context, lab.targets)
     assert lab.faults.hit == [("openrouter.list", Kind.FORBIDDEN)]
-    assert report.failed is None
+    assert report.listing_error is None
 
 
 def _let_go_apart() -> tuple[Lab, str]:
@@ -396,7 +402,7 @@ def test_where_the_workspaces_cannot_be_asked_for_those_that_targets_name_are_li
     lab, old = _let_go_apart()
     lab.faults.choose = lambda _service, name, _acts: kind if name == "workspaces" else None
     report = resync(lab.context, lab.targets)
-    assert report.failed is None
+    assert report.listing_error is None
     assert [each.target.name for each in report.reports] == ["app"]
     assert lab.account.accepts(old)
     assert "only workspaces that targets name are listed" in caplog.text
@@ -409,10 +415,10 @@ def test_a_workspace_that_no_target_names_is_left_out_where_it_cannot_be_listed(
     lab, old = _let_go_apart()
     lab.faults.choose = nth("openrouter.list", 2, kind)
     report = resync(lab.context, lab.targets)
-    assert report.failed is None
+    assert report.listing_error is None
     assert [each.target.name for each in report.reports] == ["app"]
     assert "(named by no target)" in caplog.text
-    assert not report.reports[0].seen.troubles
+    assert not report.reports[0].status.attention_findings
     (_, two) = resync(lab.context, lab.targets).reports
     assert two.target.name == "two"
     assert lab.account.accepts(old), "its grace is not over"
@@ -422,8 +428,8 @@ def test_a_listing_of_a_workspace_that_is_refused_for_our_credential_is_none() -
     lab, _ = _let_go_apart()
     lab.faults.choose = nth("openrouter.list", 2, Kind.UNAUTHORISED)
     report = resync(lab.context, lab.targets)
-    assert report.failed is not None
-    assert lab.context.gate.refused() == report.failed
+    assert report.listing_error is not None
+    assert lab.context.rate_limiter.blocked_reason() == report.listing_error
 
 
 def test_a_claim_of_a_target_let_go_is_settled_by_a_listing_begun_after_its_ledger_was_read() -> (
@@ -458,11 +464,11 @@ def test_what_a_comparison_counts_of_keys_that_no_ledger_knows() -> None:
         lab.run(full=True)
         lab.clock.advance(timedelta(hours=13))
     for name in ("gone", "lost"):
-        lab.account.make(NewKey(str(Marker("test", INSTALLATION, name, "0" * 16))))
-    lab.account.make(NewKey(str(Marker("another", "ff" * 8, "app", "0" * 16))))
-    lab.account.make(NewKey(str(Marker("another", "ff" * 8, "b", "0" * 16))))
+        lab.account.make(NewKeySpec(str(KeyMarker("test", INSTALLATION, name, "0" * 16))))
+    lab.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "app", "0" * 16))))
+    lab.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "b", "0" * 16))))
     report = resync(lab.context, lab.targets)
-    assert report.foreign == 2
+    assert report.foreign_key_count == 2
     told = lab.trail.events(Resync.name)[-1]
     assert isinstance(told, Resync)
     assert (told.orphans, told.foreign) == (2, 2)
@@ -474,6 +480,6 @@ def test_a_rotation_is_made_also_where_the_first_look_at_its_target_failed() -> 
     lab.clock.advance(timedelta(hours=1))
     first = lab.served_hash()
     lab.faults.choose = nth("vault.read_ledger", 1, Kind.ERROR)
-    resync(lab.context, lab.targets, demand=lambda _: Demand())
+    resync(lab.context, lab.targets, get_request=lambda _: OperatorRequest())
     assert lab.faults.hit == [("vault.read_ledger", Kind.ERROR)]
     assert lab.served_hash() != first

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from rotator.core.keys.model import NewKey
-from rotator.engine.observation.secret_watch import SecretWatch
-from rotator.errors import Transient
+from rotator.core.keys.model import NewKeySpec
+from rotator.engine.observation.secret_watch import SecretChangeDetector
+from rotator.errors import TransientError
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.harness import PATH, Lab
 from tests.unit.engine.invariants import FIELD
@@ -17,14 +17,14 @@ class Watcher:
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
-        self.watch = SecretWatch()
+        self.watch = SecretChangeDetector()
         lab.run(full=True)
 
     def news(self, path: str = PATH) -> tuple[str, ...]:
         """Return the targets with news."""
         reports = [self.lab.reports.get(each.name) for each in self.lab.targets]
         seen = [each.snapshot for each in reports if each and each.snapshot]
-        return self.watch.news(self.lab.context, path, seen)
+        return self.watch.find_changed_targets(self.lab.context, path, seen)
 
     def calls(self) -> tuple[int, int]:
         """Return how often the secrets' metadata and values were read."""
@@ -43,7 +43,7 @@ def test_a_secret_at_rest_costs_one_call_and_its_value_is_not_read() -> None:
 def test_what_others_did_to_a_served_key_is_news_until_it_was_looked_at(how: str) -> None:
     lab = Lab()
     watcher = Watcher(lab)
-    pasted = lab.account.make(NewKey("made by hand")).secret.reveal()
+    pasted = lab.account.make(NewKeySpec("made by hand")).secret.reveal()
     lab.began.clear()
     if how == "deleted":
         lab.vault.delete(PATH)
@@ -73,8 +73,8 @@ def test_a_secret_that_does_not_answer_has_had_its_turn() -> None:
     lab = Lab()
     watcher = Watcher(lab)
     paths = {PATH, "secret/other"}
-    assert watcher.watch.in_turn(paths)[-1] in paths
+    assert watcher.watch.order_for_polling(paths)[-1] in paths
     lab.faults.choose = lambda *_: Kind.ERROR
-    with pytest.raises(Transient):
+    with pytest.raises(TransientError):
         watcher.news()
-    assert watcher.watch.in_turn(paths) == ["secret/other", PATH]
+    assert watcher.watch.order_for_polling(paths) == ["secret/other", PATH]

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.ledger.model import ClaimKind
-from rotator.core.model.outcome import Verdict
-from rotator.core.model.request import Demand
-from rotator.core.target import Access, AfterDeadline, Target
+from rotator.core.model.outcome import ResultCode
+from rotator.core.model.request import OperatorRequest
+from rotator.core.target import AccessState, DeadlineAction, Target
 from rotator.engine.operations.rotate import rotate_key
-from rotator.engine.reconcile import Report
-from rotator.errors import Refused
+from rotator.engine.reconcile import ReconcileReport
+from rotator.errors import RejectedError
 from rotator.ports import SecretVersion
 from tests.support.fakes.vault import FakeSecrets
 from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
@@ -26,7 +26,7 @@ LONG = timedelta(hours=30)
 def shared(*names: str) -> tuple[Lab, str]:
     """Two secrets that hold one key, which a person made, and a configuration with some of them."""
     lab = Lab(targets=tuple(_both()[name] for name in names or ("app", "search")))
-    made = lab.account.make(NewKey("one for all"))
+    made = lab.account.make(NewKeySpec("one for all"))
     for path in (PATH, SEARCH):
         lab.vault.put(path, {"OTHER": "stays", FIELD: made.secret.reveal()})
     lab.excused.add(made.key.hash)
@@ -48,11 +48,11 @@ def configure(lab: Lab, *names: str) -> None:
 def rotate(lab: Lab, name: str = "app") -> None:
     """Rotate a target by hand: a command is a process of its own."""
     wanted = next(each for each in lab.targets if each.name == name)
-    outcome = rotate_key(operation(lab.another().context, wanted), Demand())
-    assert outcome.verdict is Verdict.ROTATED, outcome
+    outcome = rotate_key(operation(lab.another().context, wanted), OperatorRequest())
+    assert outcome.verdict is ResultCode.ROTATED, outcome
 
 
-def sentences(report: Report) -> str:
+def sentences(report: ReconcileReport) -> str:
     assert report.plan is not None
     return " ".join(each.sentence for each in report.plan.findings)
 
@@ -121,7 +121,7 @@ class Closed(FakeSecrets):
     def read(self, path: str, version: int | None = None) -> SecretVersion:
         if path == SEARCH:
             needs = "permission denied; needs read on secret/data/search"
-            raise Refused("vault", f"read {path}", needs, status=403)
+            raise RejectedError("vault", f"read {path}", needs, status=403)
         return super().read(path, version)
 
 
@@ -152,8 +152,8 @@ def test_a_field_that_is_deleted_uses_nothing() -> None:
 def test_a_leaked_key_goes_whoever_holds_it_outside_of_the_configuration() -> None:
     lab, key = shared()
     configure(lab, "app")
-    outcome = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
-    assert outcome.verdict is Verdict.ROTATED, outcome
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
+    assert outcome.verdict is ResultCode.ROTATED, outcome
     assert not lab.account.accepts(key)
     assert f"{SEARCH}#{FIELD} may still have an old key, which is refused now" in outcome.detail
     assert "`rotator rotate search --compromised`" in outcome.detail
@@ -170,7 +170,7 @@ def test_no_rotation_waits_for_a_field_outside_of_the_configuration() -> None:
 def test_a_target_that_ended_leaves_a_key_on_that_a_field_outside_still_holds() -> None:
     lab, key = shared()
     configure(lab, "app")
-    lab.targets = (replace(lab.targets[0], access=Access.ENDED),)
+    lab.targets = (replace(lab.targets[0], access=AccessState.ENDED),)
     report = lab.run(full=True)
     assert lab.account.accepts(key)
     assert SEARCH in sentences(report)
@@ -182,7 +182,7 @@ def test_a_target_that_ended_leaves_a_key_on_that_a_field_outside_still_holds() 
 def test_no_suspension_waits_for_a_field_outside_of_the_configuration() -> None:
     lab, key = shared()
     configure(lab, "app")
-    lab.targets = (replace(lab.targets[0], access=Access.SUSPENDED),)
+    lab.targets = (replace(lab.targets[0], access=AccessState.SUSPENDED),)
     lab.run(full=True)
     assert not lab.account.accepts(key)
 
@@ -232,7 +232,7 @@ def test_a_key_that_was_shared_before_the_upgrade_is_found_by_the_other_ledger()
 
 
 def test_an_old_key_stays_while_an_application_uses_it_whose_ledger_is_damaged() -> None:
-    drain = replace(POLICY.drain, then=AfterDeadline.DISABLE)
+    drain = replace(POLICY.drain, then=DeadlineAction.DISABLE)
     app, search = (replace(each, policy=replace(POLICY, drain=drain)) for each in _both().values())
     lab = Lab(targets=(app, search))
     lab.run(full=True)

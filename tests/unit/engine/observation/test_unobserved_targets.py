@@ -10,9 +10,9 @@ from hashlib import sha256
 import pytest
 
 from rotator.core.reasons import Reason
-from rotator.engine.observation.peer_ledgers import look_at_others
-from rotator.engine.reconcile import Report, reconcile
-from rotator.errors import Refused, ServiceError, Transient
+from rotator.engine.observation.peer_ledgers import observe_stale_peers
+from rotator.engine.reconcile import ReconcileReport, reconcile
+from rotator.errors import RejectedError, ServiceError, TransientError
 from rotator.ports import SecretMetadata, SecretVersion
 from tests.support.fakes.faults import Faults, Kind, nth
 from tests.support.fakes.vault import FakeSecrets, FakeVault
@@ -21,8 +21,8 @@ from tests.unit.engine.invariants import FIELD
 
 OTHER = "secret/two"
 
-AWAY = Transient("vault", f"read {OTHER}", "no answer in time")
-DENIED = Refused("vault", f"read {OTHER}", "permission denied", status=403)
+AWAY = TransientError("vault", f"read {OTHER}", "no answer in time")
+DENIED = RejectedError("vault", f"read {OTHER}", "permission denied", status=403)
 
 
 class Blind(FakeSecrets):
@@ -89,7 +89,7 @@ def _disabled(lab: Lab, key_hash: str) -> bool:
     return found is None or found.disabled
 
 
-def _findings(report: Report) -> set[Reason]:
+def _findings(report: ReconcileReport) -> set[Reason]:
     assert report.plan is not None
     return {each.reason for each in report.plan.findings}
 
@@ -260,13 +260,13 @@ def test_right_before_a_removal_a_command_finds_out_what_the_others_serve(troubl
 def test_what_was_last_seen_before_one_resync_is_looked_at_again_and_nothing_else() -> None:
     lab, _ = _old_key_about_to_go()
     _boot(lab)
-    assert look_at_others(lab.context, "app") == ()
+    assert observe_stale_peers(lab.context, "app") == ()
     calls = len(lab.faults.calls)
     lab.clock.advance(lab.context.settings.resync)
-    assert look_at_others(lab.context, "app") == ()
+    assert observe_stale_peers(lab.context, "app") == ()
     assert len(lab.faults.calls) == calls
     lab.clock.advance(timedelta(seconds=1))
-    assert look_at_others(lab.context, "app") == ()
+    assert observe_stale_peers(lab.context, "app") == ()
     assert lab.faults.calls[calls:] == ["vault.read_ledger", "vault.metadata"]
 
 
@@ -291,6 +291,6 @@ def test_a_removal_that_others_hold_up_is_tried_again_after_a_short_while_and_sa
     with caplog.at_level(logging.INFO):
         report = reconcile(lab.context, lab.targets[0])
     assert report.failure is None
-    assert report.wake_at == report.at + timedelta(seconds=seconds)
+    assert report.wake_at == report.finished_at + timedelta(seconds=seconds)
     assert caplog.messages[-1].endswith("It waits for two.")
     assert not _disabled(lab, old)

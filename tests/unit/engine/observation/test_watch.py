@@ -7,18 +7,18 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.marker import Marker
-from rotator.core.keys.model import NewKey
+from rotator.core.keys.marker import KeyMarker
+from rotator.core.keys.model import NewKeySpec
 from rotator.core.ledger import edits
-from rotator.core.model.outcome import Verdict
-from rotator.core.model.request import Demand
-from rotator.core.model.snapshot import Look, Snapshot
+from rotator.core.model.outcome import ResultCode
+from rotator.core.model.request import OperatorRequest
+from rotator.core.model.snapshot import KeyLookupResult, Snapshot
 from rotator.core.reasons import Reason
-from rotator.engine.observation.key_watch import observe_with, watch
+from rotator.engine.observation.key_watch import observe_with_listing, poll_key_listing
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
-from rotator.engine.reconcile import Report, reconcile
+from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import resync
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
 from tests.unit.engine.harness import INSTALLATION, Lab, operation, target
@@ -29,7 +29,7 @@ class Watcher:
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
-        self.reports: dict[str, Report] = {
+        self.reports: dict[str, ReconcileReport] = {
             each.target.name: each for each in resync(lab.context, lab.targets).reports
         }
 
@@ -39,10 +39,10 @@ class Watcher:
     def watch(self) -> tuple[str, ...]:
         """Return the targets with news, after a look at each."""
         context = self.lab.context
-        account, news = watch(context, self.snapshots())
+        account, news = poll_key_listing(context, self.snapshots())
         for each in self.lab.targets:
             if each.name in news:
-                observation = observe_with(context, each, None, account)
+                observation = observe_with_listing(context, each, None, account)
                 self.reports[each.name] = reconcile(context, each, observation=observation)
         return news
 
@@ -50,8 +50,8 @@ class Watcher:
 def test_a_key_at_work_is_no_news_and_neither_is_one_of_somebody_else() -> None:
     lab = Lab()
     watcher = Watcher(lab)
-    lab.account.make(NewKey("made by hand"))
-    lab.account.make(NewKey(str(Marker("test", "ff" * 8, "app", "0" * 16))))
+    lab.account.make(NewKeySpec("made by hand"))
+    lab.account.make(NewKeySpec(str(KeyMarker("test", "ff" * 8, "app", "0" * 16))))
     assert watcher.watch() == ()
 
 
@@ -83,7 +83,7 @@ def test_a_served_key_that_a_late_disable_hit_is_enabled() -> None:
     lab.run()
     old = lab.served_hash() or ""
     lab.excused.add(old)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     assert retire_keys(operation(lab.context, lab.targets[0]), None).keys == (old,)
     assert roll_back_key(operation(lab.context, lab.targets[0]), None).new == old
     watcher = Watcher(lab)
@@ -101,7 +101,7 @@ def test_an_emergency_that_was_cut_off_before_the_disable_is_finished() -> None:
     operator = lab.another("operator")
     operator.faults.choose = nth("openrouter.get", 2, Kind.DIE_BEFORE)  # the look before a disable
     with pytest.raises(ProcessDeath):
-        rotate_key(operation(operator.context, lab.targets[0]), Demand(compromised=True))
+        rotate_key(operation(operator.context, lab.targets[0]), OperatorRequest(compromised=True))
     assert lab.served_hash() != leaked
     assert lab.account.accepts(leaked)
     assert watcher.watch() == ("app",)
@@ -112,7 +112,7 @@ def test_a_key_that_another_process_made_is_known_after_one_look() -> None:
     lab = Lab()
     watcher = Watcher(lab)
     before = lab.served_hash()
-    rotate_key(operation(lab.another().context, lab.targets[0]), Demand())
+    rotate_key(operation(lab.another().context, lab.targets[0]), OperatorRequest())
     assert lab.served_hash() != before
     assert watcher.watch() == ("app",)
     served = watcher.snapshots()[0].ledger.served
@@ -124,11 +124,11 @@ def test_a_key_that_another_process_made_is_known_after_one_look() -> None:
 def test_a_key_of_ours_that_no_ledger_knows_is_retired() -> None:
     lab = Lab()
     watcher = Watcher(lab)
-    lost = lab.account.make(NewKey(str(Marker("test", INSTALLATION, "app", "0" * 16)))).key
+    lost = lab.account.make(NewKeySpec(str(KeyMarker("test", INSTALLATION, "app", "0" * 16)))).key
     assert watcher.watch() == ("app",)
     ledger = lab.ledger()
     assert ledger is not None
-    assert ledger.knows(lost.hash)
+    assert ledger.tracks_key(lost.hash)
     assert watcher.watch() == ()
 
 
@@ -156,10 +156,10 @@ def test_a_key_that_was_taken_for_deleted_is_news() -> None:
     watcher = Watcher(lab)
     report = watcher.reports["app"]
     assert report.snapshot is not None
-    forgotten = edits.KeyRemoved(old).apply(report.snapshot.ledger)
-    stored = replace(report.snapshot.stored, ledger=forgotten)
-    snapshot = replace(report.snapshot, stored=stored, listing=None)
-    assert watch(lab.context, [snapshot])[1] == ("app",)
+    forgotten = edits.RecordKeyDeleted(old).apply(report.snapshot.ledger)
+    stored = replace(report.snapshot.observed_ledger, ledger=forgotten)
+    snapshot = replace(report.snapshot, observed_ledger=stored, listing=None)
+    assert poll_key_listing(lab.context, [snapshot])[1] == ("app",)
 
 
 def test_a_served_key_that_openrouter_denied_for_a_while_is_news() -> None:
@@ -168,7 +168,7 @@ def test_a_served_key_that_openrouter_denied_for_a_while_is_news() -> None:
     watcher = Watcher(lab)
     report, served = watcher.reports["app"], lab.served_hash() or ""
     assert report.snapshot is not None
-    denied = replace(report.snapshot, listing=None, looks={served: Look(None)})
+    denied = replace(report.snapshot, listing=None, lookups={served: KeyLookupResult(None)})
     watcher.reports["app"] = replace(report, snapshot=denied)
     assert watcher.watch() == ("app",)
     assert watcher.watch() == ()
@@ -182,7 +182,8 @@ def test_a_key_that_a_command_served_again_and_somebody_disabled_is_news() -> No
     new = lab.served_hash() or ""
     other = lab.another()
     assert (
-        roll_back_key(operation(other.context, lab.targets[0]), None).verdict is Verdict.ROLLED_BACK
+        roll_back_key(operation(other.context, lab.targets[0]), None).verdict
+        is ResultCode.ROLLED_BACK
     )
     old = lab.served_hash() or ""
     assert old != new

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from rotator.core.model.outcome import Verdict
-from rotator.core.model.request import Demand
+from rotator.core.model.outcome import ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.engine.commands import Command
 from tests.unit.engine.harness import Lab
@@ -15,9 +15,9 @@ def test_every_method_of_release_4_performs_its_operation() -> None:
     first = lab.served_hash()
     command = Command(lab.context, lab.targets[0], by="me@here", limit=600.0, tell=print)
     assert command.name == "app"
-    assert command.adopt().verdict is Verdict.UNCHANGED
+    assert command.adopt().verdict is ResultCode.UNCHANGED
 
-    second = command.rotate(Demand(), reads_newer=False).new
+    second = command.rotate(OperatorRequest(), reads_newer=False).new
     assert second == lab.served_hash() != first
     assert command.roll_back(prefix=None).new == lab.served_hash() == first
     lab.excused.update((first, second))  # both are disabled without a grace period
@@ -25,10 +25,10 @@ def test_every_method_of_release_4_performs_its_operation() -> None:
     assert command.stop_leak(key=first).keys == (first,)
 
     command.hold(why="audit", until=None)
-    assert command.rotate(Demand(named=False)).verdict is Verdict.HELD
+    assert command.rotate(OperatorRequest(names_target=False)).verdict is ResultCode.HELD
     assert not command.only_failed()
     command.release(follow=True)
-    assert command.rotate(Demand(named=False)).verdict is Verdict.ROTATED
+    assert command.rotate(OperatorRequest(names_target=False)).verdict is ResultCode.ROTATED
 
     assert command.suspend(listed=True, lock=True).reason is Reason.SUSPENDED
     command.let_settings_count(beside=(), resumes=True)

@@ -8,20 +8,20 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import NewKey
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Demand
+from rotator.core.keys.model import NewKeySpec
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import SecretRef
 from rotator.engine.operations.adopt import adopt_key
 from rotator.engine.operations.hold import place_hold, release_hold
-from rotator.engine.operations.key_prefix import UnknownKey, whole_hash
+from rotator.engine.operations.key_prefix import UnknownKeyError, resolve_key_prefix
 from rotator.engine.operations.operation import Operation
-from rotator.engine.operations.outcome import why_of
+from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
-from rotator.engine.reconcile import Report
+from rotator.engine.reconcile import ReconcileReport
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, operation, target
 from tests.unit.engine.invariants import FIELD
@@ -44,7 +44,7 @@ def living(*, rotated: bool = False) -> Lab:
 def by_hand() -> Lab:
     """A target that serves a key that a person made and pasted, before anything was managed."""
     lab = Lab()
-    minted = lab.account.make(NewKey("made by hand"))
+    minted = lab.account.make(NewKeySpec("made by hand"))
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
     return lab
 
@@ -65,7 +65,7 @@ def interrupted() -> Lab:
     """A target that serves a key, and whose rotation has just died after the new key was made."""
     lab = living()
     lab.faults.choose = nth("openrouter.create", 1, Kind.DIE_AFTER)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     lab.faults.choose = lambda *_: None
     lab.clock.advance(timedelta(seconds=5))
     return lab
@@ -78,7 +78,7 @@ def given(lab: Lab, limit: float = 600.0) -> Operation:
 
 def rotate(lab: Lab, *, named: bool = True, compromised: bool = False) -> Outcome:
     """Give the command to rotate."""
-    return rotate_key(given(lab), Demand(named=named, compromised=compromised))
+    return rotate_key(given(lab), OperatorRequest(names_target=named, compromised=compromised))
 
 
 def refuse(lab: Lab, call: str) -> None:
@@ -103,15 +103,19 @@ def test_a_rotation_ends_with_the_new_key_read_back() -> None:
     outcome = rotate(lab)
     new = lab.served_hash()
     assert new != old
-    assert (outcome.verdict, outcome.old, outcome.new) == (Verdict.ROTATED, old, new)
+    assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.ROTATED, old, new)
     assert outcome.version == len(lab.vault.paths[PATH])
     assert lab.account.accepts(old or ""), "its grace is not over"
 
 
 @pytest.mark.parametrize(
-    ("named", "verdict"), [(False, Verdict.HELD), (True, Verdict.ROTATED)], ids=["all", "named"]
+    ("named", "verdict"),
+    [(False, ResultCode.HELD), (True, ResultCode.ROTATED)],
+    ids=["all", "named"],
 )
-def test_a_target_on_hold_is_left_alone_by_a_rotation_of_all(named: bool, verdict: Verdict) -> None:
+def test_a_target_on_hold_is_left_alone_by_a_rotation_of_all(
+    named: bool, verdict: ResultCode
+) -> None:
     lab = living()
     place_hold(given(lab), "audit week")
     assert rotate(lab, named=named).verdict is verdict
@@ -123,7 +127,7 @@ def test_a_foreign_value_needs_attention_whether_its_target_was_named_or_not(nam
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: "what nobody knows"})
     lab.excused.add(lab.served_hash() or "")
     outcome = rotate(lab, named=named)
-    assert (outcome.verdict, outcome.reason) == (Verdict.ATTENTION, Reason.FOREIGN_VALUE)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.FOREIGN_VALUE)
 
 
 def test_a_definite_no_ends_the_command_at_once() -> None:
@@ -131,7 +135,7 @@ def test_a_definite_no_ends_the_command_at_once() -> None:
     refuse(lab, "create")
     began = lab.clock.now()
     outcome = rotate(lab)
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.MINT_REFUSED)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.MINT_REFUSED)
     assert (outcome.old, outcome.new) == (lab.served_hash(), None)
     assert outcome.detail.endswith("openrouter: create: refused")
     assert lab.clock.now() - began < timedelta(minutes=1)
@@ -144,7 +148,7 @@ def test_what_cannot_be_observed_at_first_is_waited_for_and_told_once() -> None:
     waiting = Operation.start(
         lab.context, lab.targets[0], operator="me@here", timeout=600.0, on_progress=told.append
     )
-    assert rotate_key(waiting, Demand()).verdict is Verdict.ROTATED
+    assert rotate_key(waiting, OperatorRequest()).verdict is ResultCode.ROTATED
     assert len(lab.faults.hit) > 1
     (line,) = told
     assert line.startswith("app: waiting: ")
@@ -154,8 +158,8 @@ def test_a_command_ends_when_its_time_is_over_and_says_what_it_waited_for() -> N
     lab = living()
     vault_away(lab)
     began, old = lab.clock.now(), lab.served_hash()
-    outcome = rotate_key(given(lab, 20.0), Demand())
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.UNAVAILABLE)
+    outcome = rotate_key(given(lab, 20.0), OperatorRequest())
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.UNAVAILABLE)
     assert outcome.detail.startswith("not done within 20 s: ")
     assert lab.clock.now() - began <= timedelta(seconds=20)
     assert lab.served_hash() == old
@@ -164,9 +168,9 @@ def test_a_command_ends_when_its_time_is_over_and_says_what_it_waited_for() -> N
 def test_a_command_that_is_asked_to_stop_ends_after_the_pass_that_is_under_way() -> None:
     lab = living()
     vault_away(lab)
-    lab.process.context = replace(lab.context, stopping=lambda: True)
+    lab.process.context = replace(lab.context, is_stopping=lambda: True)
     outcome = rotate(lab)
-    assert outcome.verdict is Verdict.FAILED
+    assert outcome.verdict is ResultCode.FAILED
     assert outcome.detail.startswith("asked to stop: ")
 
 
@@ -181,7 +185,7 @@ def test_a_clock_that_is_set_back_before_the_claim_has_the_key_rotated_once() ->
     lab.faults.after_each = set_right
     made = lab.account.minted
     outcome = rotate(lab)
-    assert (outcome.verdict, outcome.new) == (Verdict.ROTATED, lab.served_hash())
+    assert (outcome.verdict, outcome.new) == (ResultCode.ROTATED, lab.served_hash())
     assert lab.account.minted == made + 1
 
 
@@ -189,15 +193,15 @@ def test_a_rotation_that_another_process_has_begun_is_waited_for_before_another_
     lab = interrupted()
     old, began = lab.served_hash(), lab.clock.now()
     outcome = rotate(lab)
-    assert outcome.verdict is Verdict.ROTATED
+    assert outcome.verdict is ResultCode.ROTATED
     assert lab.clock.now() - began > timedelta(minutes=4), "as long as the claim of the dead stood"
     assert outcome.new == lab.served_hash() != old
 
 
 def test_a_command_that_gives_up_says_what_was_served_before() -> None:
     lab = interrupted()
-    outcome = rotate_key(given(lab, 20.0), Demand())
-    assert (outcome.verdict, outcome.old) == (Verdict.FAILED, lab.served_hash())
+    outcome = rotate_key(given(lab, 20.0), OperatorRequest())
+    assert (outcome.verdict, outcome.old) == (ResultCode.FAILED, lab.served_hash())
 
 
 def test_a_command_that_waits_for_a_pause_says_once_when_it_ends() -> None:
@@ -208,13 +212,13 @@ def test_a_command_that_waits_for_a_pause_says_once_when_it_ends() -> None:
         return Kind.LIMITED if name == "create" and not next(asked) else None
 
     lab.faults.choose = limited
-    lab.context.gate.pause(60.0)
+    lab.context.rate_limiter.throttle(60.0)
     told: list[str] = []
     waiting = Operation.start(
         lab.context, lab.targets[0], operator="me@here", timeout=600.0, on_progress=told.append
     )
     ends = lab.clock.now() + timedelta(minutes=1)
-    assert rotate_key(waiting, Demand()).verdict is Verdict.ROTATED
+    assert rotate_key(waiting, OperatorRequest()).verdict is ResultCode.ROTATED
     assert [f"{ends:%H:%M:%S} UTC" in each for each in told] == [True, False]
     assert all("OpenRouter asked for a pause (HTTP 429)" in each for each in told)
 
@@ -229,7 +233,7 @@ def test_what_is_done_but_cannot_be_read_back_is_told_as_a_failure() -> None:
 
     lab.faults.choose = choose
     outcome = rotate(lab)
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.UNAVAILABLE)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.UNAVAILABLE)
     assert outcome.new == lab.served_hash()
     assert outcome.detail.startswith("done, but the secret could not be read back: ")
 
@@ -252,11 +256,11 @@ def test_what_a_person_enabled_in_its_quarantine_is_off_once_all_keys_are_called
     if noticed:
         lab.live(timedelta(hours=4))
         book = lab.ledger()
-        entry = book.entry(old) if book is not None else None
+        entry = book.find_retiring_key(old) if book is not None else None
         assert entry is not None
         assert entry.enabled_by_hand
     lab.excused.add(lab.served_hash() or "")  # it goes without its grace
-    assert rotate(lab, compromised=True).verdict is Verdict.ROTATED
+    assert rotate(lab, compromised=True).verdict is ResultCode.ROTATED
     assert not lab.account.accepts(old)
 
 
@@ -279,10 +283,10 @@ def shared(*, rotated: bool = False) -> tuple[Lab, str]:
 def test_a_leaked_key_is_replaced_in_every_target_that_serves_it(rotated: bool) -> None:
     lab, leaked = shared(rotated=rotated)
     outcome = rotate(lab, compromised=True)
-    assert outcome.verdict is Verdict.ROTATED, outcome
+    assert outcome.verdict is ResultCode.ROTATED, outcome
     assert leaked in outcome.keys
     assert [(each.name, each.verdict) for each in outcome.elsewhere] == [
-        ("search", Verdict.ROTATED)
+        ("search", ResultCode.ROTATED)
     ]
     assert not lab.account.accepts(leaked)
     assert lab.account.accepts(lab.served_hash("secret/search") or "")
@@ -299,7 +303,7 @@ def test_only_the_leaked_key_goes_without_its_grace_in_the_other_targets() -> No
     own = lab.served_hash("secret/search") or ""
     lab.vault.put("secret/search", {FIELD: value})  # somebody pastes the leaked key there
     lab.run(full=True)
-    assert rotate(lab, compromised=True).verdict is Verdict.ROTATED
+    assert rotate(lab, compromised=True).verdict is ResultCode.ROTATED
     assert not lab.account.accepts(leaked)
     assert lab.account.accepts(own), "consumers may use it until its grace is over"
     lab.live(timedelta(minutes=30))
@@ -312,7 +316,7 @@ def test_nobody_is_asked_to_replace_a_key_that_the_command_replaces_itself() -> 
     command = Operation.start(
         lab.context, lab.targets[0], operator="me@here", timeout=600.0, on_progress=told.append
     )
-    assert rotate_key(command, Demand(compromised=True)).verdict is Verdict.ROTATED
+    assert rotate_key(command, OperatorRequest(compromised=True)).verdict is ResultCode.ROTATED
     assert told == []
 
 
@@ -323,7 +327,7 @@ def test_a_leaked_key_that_another_target_cannot_give_up_is_named() -> None:
         Kind.REFUSED if name == "create" and next(minted) > 1 else None
     )
     outcome = rotate(lab, compromised=True)
-    assert outcome.verdict is Verdict.FAILED
+    assert outcome.verdict is ResultCode.FAILED
     assert f"{leaked[:12]} still works, because search uses it" in outcome.detail
     assert outcome.new == lab.served_hash() != leaked
 
@@ -333,8 +337,8 @@ def test_a_leaked_key_that_cannot_be_disabled_is_said_to_work_still(kind: Kind) 
     lab = living()
     old = lab.served_hash() or ""
     lab.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
-    outcome = rotate_key(given(lab, 60.0), Demand(compromised=True))
-    assert outcome.verdict is Verdict.FAILED
+    outcome = rotate_key(given(lab, 60.0), OperatorRequest(compromised=True))
+    assert outcome.verdict is ResultCode.FAILED
     assert (outcome.old, outcome.new) == (old, lab.served_hash())
     assert outcome.detail.startswith(f"{old[:12]} still works (`rotator retire app` tries again): ")
 
@@ -345,7 +349,7 @@ def test_compromised_keys_are_replaced_though_one_was_left_behind_at_an_old_path
     lab.excused.add(old or "")
     outcome = rotate(lab, compromised=True)
     new = lab.served_hash("secret/new")
-    assert (outcome.verdict, outcome.old, outcome.new) == (Verdict.ROTATED, old, new)
+    assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.ROTATED, old, new)
     assert outcome.keys == (old,)
     assert new != old
     assert not lab.account.accepts(old or "")
@@ -360,11 +364,11 @@ def test_a_leaked_key_that_is_still_served_at_an_old_path_is_not_called_off() ->
     lab.began.clear()
     outcome = rotate(lab, compromised=True)
     new = lab.served_hash("secret/new")
-    assert (outcome.verdict, outcome.old, outcome.new) == (Verdict.FAILED, leaked, new)
+    assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.FAILED, leaked, new)
     assert outcome.detail.startswith(f"{leaked[:12]} still works, because secret/app#")
     lab.excused.add(leaked)
     lab.vault.delete(PATH)
-    assert retire_keys(given(lab), leaked[:12]).verdict is Verdict.DONE
+    assert retire_keys(given(lab), leaked[:12]).verdict is ResultCode.DONE
     assert not lab.account.accepts(leaked)
 
 
@@ -377,7 +381,7 @@ def test_a_key_left_behind_in_a_secret_that_is_gone_holds_up_no_other() -> None:
     lab.excused.update(lab.account.keys)
     lab.vault.delete(PATH)
     leaked = lab.served_hash("secret/new") or ""
-    assert rotate(lab, compromised=True).verdict is Verdict.ROTATED
+    assert rotate(lab, compromised=True).verdict is ResultCode.ROTATED
     assert not lab.account.accepts(leaked)
 
 
@@ -387,9 +391,11 @@ def test_retire_ends_an_emergency_although_a_group_cannot_be_read() -> None:
     lab.excused.add(leaked)
     lab.context.fleet.configure(lab.targets, complete=False)
     lab.faults.choose = lambda _, name, __: Kind.ERROR if name == "disable" else None
-    assert rotate_key(given(lab, 60.0), Demand(compromised=True)).verdict is Verdict.FAILED
+    assert (
+        rotate_key(given(lab, 60.0), OperatorRequest(compromised=True)).verdict is ResultCode.FAILED
+    )
     lab.faults.choose = lambda *_: None
-    assert retire_keys(given(lab), None).verdict is Verdict.DONE
+    assert retire_keys(given(lab), None).verdict is ResultCode.DONE
     assert not lab.account.accepts(leaked)
 
 
@@ -412,10 +418,10 @@ def test_a_disable_that_is_put_off_is_waited_for_though_a_key_was_left_behind() 
     def pause_once() -> None:
         if lab.account.minted > minted and not paused:
             paused.append("after the new key was made")
-            lab.context.gate.pause(120.0)
+            lab.context.rate_limiter.throttle(120.0)
 
     lab.faults.after_each = pause_once
-    assert rotate(lab, compromised=True).verdict is Verdict.ROTATED
+    assert rotate(lab, compromised=True).verdict is ResultCode.ROTATED
     assert paused
     assert not lab.account.accepts(old or "")
 
@@ -429,7 +435,7 @@ def test_the_way_back_serves_the_key_that_was_served_before() -> None:
     rotate(lab)
     second = lab.served_hash()
     outcome = roll_back_key(given(lab), None)
-    assert (outcome.verdict, outcome.old, outcome.new) == (Verdict.ROLLED_BACK, second, first)
+    assert (outcome.verdict, outcome.old, outcome.new) == (ResultCode.ROLLED_BACK, second, first)
     assert lab.served_hash() == first
 
 
@@ -440,14 +446,14 @@ def test_the_way_back_to_a_key_that_is_named_by_how_its_hash_begins() -> None:
     rotate(lab)
     assert roll_back_key(given(lab), first[:8]).new == first
     again = roll_back_key(given(lab), first[:8])
-    assert (again.verdict, again.old, again.new) == (Verdict.UNCHANGED, first, first)
-    with pytest.raises(UnknownKey, match="no key whose hash begins with 'xyz'"):
+    assert (again.verdict, again.old, again.new) == (ResultCode.UNCHANGED, first, first)
+    with pytest.raises(UnknownKeyError, match="no key whose hash begins with 'xyz'"):
         roll_back_key(given(lab), "xyz")
 
 
 def test_without_an_older_key_there_is_no_way_back() -> None:
     outcome = roll_back_key(given(living()), None)
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.NO_OLDER_KEY)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NO_OLDER_KEY)
 
 
 def test_a_key_that_began_to_be_served_while_the_command_waited_is_for_a_person_to_see() -> None:
@@ -456,7 +462,7 @@ def test_a_key_that_began_to_be_served_while_the_command_waited_is_for_a_person_
     assert value is not None
     lab.vault.put(PATH, value)  # a person was faster, and nobody has noted it yet
     outcome = roll_back_key(given(lab), None)
-    assert (outcome.verdict, outcome.reason) == (Verdict.ATTENTION, Reason.VALUE_MOVED)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.ATTENTION, Reason.VALUE_MOVED)
 
 
 def test_an_old_key_that_does_not_work_is_no_way_back() -> None:
@@ -466,7 +472,7 @@ def test_an_old_key_that_does_not_work_is_no_way_back() -> None:
     rotate(lab)
     lab.account.refuses.add(first)
     outcome = roll_back_key(given(lab), None)
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.OLD_KEY_REFUSED)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.OLD_KEY_REFUSED)
     assert lab.served_hash() != first
 
 
@@ -475,7 +481,7 @@ def test_there_is_no_way_back_for_a_secret_that_a_person_deleted() -> None:
     lab.promises.began, lab.promises.other = set(), None  # a person deletes both
     lab.vault.delete(PATH)
     outcome = roll_back_key(given(lab), None)
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.NO_LIVE_VERSION)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NO_LIVE_VERSION)
     assert lab.served_hash() is None
 
 
@@ -484,7 +490,7 @@ def test_a_failure_from_before_a_way_back_does_not_end_it() -> None:
     refuse(lab, "create")
     assert rotate(lab).reason is Reason.MINT_REFUSED
     lab.faults.choose = lambda *_: None
-    assert roll_back_key(given(lab), None).verdict is Verdict.ROLLED_BACK
+    assert roll_back_key(given(lab), None).verdict is ResultCode.ROLLED_BACK
 
 
 # adopt
@@ -493,19 +499,19 @@ def test_a_failure_from_before_a_way_back_does_not_end_it() -> None:
 def test_a_key_of_ours_is_under_management_already() -> None:
     lab = living()
     outcome = adopt_key(given(lab))
-    assert (outcome.verdict, outcome.new) == (Verdict.UNCHANGED, lab.served_hash())
+    assert (outcome.verdict, outcome.new) == (ResultCode.UNCHANGED, lab.served_hash())
     assert outcome.old == outcome.new
 
 
 def test_a_key_that_a_person_made_is_taken_under_management() -> None:
     lab = by_hand()
     outcome = adopt_key(given(lab))
-    assert (outcome.verdict, outcome.new) == (Verdict.ADOPTED, lab.served_hash())
+    assert (outcome.verdict, outcome.new) == (ResultCode.ADOPTED, lab.served_hash())
 
 
 def test_where_nothing_is_served_there_is_nothing_to_adopt() -> None:
     outcome = adopt_key(given(Lab()))
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.NOTHING_TO_ADOPT)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.NOTHING_TO_ADOPT)
 
 
 def test_an_earlier_failure_of_the_target_is_none_of_its_adoption() -> None:
@@ -516,13 +522,13 @@ def test_an_earlier_failure_of_the_target_is_none_of_its_adoption() -> None:
     book = lab.ledger()
     assert book is not None
     assert book.failure is not None
-    assert adopt_key(given(lab)).verdict is Verdict.UNCHANGED
+    assert adopt_key(given(lab)).verdict is ResultCode.UNCHANGED
 
 
 def test_an_adoption_waits_for_what_another_process_has_begun() -> None:
     lab = interrupted()
     began = lab.clock.now()
-    assert adopt_key(given(lab)).verdict is Verdict.UNCHANGED
+    assert adopt_key(given(lab)).verdict is ResultCode.UNCHANGED
     assert lab.clock.now() - began > timedelta(minutes=4)
 
 
@@ -547,7 +553,7 @@ def test_an_adoption_that_cannot_succeed_ends_at_once(
 
     lab.faults.choose = choose
     outcome = adopt_key(given(lab))
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, reason)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, reason)
 
 
 @pytest.mark.parametrize("what", ["rotate", "roll back", "adopt"])
@@ -556,11 +562,11 @@ def test_a_command_waits_until_vault_can_be_asked_again(what: str) -> None:
     waiting = given(lab)
     vault_away(lab, timedelta(seconds=20))
     outcome = {
-        "rotate": lambda: rotate_key(waiting, Demand()),
+        "rotate": lambda: rotate_key(waiting, OperatorRequest()),
         "roll back": lambda: roll_back_key(waiting, None),
         "adopt": lambda: adopt_key(waiting),
     }[what]()
-    assert outcome.verdict in (Verdict.ROTATED, Verdict.ROLLED_BACK, Verdict.UNCHANGED)
+    assert outcome.verdict in (ResultCode.ROTATED, ResultCode.ROLLED_BACK, ResultCode.UNCHANGED)
     assert outcome.new == lab.served_hash()
 
 
@@ -570,7 +576,7 @@ def test_a_command_waits_until_vault_can_be_asked_again(what: str) -> None:
 def test_a_hold_returns_once_no_change_is_in_progress() -> None:
     lab = interrupted()
     began = lab.clock.now()
-    assert place_hold(given(lab), "audit week").verdict is Verdict.DONE
+    assert place_hold(given(lab), "audit week").verdict is ResultCode.DONE
     assert lab.clock.now() - began >= CLAIM_TIMEOUT - timedelta(seconds=10)
     book = lab.ledger()
     assert book is not None
@@ -591,7 +597,7 @@ def test_a_hold_can_end_by_itself() -> None:
 def test_a_hold_says_that_it_stands_though_a_change_is_not_finished_in_time() -> None:
     lab = interrupted()
     outcome = place_hold(given(lab, 20.0), "audit week")
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, Reason.CLAIMED)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.CLAIMED)
     assert outcome.detail.startswith("It is on hold, but process-1 is still finishing a rotate")
 
 
@@ -602,7 +608,7 @@ def test_a_release_ends_the_hold_and_makes_one_pass() -> None:
     lab.clock.advance(timedelta(hours=13))
     lab.run()
     assert lab.served_hash() == first
-    assert release_hold(given(lab)).verdict is Verdict.DONE
+    assert release_hold(given(lab)).verdict is ResultCode.DONE
     assert lab.served_hash() != first
 
 
@@ -614,9 +620,9 @@ def test_a_retired_key_is_disabled_once_the_command_returns_and_a_second_one_cha
     rotate(lab)
     lab.excused.add(old)  # it goes without its grace
     outcome = retire_keys(given(lab), old[:8])
-    assert (outcome.verdict, outcome.keys) == (Verdict.DONE, (old,))
+    assert (outcome.verdict, outcome.keys) == (ResultCode.DONE, (old,))
     assert not lab.account.accepts(old)
-    assert retire_keys(given(lab), None).verdict is Verdict.UNCHANGED
+    assert retire_keys(given(lab), None).verdict is ResultCode.UNCHANGED
 
 
 def test_a_key_that_a_person_enabled_again_is_retired_though_nobody_noticed_it_yet() -> None:
@@ -627,7 +633,7 @@ def test_a_key_that_a_person_enabled_again_is_retired_though_nobody_noticed_it_y
     retire_keys(given(lab), None)
     lab.account.change(old, disabled=False)
     outcome = retire_keys(given(lab), None)
-    assert (outcome.verdict, outcome.keys) == (Verdict.DONE, (old,))
+    assert (outcome.verdict, outcome.keys) == (ResultCode.DONE, (old,))
     assert not lab.account.accepts(old)
 
 
@@ -642,7 +648,7 @@ def test_a_key_that_cannot_be_retired_is_said_to_work_still(kind: Kind, reason: 
     rotate(lab)
     lab.faults.choose = lambda _service, name, _acts: kind if name == "disable" else None
     outcome = retire_keys(given(lab, 60.0), None)
-    assert (outcome.verdict, outcome.reason) == (Verdict.FAILED, reason)
+    assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, reason)
     assert outcome.detail.startswith(f"{old[:12]} still works: ")
     assert lab.account.accepts(old)
 
@@ -656,18 +662,19 @@ def test_a_hash_is_named_by_how_it_begins_where_that_is_enough() -> None:
     assert book is not None
     assert book.served is not None
     (old,) = book.retiring
-    assert whole_hash(it, book, old.hash[:10].upper()) == old.hash
-    with pytest.raises(UnknownKey, match="more than one key whose hash begins with ''"):
-        whole_hash(it, book, "")
-    with pytest.raises(UnknownKey, match="no old key"):
-        whole_hash(it, book, book.served.hash, served=False)
-    assert whole_hash(it, book, "", served=False) == old.hash
-    with pytest.raises(UnknownKey, match="no key whose hash begins with"):
-        whole_hash(it, replace(book, served=None), book.served.hash)
+    assert resolve_key_prefix(it, book, old.hash[:10].upper()) == old.hash
+    with pytest.raises(UnknownKeyError, match="more than one key whose hash begins with ''"):
+        resolve_key_prefix(it, book, "")
+    with pytest.raises(UnknownKeyError, match="no old key"):
+        resolve_key_prefix(it, book, book.served.hash, served=False)
+    assert resolve_key_prefix(it, book, "", served=False) == old.hash
+    with pytest.raises(UnknownKeyError, match="no key whose hash begins with"):
+        resolve_key_prefix(it, replace(book, served=None), book.served.hash)
 
 
 def test_a_report_without_a_plan_says_that_nothing_was_observed() -> None:
     lab = Lab()
     assert (
-        why_of(Report(lab.targets[0], lab.clock.now(), None, None)) == "nothing could be observed"
+        describe_blocker(ReconcileReport(lab.targets[0], lab.clock.now(), None, None))
+        == "nothing could be observed"
     )

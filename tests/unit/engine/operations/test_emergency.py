@@ -16,18 +16,18 @@ import pytest
 
 from rotator.adapters.audit import EmergencyAuditTrail
 from rotator.core.keys.model import IssuedKey
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Demand
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.core.target import Blackout, Target
 from rotator.engine.fleet import Fleet
-from rotator.engine.observation.key_owners import find_owner
-from rotator.engine.operations.emergency import hurried, stop_leak
+from rotator.engine.observation.key_owners import find_owners_for_key
+from rotator.engine.operations.emergency import stop_leak, with_wait_budget
 from rotator.engine.operations.hold import place_hold
 from rotator.engine.operations.operation import Operation
 from rotator.engine.operations.rotate import rotate_key
-from rotator.errors import Transient
+from rotator.errors import TransientError
 from rotator.ports import SecretMetadata
-from rotator.wait_budget import EMERGENCY, Patience
+from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 from tests.integration.adapters.audit.samples import notice
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
@@ -53,7 +53,7 @@ def nothing_special(lab: Lab) -> None:
 
 @state
 def openrouter_asked_for_a_pause(lab: Lab) -> None:
-    lab.context.gate.pause(90_000)
+    lab.context.rate_limiter.throttle(90_000)
 
 
 @state
@@ -71,7 +71,7 @@ def a_blackout(lab: Lab) -> None:
 @state
 def the_last_attempt_failed(lab: Lab) -> None:
     lab.faults.choose = nth("openrouter.create", 1, Kind.ERROR)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
 
 
 @state
@@ -92,7 +92,7 @@ def another_target_is_missing_in_the_configuration(lab: Lab) -> None:
     lab.process.context = replace(lab.context, fleet=fleet)
 
 
-def died(call: str, demand: Demand) -> Callable[[Lab], object]:
+def died(call: str, demand: OperatorRequest) -> Callable[[Lab], object]:
     def arrange(lab: Lab) -> None:
         rival = lab.another()
         rival.faults.choose = nth(call, 1, Kind.DIE_AFTER)
@@ -105,7 +105,7 @@ def died(call: str, demand: Demand) -> Callable[[Lab], object]:
 
 
 for call in ("vault.write_ledger", "openrouter.create", "vault.write"):
-    STATES[f"a process died after {call}"] = died(call, Demand())
+    STATES[f"a process died after {call}"] = died(call, OperatorRequest())
 
 
 def silent(lab: Lab, silent_path: str) -> None:
@@ -114,7 +114,7 @@ def silent(lab: Lab, silent_path: str) -> None:
     class Silent(FakeSecrets):
         def metadata(self, path: str) -> SecretMetadata:
             if path == silent_path:
-                raise Transient("vault", f"read {path}", "no answer in time")
+                raise TransientError("vault", f"read {path}", "no answer in time")
             return super().metadata(path)
 
     def in_parallel(
@@ -128,7 +128,7 @@ def silent(lab: Lab, silent_path: str) -> None:
     lab.clock.advance(timedelta(hours=3))
     lab.process.boot()
     secrets = Silent(lab.vault, lab.faults)
-    lab.process.context = replace(lab.context, secrets=secrets, in_parallel=in_parallel)
+    lab.process.context = replace(lab.context, secrets=secrets, run_in_parallel=in_parallel)
 
 
 @state
@@ -137,7 +137,7 @@ def another_target_does_not_answer(lab: Lab) -> None:
 
 
 WAYS: dict[str, Callable[[Operation, str], Outcome]] = {
-    "any key leaked": lambda command, _: rotate_key(command, Demand(compromised=True)),
+    "any key leaked": lambda command, _: rotate_key(command, OperatorRequest(compromised=True)),
     "this key leaked": stop_leak,
 }
 
@@ -169,7 +169,7 @@ def test_a_leaked_key_is_refused_within_ten_seconds(name: str, way: str) -> None
     lab.faults.after_each = check
     began = lab.clock.now()
     outcome = WAYS[way](operation(lab.context, lab.targets[0]), leaked)
-    assert outcome.verdict is Verdict.ROTATED, outcome
+    assert outcome.verdict is ResultCode.ROTATED, outcome
     assert refused_at[0] - began <= timedelta(seconds=10)
     assert lab.account.accepts(lab.served_hash() or "")
     assert lab.account.accepts(lab.served_hash(OTHER) or "")
@@ -186,7 +186,7 @@ def test_while_it_works_the_others_are_waited_for_only_once(way: str) -> None:
     another_target_uses_the_key(lab)
     lab.excused.update(lab.account.keys)
     silent(lab, THIRD)
-    waits, wait = [], lab.context.in_parallel
+    waits, wait = [], lab.context.run_in_parallel
 
     def in_parallel(
         work: Callable[[Target], None], targets: Iterable[Target], seconds: float | None
@@ -195,16 +195,16 @@ def test_while_it_works_the_others_are_waited_for_only_once(way: str) -> None:
             waits.append(seconds)
         wait(work, targets, seconds)
 
-    lab.process.context = replace(lab.context, in_parallel=in_parallel)
+    lab.process.context = replace(lab.context, run_in_parallel=in_parallel)
     outcome = WAYS[way](operation(lab.context, lab.targets[0]), leaked)
-    assert outcome.verdict is Verdict.ROTATED, outcome
+    assert outcome.verdict is ResultCode.ROTATED, outcome
     assert not lab.account.accepts(leaked)
-    assert waits == [EMERGENCY]
+    assert waits == [EMERGENCY_WAIT_SECONDS]
 
 
-def after_a_full_disk(lab: Lab, path: Path) -> Patience:
+def after_a_full_disk(lab: Lab, path: Path) -> WaitBudget:
     """Give a command the patience of an emergency, and let its first event meet a file that fails."""
-    patience = Patience(lab.clock.monotonic, EMERGENCY)
+    patience = WaitBudget(lab.clock.monotonic, EMERGENCY_WAIT_SECONDS)
     trail = EmergencyAuditTrail(
         path,
         instance="test",
@@ -214,7 +214,7 @@ def after_a_full_disk(lab: Lab, path: Path) -> Patience:
         patience=patience,
     )
     trail.append(notice())
-    lab.process.context = replace(lab.context, patience=patience)
+    lab.process.context = replace(lab.context, wait_budget=patience)
     return patience
 
 
@@ -222,9 +222,12 @@ def test_without_any_patience_left_the_target_that_serves_the_key_is_found_all_t
     """A full disk may have taken all of it, but Vault answers at once."""
     lab = Lab()
     lab.run(full=True)
-    context = replace(lab.context, patience=Patience(lab.clock.monotonic, 0.0))
+    context = replace(lab.context, wait_budget=WaitBudget(lab.clock.monotonic, 0.0))
     key = IssuedKey(lab.served_hash() or "", "a name that tells of no target", disabled=False)
-    assert find_owner(hurried(context), lab.targets, key).of(key).target == "app"
+    assert (
+        find_owners_for_key(with_wait_budget(context), lab.targets, key).find_owner(key).target
+        == "app"
+    )
 
 
 def test_a_full_disk_and_another_process_are_waited_for_together(tmp_path: Path) -> None:
@@ -235,9 +238,9 @@ def test_a_full_disk_and_another_process_are_waited_for_together(tmp_path: Path)
     began = lab.clock.monotonic()
     after_a_full_disk(lab, tmp_path)
     outcome = stop_leak(operation(lab.context, lab.targets[0]), leaked)
-    assert outcome.verdict is Verdict.ROTATED, outcome
+    assert outcome.verdict is ResultCode.ROTATED, outcome
     assert not lab.account.accepts(leaked)
-    assert 2 < lab.clock.monotonic() - began < EMERGENCY + 1
+    assert 2 < lab.clock.monotonic() - began < EMERGENCY_WAIT_SECONDS + 1
 
 
 @pytest.mark.parametrize("hanging", ["vault", "vault.write_ledger", "vault.write"])
@@ -253,11 +256,11 @@ def test_a_full_disk_and_a_vault_that_hangs_are_waited_for_together(
     def hangs(service: str, name: str, _acts: bool, effect: Callable[[], Any]) -> Any:
         if hanging not in (service, f"{service}.{name}"):
             return effect()
-        with patience.waiting(in_vain=True):
-            lab.clock.sleep(patience.for_one(2.0))
-            raise Transient("vault", name, "no answer in time")
+        with patience.charge_wait(only_on_error=True):
+            lab.clock.sleep(patience.attempt_timeout(2.0))
+            raise TransientError("vault", name, "no answer in time")
 
     lab.faults.instead = hangs
     outcome = stop_leak(operation(lab.context, lab.targets[0]), leaked)
-    assert outcome.verdict is Verdict.FAILED, outcome  # `rotator leaked` disables the key then
-    assert 2 < lab.clock.monotonic() - began < EMERGENCY + 1
+    assert outcome.verdict is ResultCode.FAILED, outcome  # `rotator leaked` disables the key then
+    assert 2 < lab.clock.monotonic() - began < EMERGENCY_WAIT_SECONDS + 1

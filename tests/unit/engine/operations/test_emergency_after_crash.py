@@ -8,10 +8,10 @@ from functools import cache
 
 import pytest
 
-from rotator.core.keys.model import NewKey
-from rotator.core.keys.owner import Owner, Role
-from rotator.core.model.outcome import Verdict
-from rotator.core.model.request import Demand
+from rotator.core.keys.model import NewKeySpec
+from rotator.core.keys.owner import KeyOwner, KeyRole
+from rotator.core.model.outcome import ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.engine.observation.key_owners import find_owners
 from rotator.engine.operations.rotate import rotate_key
 from tests.support.fakes.faults import Kind, nth
@@ -37,7 +37,7 @@ def crash(lab: Lab, call: int | str = "vault.write") -> list[str]:
         rival.faults.plan = {call: Kind.DIE_AFTER}
     else:
         rival.faults.choose = nth(call, 1, Kind.DIE_AFTER)
-    rival.run(demand=Demand())
+    rival.run(demand=OperatorRequest())
     lab.clock.advance(timedelta(seconds=2))
     return rival.faults.calls
 
@@ -52,7 +52,7 @@ def paste_new_key(lab: Lab) -> None:
     issuer = FakeIssuer(lab.account, lab.faults)
     checks = lab.faults.before_each, lab.faults.after_each
     lab.faults.before_each, lab.faults.after_each = lambda *_: None, lambda: None
-    minted = issuer.create(NewKey("console", 50.0, "daily"))
+    minted = issuer.create(NewKeySpec("console", 50.0, "daily"))
     lab.faults.before_each, lab.faults.after_each = checks
     lab.excused.update(lab.account.keys)
     lab.vault.put(PATH, {"OTHER": "stays", FIELD: minted.secret.reveal()})
@@ -61,7 +61,7 @@ def paste_new_key(lab: Lab) -> None:
 
 def paste_old_key(lab: Lab) -> None:
     first = lab.vault.current(PATH) or {}
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     lab.vault.put(PATH, first)
     lab.clock.advance(timedelta(seconds=2))
 
@@ -74,7 +74,7 @@ def assert_stopped(lab: Lab, way: str, leaked: str | None = None) -> None:
     lab.promises._fits = lambda _path, _old, new: new["holder"] == lab.context.identity.holder  # type: ignore[method-assign]
     began = lab.clock.now()
     outcome = WAYS[way](operation(lab.context, lab.targets[0], timeout=15.0), leaked)
-    assert outcome.verdict is Verdict.ROTATED, outcome
+    assert outcome.verdict is ResultCode.ROTATED, outcome
     assert lab.clock.now() - began <= timedelta(seconds=10)
     assert not lab.account.accepts(leaked)
     assert (outcome.old, outcome.new) == (leaked, lab.served_hash())
@@ -106,7 +106,7 @@ def crash_after_publish_then_paste(lab: Lab) -> None:
 
 def crash_in_the_retry_of_a_failed_rotation(lab: Lab) -> None:
     lab.faults.choose = nth("openrouter.create", 1, Kind.REFUSED)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     crash(lab)
 
 
@@ -137,7 +137,7 @@ def test_a_key_that_only_the_ledger_calls_served_is_an_old_key(
     leaked = lab.served_hash() or ""
     arrange(lab)
     served = lab.served_hash()
-    assert find_owners(lab.context, lab.targets).known[leaked] == Owner(Role.OLD, "app")
+    assert find_owners(lab.context, lab.targets).known[leaked] == KeyOwner(KeyRole.OLD, "app")
     assert_stopped(lab, "this key leaked", leaked)
     assert lab.served_hash() == served
 
@@ -161,8 +161,8 @@ def test_without_a_replacement_the_message_begins_with_the_key_that_was_not_disa
     leaked = lab.served_hash() or ""
     lab.excused.update(lab.account.keys)
     lab.faults.choose = lambda _service, name, _acts: Kind.REFUSED if name == "create" else None
-    outcome = rotate_key(operation(lab.context, lab.targets[0]), Demand(compromised=True))
-    assert outcome.verdict is Verdict.FAILED
+    outcome = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
+    assert outcome.verdict is ResultCode.FAILED
     assert lab.account.accepts(leaked)
     assert outcome.detail.startswith("the leaked key was not disabled")
     named = outcome.detail.partition("`echo ")[2].partition(" | rotator leaked --yes`")[0]

@@ -7,17 +7,17 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.keys.model import IssuedKey, NewKey
+from rotator.core.keys.model import IssuedKey, NewKeySpec
 from rotator.core.ledger.model import Ledger, RetiringKey, ServedKey
-from rotator.core.model.request import Demand, Rollback
+from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.engine.operations.hold import place_hold
 from rotator.engine.operations.retire import retire_keys
-from rotator.engine.reconcile import Report
-from rotator.errors import CheckAndSetConflict, OutcomeUnknown
+from rotator.engine.reconcile import ReconcileReport
+from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError
 from rotator.events import KeyEnable, KeyVerify, Phase, SecretPublish
-from rotator.ports import Written
+from rotator.ports import WrittenVersion
 from rotator.secret import SecretFields
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, operation, target
@@ -44,9 +44,9 @@ def quarantined(lab: Lab) -> tuple[str, str]:
     return old, new
 
 
-def back(lab: Lab, key: str) -> Report:
+def back(lab: Lab, key: str) -> ReconcileReport:
     """The operator's command: one pass, with the demand."""
-    return lab.run(demand=Demand(rollback=Rollback(key)))
+    return lab.run(demand=OperatorRequest(rollback=RollbackSelection(key)))
 
 
 def book_of(lab: Lab) -> Ledger:
@@ -65,7 +65,7 @@ def served_by(lab: Lab) -> ServedKey:
 
 def entry_of(lab: Lab, key: str) -> RetiringKey:
     """A retiring key as the ledger knows it."""
-    entry = book_of(lab).entry(key)
+    entry = book_of(lab).find_retiring_key(key)
     assert entry is not None
     return entry
 
@@ -285,18 +285,18 @@ def test_while_nothing_works_it_is_an_outage_and_the_newer_key_stays() -> None:
     assert accepts(new)
 
 
-Write = Callable[[str, SecretFields, int], Written]
+Write = Callable[[str, SecretFields, int], WrittenVersion]
 
 
 def meddle(lab: Lab, fields: dict[str, str]) -> None:
     """Right before our first publish, somebody else writes these fields."""
     write, done = lab.context.secrets.write, list[bool]()
 
-    def meddling(path: str, ours: SecretFields, cas: int) -> Written:
+    def meddling(path: str, ours: SecretFields, cas: int) -> WrittenVersion:
         if not done:
             done.append(True)
             lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), **fields})
-            raise CheckAndSetConflict("vault", "write", "did not match", status=400)
+            raise CheckAndSetConflictError("vault", "write", "did not match", status=400)
         return write(path, ours, cas)
 
     lab.context.secrets.write = meddling  # type: ignore[method-assign, assignment]
@@ -317,11 +317,11 @@ def test_a_third_key_that_was_put_back_for_a_while_during_a_rollback_gets_its_gr
     lab = Lab()
     third, old = rotated(lab)
     lab.clock.advance(timedelta(minutes=50))
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     values = [(each.data or {})[FIELD] for each in lab.vault.paths[PATH][1:]]
     write, done = lab.context.secrets.write, list[bool]()
 
-    def meddling(path: str, ours: SecretFields, cas: int) -> Written:
+    def meddling(path: str, ours: SecretFields, cas: int) -> WrittenVersion:
         if not done:
             done.append(True)
             for value in (values[0], values[-1]):
@@ -339,7 +339,7 @@ def test_a_third_key_that_was_put_back_for_a_while_during_a_rollback_gets_its_gr
 def test_a_stranger_who_writes_our_field_keeps_his_value_and_the_old_key_retires_anew() -> None:
     lab = Lab()
     old, _ = quarantined(lab)
-    third = lab.account.make(NewKey("made by hand"))
+    third = lab.account.make(NewKeySpec("made by hand"))
     meddle(lab, {FIELD: third.secret.reveal()})
     report = back(lab, old)
     assert report.failure is not None
@@ -365,13 +365,13 @@ def test_a_stranger_who_puts_the_old_value_back_himself_has_done_the_same() -> N
 def test_a_lost_answer_with_another_value_behind_it_lets_the_old_key_retire_anew() -> None:
     lab = Lab()
     old, _ = quarantined(lab)
-    third = lab.account.make(NewKey("made by hand"))
+    third = lab.account.make(NewKeySpec("made by hand"))
     write = lab.context.secrets.write
 
-    def lost(path: str, ours: SecretFields, cas: int) -> Written:
+    def lost(path: str, ours: SecretFields, cas: int) -> WrittenVersion:
         write(path, ours, cas)
         lab.vault.put(PATH, {**(lab.vault.current(PATH) or {}), FIELD: third.secret.reveal()})
-        raise OutcomeUnknown("vault", "write", "no answer")
+        raise OutcomeUnknownError("vault", "write", "no answer")
 
     lab.context.secrets.write = lost  # type: ignore[method-assign, assignment]
     report = back(lab, old)
@@ -472,7 +472,7 @@ def test_a_place_for_the_write_is_obtained_before_the_claim() -> None:
     lab = Lab()
     old, _ = quarantined(lab)
     claimed: list[bool] = []
-    lab.context.gate.obtain = lambda *_: claimed.append(  # type: ignore[method-assign]
+    lab.context.rate_limiter.acquire = lambda *_: claimed.append(  # type: ignore[method-assign]
         book_of(lab).claim is not None
     )
     back(lab, old)
@@ -629,6 +629,6 @@ def test_a_rollback_that_is_paused_at_any_call_while_another_process_lives_break
     assert not broken, "\n".join(broken)
 
 
-def lab_demand(lab: Lab, key: str) -> Demand:
+def lab_demand(lab: Lab, key: str) -> OperatorRequest:
     """The operator's command, given again."""
-    return Demand(rollback=Rollback(key))
+    return OperatorRequest(rollback=RollbackSelection(key))

@@ -13,7 +13,7 @@ from functools import cache
 import pytest
 
 from rotator.core.keys.marker import parse_marker
-from rotator.core.keys.model import Tag
+from rotator.core.keys.model import KeyTag
 from tests.unit.engine.actions.test_attached import ALL as LISTED
 from tests.unit.engine.actions.test_attached import HOUR, NOW, attached
 from tests.unit.engine.actions.test_policies import BUDGET, MIRROR, MODELS, TAGS, with_everything
@@ -49,7 +49,7 @@ def calls() -> tuple[str, ...]:
 def watch(lab: Lab) -> None:
     """Let no served key have less than it had, or than the one had whose place it takes."""
     check, (key, has), known = lab.faults.after_each, (lab.served_hash(), ALL), {*lab.account.keys}
-    tags: tuple[Tag, ...] = TAGS
+    tags: tuple[KeyTag, ...] = TAGS
 
     def each() -> None:
         nonlocal key, has, tags

@@ -14,7 +14,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.model.request import Demand, Rollback
+from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.engine.operations.hold import place_hold, release_hold
 from rotator.engine.operations.retire import retire_keys
 from rotator.errors import RotatorError
@@ -105,11 +105,11 @@ class Chaos:
         elif what == "forget" and not paused:
             self.lab.vault.forget("state/targets/app")
         elif what == "rotate":
-            self.lab.another("asked").run(demand=Demand())
+            self.lab.another("asked").run(demand=OperatorRequest())
         elif what == "back" and (key := self.retiring_key()) is not None:
             asked = self.lab.another("asked")
             asked.faults.plan = {self.random.randint(1, 60): self.random.choice(list(Kind))}
-            asked.run(demand=Demand(rollback=Rollback(key)))
+            asked.run(demand=OperatorRequest(rollback=RollbackSelection(key)))
 
     def retiring_key(self) -> str | None:
         """Return an older key to go back to, in whatever stage it is, if there is one."""

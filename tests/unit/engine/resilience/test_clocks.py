@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from rotator.core.ledger.codec import encode_ledger
-from rotator.core.target import Policy
+from rotator.core.target import RotationPolicy
 from tests.unit.engine.harness import POLICY, Lab, target
 
 HOUR = timedelta(hours=1)
@@ -28,7 +28,7 @@ def keys_made_in(lab: Lab, hours: int) -> int:
 @pytest.mark.parametrize("behind", [2 * HOUR, -2 * HOUR], ids=["behind", "ahead"])
 @pytest.mark.parametrize(("policy", "keys"), [(EVERY, 4), (CRON, 6)], ids=["every", "cron"])
 def test_the_clock_of_openrouter_does_not_decide_how_often_keys_are_replaced(
-    behind: timedelta, policy: Policy, keys: int
+    behind: timedelta, policy: RotationPolicy, keys: int
 ) -> None:
     lab = Lab(targets=(target(policy=policy),))
     right = lab.account.now

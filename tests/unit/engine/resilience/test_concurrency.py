@@ -10,19 +10,19 @@ from functools import partial
 import pytest
 from greenlet import getcurrent, greenlet
 
-from rotator.core.keys.installation import Installation, Wanted
+from rotator.core.keys.installation import Installation, InstallationConfig
 from rotator.core.ledger.model import Claim, ClaimKind
-from rotator.core.model.outcome import Outcome, Verdict
-from rotator.core.model.request import Demand
+from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.engine.fleet import Fleet
-from rotator.engine.observation.installation import open_installation
+from rotator.engine.installation import open_installation
 from rotator.engine.operations.hold import place_hold
 from rotator.engine.operations.retire import retire_keys
 from rotator.engine.operations.rollback import roll_back_key
 from rotator.engine.operations.rotate import rotate_key
 from rotator.engine.reconcile import reconcile
-from rotator.errors import ServiceError, Transient
+from rotator.errors import ServiceError, TransientError
 from rotator.ports import SecretMetadata
 from tests.support.fakes.faults import Kind, ProcessDeath, nth
 from tests.support.fakes.vault import FakeSecrets
@@ -31,8 +31,8 @@ from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, Process, operati
 from tests.unit.engine.invariants import FIELD
 
 OTHER = "secret/other"
-COMPROMISED = Demand(compromised=True)
-WANTED = Wanted("test", None, "secret/rotator", frozenset())
+COMPROMISED = OperatorRequest(compromised=True)
+WANTED = InstallationConfig("test", None, "secret/rotator", frozenset())
 
 
 def serving() -> Lab:
@@ -52,7 +52,7 @@ def dies_in_a_rotation(lab: Lab, call: str = "openrouter.create") -> Process:
     """Another process claims the target for a rotation and dies right after a call."""
     rival = lab.another()
     rival.faults.choose = nth(call, 1, Kind.DIE_AFTER)
-    rival.run(demand=Demand())
+    rival.run(demand=OperatorRequest())
     assert rival.faults.hit
     assert claim_in(lab) is not None
     return rival
@@ -97,7 +97,7 @@ def test_what_a_holder_writes_itself_makes_its_claim_young_again() -> None:
             seen.append(claim_in(lab))  # renewed, since the secret has another version
 
     lab.faults.after_each = meddle
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     by_another, by_holder = seen
     assert by_another is not None
     assert by_another.written_at is not None
@@ -122,7 +122,7 @@ def test_each_process_judges_a_claim_by_the_time_out_that_it_carries() -> None:
 
 
 def reconcile_until_death(rival: Process) -> None:
-    rival.run(demand=Demand())
+    rival.run(demand=OperatorRequest())
     assert rival.faults.hit
 
 
@@ -140,7 +140,7 @@ def test_a_compromised_key_is_refused_within_seconds_though_a_dead_process_holds
     lab.promises._fits = lambda *_: True  # type: ignore[method-assign]
     began = lab.clock.now()
     outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
-    assert outcome.verdict is Verdict.ROTATED
+    assert outcome.verdict is ResultCode.ROTATED
     assert old in outcome.keys
     assert not lab.account.accepts(old)
     assert lab.clock.now() - began < timedelta(seconds=10)
@@ -165,7 +165,7 @@ def test_leaked_keys_are_refused_within_two_minutes_though_the_command_was_kille
 ) -> None:
     lab = serving()
     older = leaked(lab)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     old, rival = leaked(lab), lab.another()
     if held:
         place_hold(operation(lab.context, lab.targets[0]), "audit week")
@@ -182,7 +182,7 @@ def test_leaked_keys_are_refused_within_two_minutes_though_the_command_was_kille
 def test_an_emergency_makes_no_more_keys_than_it_needs_if_new_ones_do_not_work_at_once() -> None:
     lab = serving()
     older = leaked(lab)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     old, made = leaked(lab), lab.account.minted
     slow = new_keys_refused(timedelta(seconds=60))
     lab.faults.instead = lambda service, name, acts, effect: slow(
@@ -190,7 +190,8 @@ def test_an_emergency_makes_no_more_keys_than_it_needs_if_new_ones_do_not_work_a
     )
     began = lab.clock.now()
     assert (
-        rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED).verdict is Verdict.ROTATED
+        rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED).verdict
+        is ResultCode.ROTATED
     )
     assert lab.account.minted == made + 2, "the first one was given up too early"
     assert lab.clock.now() - began < timedelta(minutes=3)
@@ -225,7 +226,7 @@ def test_three_people_who_report_one_leak_get_one_new_key(works_after: int) -> N
         )
     commands = [operation(each.context, lab.targets[0]) for each in people]
     outcomes = together(lab, *(partial(rotate_key, each, COMPROMISED) for each in commands))
-    assert {each.verdict for each in outcomes} == {Verdict.ROTATED}
+    assert {each.verdict for each in outcomes} == {ResultCode.ROTATED}
     assert {each.new for each in outcomes} == {lab.served_hash()}
     assert not lab.account.accepts(old)
 
@@ -241,7 +242,7 @@ def test_a_leak_that_is_reported_after_the_new_key_was_served_is_another_one() -
 
 def test_a_rollback_that_hangs_is_waited_for_since_it_could_revive_the_leaked_key() -> None:
     lab = serving()
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     lab.clock.advance(timedelta(minutes=1))
     rival = lab.another()
     rival.faults.choose = nth("vault.write_ledger", 1, Kind.DIE_AFTER)
@@ -255,7 +256,7 @@ def test_a_rollback_that_hangs_is_waited_for_since_it_could_revive_the_leaked_ke
     lab.excused.update(lab.account.keys)
     began = lab.clock.now()
     outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
-    assert outcome.verdict is Verdict.ROTATED
+    assert outcome.verdict is ResultCode.ROTATED
     assert lab.clock.now() - began > timedelta(minutes=4)
 
 
@@ -265,7 +266,7 @@ class Silent(FakeSecrets):
     def metadata(self, path: str) -> SecretMetadata:
         if path == OTHER:
             self._faults.sleep(10.0)
-            raise Transient("vault", f"read {path}", "no answer in time")
+            raise TransientError("vault", f"read {path}", "no answer in time")
         return super().metadata(path)
 
 
@@ -278,7 +279,7 @@ def test_an_emergency_publishes_first_and_names_the_targets_that_it_could_not_lo
     lab.process.context = replace(lab.context, secrets=Silent(lab.vault, lab.faults))
     old, calls = leaked(lab), len(lab.faults.calls)
     outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
-    assert outcome.verdict is Verdict.ROTATED
+    assert outcome.verdict is ResultCode.ROTATED
     assert not lab.account.accepts(old)
     assert "could not check other" in outcome.detail
     made = lab.faults.calls[calls:]
@@ -300,10 +301,10 @@ def test_a_leaked_key_is_replaced_in_other_targets_though_one_of_them_cannot_be_
     lab.process.boot()
     lab.process.context = replace(lab.context, secrets=Silent(lab.vault, lab.faults))
     outcome = rotate_key(operation(lab.context, lab.targets[0], timeout=120.0), COMPROMISED)
-    assert outcome.verdict is Verdict.FAILED
+    assert outcome.verdict is ResultCode.FAILED
     assert f"{old[:12]} still works, because other uses it: not done" in outcome.detail
     assert outcome.new == lab.served_hash() != old
-    assert [each.verdict for each in outcome.elsewhere] == [Verdict.FAILED, Verdict.ROTATED]
+    assert [each.verdict for each in outcome.elsewhere] == [ResultCode.FAILED, ResultCode.ROTATED]
     assert lab.served_hash(third) != old
 
 
@@ -345,7 +346,7 @@ def test_whoever_loses_the_race_for_the_first_ledger_looks_again() -> None:
 def test_a_key_that_was_put_back_too_late_is_enabled_at_once_though_the_first_try_fails() -> None:
     lab = serving()
     old, value = leaked(lab), dict(lab.vault.current(PATH) or {})
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     leaked(lab)
     raced(lab, "openrouter.disable", lambda: lab.vault.put(PATH, value))
     lab.faults.choose = nth("openrouter.enable", 1, Kind.ERROR)
@@ -359,11 +360,11 @@ def test_a_key_that_was_put_back_too_late_is_enabled_at_once_though_the_first_tr
 
 def test_whoever_loses_the_race_for_the_installation_takes_the_other_s_id() -> None:
     lab = Lab()
-    theirs = replace(lab.another().context, draw=lambda: "b" * 16)
+    theirs = replace(lab.another().context, new_id=lambda: "b" * 16)
     found: list[Installation] = []
     raced(lab, "vault.write_ledger", lambda: found.append(open_installation(theirs, WANTED)))
     lab.promises.begun = lambda *_: None  # type: ignore[method-assign]
-    ours = open_installation(replace(lab.context, draw=lambda: "a" * 16), WANTED)
+    ours = open_installation(replace(lab.context, new_id=lambda: "a" * 16), WANTED)
     assert found == [ours] == [Installation("b" * 16, "test")]
 
 
@@ -373,12 +374,12 @@ def test_a_leaked_key_is_refused_though_an_ordinary_rotation_was_faster() -> Non
     rival = lab.another()
     raced(lab, "vault.write_ledger", lambda: lab.excused.add(served_after_a_rotation(rival)))
     outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
-    assert outcome.verdict is Verdict.ROTATED
+    assert outcome.verdict is ResultCode.ROTATED
     assert not lab.account.accepts(old)
 
 
 def served_after_a_rotation(process: Process) -> str:
-    process.run(demand=Demand())
+    process.run(demand=OperatorRequest())
     return process.lab.served_hash() or ""
 
 
@@ -387,13 +388,13 @@ def test_a_leaked_key_is_refused_though_the_late_publish_of_another_process_came
     old = leaked(lab)
     rival = lab.another()
     rival.faults.choose = nth("vault.write", 1, Kind.VERY_LATE)
-    rival.run(demand=Demand())
+    rival.run(demand=OperatorRequest())
     lab.excused.update(lab.account.keys)
     lab.promises._fits = lambda *_: True  # type: ignore[method-assign]
     landed = lab.clock.now() + timedelta(hours=1)
     raced(lab, "vault.write", lambda: lab.late.land(landed))  # after the take-over
     outcome = rotate_key(operation(lab.context, lab.targets[0]), COMPROMISED)
-    assert outcome.verdict is Verdict.ROTATED
+    assert outcome.verdict is ResultCode.ROTATED
     assert not lab.account.accepts(old)
 
 
@@ -406,7 +407,7 @@ def test_what_is_known_of_other_targets_is_looked_at_again_once_it_is_older_than
     lab.run(full=True)
     old = lab.served_hash() or ""
     value = (lab.vault.current(PATH) or {})[FIELD]
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     lab.clock.advance(timedelta(hours=3))
     lab.excused.update({lab.served_hash(OTHER) or "", old})
     lab.vault.put(OTHER, {"OTHER": "stays", FIELD: value})  # a person, an hour after the last look
@@ -419,22 +420,26 @@ def test_a_key_is_kept_if_a_target_that_serves_it_was_left_out_of_the_configurat
     lab.vault.put(OTHER, {"OTHER": "stays"})
     lab.run(full=True)
     shared, value = lab.served_hash() or "", (lab.vault.current(PATH) or {})[FIELD]
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     lab.excused.add(lab.served_hash(OTHER) or "")
     lab.vault.put(OTHER, {"OTHER": "stays", FIELD: value})
     seeing = lab.another().context
     assert (
-        retire_keys(operation(seeing, lab.targets[0], timeout=5.0), None).verdict is Verdict.FAILED
+        retire_keys(operation(seeing, lab.targets[0], timeout=5.0), None).verdict
+        is ResultCode.FAILED
     )
     fleet = Fleet.for_targets(
         lab.targets[:1], complete=False
     )  # there is a mistake in the other one
     blind = replace(lab.another().context, fleet=fleet)
-    assert rotate_key(operation(blind, lab.targets[0]), Demand()).verdict is Verdict.ROTATED
+    assert (
+        rotate_key(operation(blind, lab.targets[0]), OperatorRequest()).verdict
+        is ResultCode.ROTATED
+    )
     assert lab.account.accepts(shared)
     lab.excused.update(lab.account.keys)
     outcome = rotate_key(operation(blind, lab.targets[0]), COMPROMISED)
-    assert outcome.verdict is Verdict.ROTATED
+    assert outcome.verdict is ResultCode.ROTATED
     assert not lab.account.accepts(shared)
     assert "left out may still use an old key" in outcome.detail
 

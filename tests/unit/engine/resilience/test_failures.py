@@ -6,22 +6,22 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.keys.model import NewKey
-from rotator.core.model.request import Demand
+from rotator.core.keys.model import NewKeySpec
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.core.target import KeySettings
 from rotator.ports import MintedKey
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import Lab, target
 
-Make = Callable[[NewKey], MintedKey]
+Make = Callable[[NewKeySpec], MintedKey]
 
 
 def refuse_new_keys(lab: Lab) -> Make:
     """From now on OpenRouter never lets a new key in; return how keys were made before."""
     make = lab.account.make
 
-    def refused(new: NewKey) -> MintedKey:
+    def refused(new: NewKeySpec) -> MintedKey:
         minted = make(new)
         lab.account.refuses.add(minted.key.hash)
         return minted
@@ -66,7 +66,7 @@ def test_a_request_whose_new_key_never_works_makes_one_key_and_cleans_it_up() ->
     refuse_new_keys(lab)
     lab.clock.advance(timedelta(hours=1))
     before = lab.account.minted
-    report = lab.run(demand=Demand())
+    report = lab.run(demand=OperatorRequest())
     assert lab.account.minted == before + 1
     assert report.failure is not None
     assert report.failure.reason is Reason.NEW_KEY_REFUSED
@@ -83,7 +83,7 @@ def test_a_failure_to_look_waits_no_longer_than_half_of_what_the_served_key_has_
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
-    assert report.failure.next_try - report.at <= timedelta(seconds=10)
+    assert report.failure.next_try - report.finished_at <= timedelta(seconds=10)
 
 
 def test_a_vault_that_takes_no_writes_is_tried_again_with_growing_waits() -> None:
@@ -98,7 +98,7 @@ def test_a_vault_that_takes_no_writes_is_tried_again_with_growing_waits() -> Non
         report = lab.run()
         assert report.failure is not None
         assert (report.failure.count, report.failure.since) == (count, began)
-        waits.append(report.failure.next_try - report.at)
+        waits.append(report.failure.next_try - report.finished_at)
         lab.clock.advance(waits[-1])
     assert waits[-1] > 8 * waits[0]
 
@@ -137,7 +137,7 @@ def test_a_request_whose_new_key_is_given_up_at_once_makes_no_second_one_in_its_
     give_another_limit(lab)
     lab.clock.advance(timedelta(hours=1))
     before = lab.account.minted
-    report = lab.run(demand=Demand(named=True))
+    report = lab.run(demand=OperatorRequest(names_target=True))
     assert report.failure is not None
     assert report.failure.reason is Reason.NOT_AS_ORDERED
     assert lab.account.minted == before + 1
@@ -149,7 +149,7 @@ def test_a_key_whose_hash_is_not_that_of_its_plaintext_is_known_by_both() -> Non
     make, accepts = lab.account.make, lab.account.accepts
     digests: dict[str, str] = {}
 
-    def otherwise(new: NewKey) -> MintedKey:
+    def otherwise(new: NewKeySpec) -> MintedKey:
         minted = make(new)
         key = replace(minted.key, hash="f" * 64)
         digests[minted.key.hash] = key.hash

@@ -13,11 +13,11 @@ import pytest
 
 from rotator.core.ledger.model import ClaimKind
 from rotator.core.reasons import Reason
-from rotator.engine.actions.attempt import Attempt
-from rotator.engine.actions.retire import _freshness
+from rotator.engine.actions.attempt import ActionAttempt
+from rotator.engine.actions.retire import _freshness_window_seconds
 from rotator.engine.observation.observe import observe
-from rotator.engine.rate_limiter import Rank
-from rotator.errors import Transient
+from rotator.engine.rate_limiter import WritePriority
+from rotator.errors import TransientError
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, Lab, target
 
@@ -225,7 +225,10 @@ def test_a_read_allows_a_removal_for_ten_seconds_and_for_half_of_short_waits(
     )
     lab = Lab((target(policy=waits),))
     observation = observe(lab.context, lab.targets[0])
-    assert _freshness(Attempt.of(lab.context, observation, Reason.DRAINED)) == seconds
+    assert (
+        _freshness_window_seconds(ActionAttempt.start(lab.context, observation, Reason.DRAINED))
+        == seconds
+    )
 
 
 @pytest.mark.parametrize("stage", ["write_ledger", "create", "disable", "delete"])
@@ -234,7 +237,7 @@ def test_a_service_is_left_alone_for_as_long_as_it_asks_for(stage: str) -> None:
 
     def busy(service: str, name: str, acts: bool) -> Kind | None:
         if name == stage:
-            raise Transient(service, name, "busy", status=503, retry_after=7200.0 * acts)
+            raise TransientError(service, name, "busy", status=503, retry_after=7200.0 * acts)
         return None
 
     lab.faults.choose = busy
@@ -287,10 +290,10 @@ def test_a_look_that_grew_old_in_the_queue_for_writes_is_repeated(
     assert book is not None
     (old,) = book.retiring
     lab.excused.add(old.hash)
-    obtain = lab.context.gate.obtain
+    obtain = lab.context.rate_limiter.acquire
     waited: list[str] = []
 
-    def queue(rank: Rank = Rank.SCHEDULED) -> None:
+    def queue(rank: WritePriority = WritePriority.SCHEDULED) -> None:
         if not waited:
             waited.append(deed)
             lab.clock.advance(timedelta(seconds=10 if deed == "at most" else 11))
@@ -302,7 +305,7 @@ def test_a_look_that_grew_old_in_the_queue_for_writes_is_repeated(
                 lab.account.change(old.hash, disabled=False)
         obtain(rank)
 
-    monkeypatch.setattr(lab.context.gate, "obtain", queue)
+    monkeypatch.setattr(lab.context.rate_limiter, "acquire", queue)
     before = len(lab.faults.calls)
     report = lab.run()
     assert waited

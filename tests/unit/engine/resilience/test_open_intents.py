@@ -6,9 +6,9 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.model.request import Demand
-from rotator.engine.resync import settle_interrupted
-from rotator.errors import Transient
+from rotator.core.model.request import OperatorRequest
+from rotator.engine.resync import close_interrupted_intents
+from rotator.errors import TransientError
 from rotator.events import KeyDisable, Phase, Result, StepSettled
 from tests.support.fakes.faults import Kind
 from tests.unit.engine.harness import CLAIM_TIMEOUT, Lab
@@ -34,14 +34,14 @@ def test_intents_that_nobody_will_settle_are_closed_once_they_are_old_enough() -
     lab = Lab()
     lab.run()
     left_open(lab, "a", "b", "c")
-    assert settle_interrupted(lab.context, lab.targets) == 0
+    assert close_interrupted_intents(lab.context, lab.targets) == 0
     lab.clock.advance(CLAIM_TIMEOUT + SOON)
     left_open(lab, "d")
-    assert settle_interrupted(lab.context, lab.targets) == 3
+    assert close_interrupted_intents(lab.context, lab.targets) == 3
     assert settled(lab) == [
         (f"{each}/disable", "app", each * 64, Result.INTERRUPTED) for each in "abc"
     ]
-    assert settle_interrupted(lab.context, lab.targets) == 0
+    assert close_interrupted_intents(lab.context, lab.targets) == 0
 
 
 def test_an_intent_under_a_standing_claim_is_left_to_its_recovery_and_the_others_are_closed() -> (
@@ -52,10 +52,10 @@ def test_an_intent_under_a_standing_claim_is_left_to_its_recovery_and_the_others
     lab.clock.advance(timedelta(hours=1))
     left_open(lab, "a")
     lab.faults.choose = lambda _, name, __: Kind.DIE_AFTER if name == "create" else None
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     left_open(lab, "b")
     lab.clock.advance(CLAIM_TIMEOUT + SOON)
-    assert settle_interrupted(lab.context, lab.targets) == 2
+    assert close_interrupted_intents(lab.context, lab.targets) == 2
     assert [op for op, *_ in settled(lab)] == ["a/disable", "b/disable"]
     book = lab.ledger()
     assert book is not None
@@ -69,8 +69,8 @@ def test_nothing_is_closed_where_a_ledger_cannot_be_asked_for_its_claim() -> Non
     left_open(lab, "a")
     lab.clock.advance(CLAIM_TIMEOUT + SOON)
     lab.faults.choose = lambda _, name, __: Kind.ERROR if name == "read_ledger" else None
-    with pytest.raises(Transient) as raised:
-        settle_interrupted(lab.context, lab.targets)
+    with pytest.raises(TransientError) as raised:
+        close_interrupted_intents(lab.context, lab.targets)
     assert raised.value.service == "vault"
     assert raised.value.detail == "vault: read_ledger: not now"
     assert settled(lab) == []

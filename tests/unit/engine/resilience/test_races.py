@@ -8,11 +8,11 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.model.request import Demand
+from rotator.core.model.request import OperatorRequest
 from rotator.core.reasons import Reason
 from rotator.engine.reconcile import reconcile
-from rotator.errors import CheckAndSetConflict
-from rotator.ports import Written
+from rotator.errors import CheckAndSetConflictError
+from rotator.ports import WrittenVersion
 from rotator.secret import SecretFields
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import CLAIM_TIMEOUT, PATH, Lab, target
@@ -114,7 +114,7 @@ def test_a_compromised_value_pasted_back_while_its_key_is_being_disabled_works_n
 
     done = just_before(lab, "vault.read", paste, after="openrouter.disable")
     before = len(lab.faults.calls)
-    lab.run(demand=Demand(compromised=True))
+    lab.run(demand=OperatorRequest(compromised=True))
     assert done
     assert "openrouter.enable" not in lab.faults.calls[before:]
     assert not lab.account.accepts(old)
@@ -187,11 +187,11 @@ def test_a_secret_that_changes_at_every_try_costs_the_new_key(
     first = lab.served_hash()
     tries: list[int] = []
 
-    def meddling(path: str, fields: SecretFields, cas: int) -> Written:
+    def meddling(path: str, fields: SecretFields, cas: int) -> WrittenVersion:
         del path, fields
         tries.append(cas)
         write_other_field(lab)
-        raise CheckAndSetConflict("vault", "write", "did not match", status=400)
+        raise CheckAndSetConflictError("vault", "write", "did not match", status=400)
 
     monkeypatch.setattr(lab.context.secrets, "write", meddling)
     report = lab.run()
@@ -244,7 +244,7 @@ def test_a_new_key_that_is_deleted_right_after_its_promotion_is_replaced_in_the_
 
 def test_a_refused_management_key_lets_nothing_begin() -> None:
     lab = due_lab()
-    lab.context.gate.refuse("the management key is refused")
+    lab.context.rate_limiter.block_writes("the management key is refused")
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAUTHORISED
@@ -260,7 +260,7 @@ def test_a_key_that_is_found_disabled_has_its_quarantine_from_the_answer() -> No
     lab.run(full=True)
     key = lab.served_hash() or ""
     lab.excused.add(key)
-    lab.run(demand=Demand())
+    lab.run(demand=OperatorRequest())
     lab.clock.advance(timedelta(minutes=90))
 
     def meanwhile(_seconds: float) -> None:
@@ -271,7 +271,7 @@ def test_a_key_that_is_found_disabled_has_its_quarantine_from_the_answer() -> No
     behind = LeapingClock(lab.clock, -timedelta(seconds=40))
     reconcile(replace(lab.context, clock=behind), lab.targets[0])
     book = lab.ledger()
-    entry = book.entry(key) if book is not None else None
+    entry = book.find_retiring_key(key) if book is not None else None
     assert entry is not None
     assert entry.disabled_at is not None
     assert entry.disabled_at >= lab.clock.now()

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from rotator.core.target import Window
+from rotator.core.target import RotationWindow
 from tests.support.fakes.faults import Kind, nth
 from tests.unit.engine.harness import PATH, POLICY, Lab, target
 
@@ -27,7 +27,7 @@ def test_no_rotation_begins_in_a_window_that_closed_while_the_process_stood_stil
     stall: timedelta, call: str
 ) -> None:
     lab = Lab()
-    window = Window(DAYS, minute(lab, 12.5), minute(lab, 14.5))
+    window = RotationWindow(DAYS, minute(lab, 12.5), minute(lab, 14.5))
     lab.targets = (target(policy=replace(POLICY, windows=(window,))),)
     lab.run()
     first = lab.served_hash()
@@ -43,7 +43,7 @@ def test_no_rotation_begins_in_a_window_that_closed_while_the_process_stood_stil
 @pytest.mark.parametrize("stall", [timedelta(), 5 * HOUR])
 def test_no_old_key_is_disabled_in_a_window_that_closed_meanwhile(stall: timedelta) -> None:
     lab = Lab()
-    window = Window(DAYS, minute(lab, 12.5), minute(lab, 16.5))
+    window = RotationWindow(DAYS, minute(lab, 12.5), minute(lab, 16.5))
     lab.targets = (target(policy=replace(POLICY, windows=(window,))),)
     lab.run()
     old = lab.served_hash() or ""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from rotator.core.keys.attachments import Attachable, Attachment, guardrails
+from rotator.core.keys.attachments import Attachment, AttachmentKind, filter_guardrails
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,12 +18,12 @@ class PolicySummary:
     Attributes:
         policy: its type and id.
         affects_keys: whether it is assigned to a key, or is a default that a key can opt out of.
-        mirrors: ids of the guardrails that OpenRouter keeps this policy in sync with.
+        mirrored_guardrails: ids of the guardrails that OpenRouter keeps this policy in sync with.
     """
 
     policy: Attachment
     affects_keys: bool
-    mirrors: frozenset[str] = frozenset()
+    mirrored_guardrails: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,12 +39,12 @@ class PolicyAssignment:
     opted_out: bool = False
 
 
-def types_in_use(summaries: Iterable[PolicySummary]) -> frozenset[Attachable]:
+def find_policy_types_in_use(summaries: Iterable[PolicySummary]) -> frozenset[AttachmentKind]:
     """Return the policy types in which two keys of a workspace can differ."""
     return frozenset(summary.policy.kind for summary in summaries if summary.affects_keys)
 
 
-def own_policies(
+def exclude_mirrored_policies(
     assigned: Iterable[Attachment],
     summaries: Iterable[PolicySummary],
     attached: Collection[Attachment],
@@ -54,10 +54,12 @@ def own_policies(
     The next key gets the mirrors with the guardrail. Copying them would also undo a change of the
     configured guardrail.
     """
-    ids = {guardrail.id for guardrail in guardrails(attached)}
-    return frozenset(assigned) - {summary.policy for summary in summaries if summary.mirrors & ids}
+    ids = {guardrail.id for guardrail in filter_guardrails(attached)}
+    return frozenset(assigned) - {
+        summary.policy for summary in summaries if summary.mirrored_guardrails & ids
+    }
 
 
-def describe_opt_outs(types: Iterable[Attachable]) -> str:
+def describe_opt_outs(types: Iterable[AttachmentKind]) -> str:
     """Return a phrase such as "the default budget policy"."""
     return " and ".join(f"the default {kind.replace('_', ' ')}" for kind in sorted(types))

@@ -6,14 +6,14 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from rotator.cli import exit_codes
-from rotator.cli.common.json_output import outcome_document
-from rotator.cli.output import document, explain, say, short, warn
-from rotator.core.formatting import day_of
-from rotator.core.model.outcome import Outcome, Verdict
+from rotator.cli.common.json_output import outcome_to_json
+from rotator.cli.output import echo, print_json, print_terminal_hint, short_hash, warn
+from rotator.core.formatting import format_utc_day
+from rotator.core.model.outcome import Outcome, ResultCode
 from rotator.services.operation_runner import OperationResults
 
 
-def finished(
+def print_single_outcome(
     results: OperationResults, *success_lines: str, json_fields: Mapping[str, Any] | None = None
 ) -> int:
     """Print the outcome of a command that has one target, and return the exit code.
@@ -24,61 +24,65 @@ def finished(
     """
     (outcome,) = results.outcomes
     if json_fields is not None:
-        document(outcome_document(outcome, **json_fields))
+        print_json(outcome_to_json(outcome, **json_fields))
     elif not outcome.is_success:
         warn(f"{outcome.name}: {outcome.detail}")
     else:
         for line in success_lines:
-            say(line)
-        say_what_follows([outcome])
+            echo(line)
+        print_next_steps([outcome])
     return results_exit_code(results)
 
 
-def say_what_follows(outcomes: Iterable[Outcome]) -> None:
+def print_next_steps(outcomes: Iterable[Outcome]) -> None:
     """Tell a person what is true of keys now, what comes by itself, and what takes it back."""
     done = [each for each in outcomes if each.is_success and (each.new or each.keys)]
-    served = [each for each in done if each.verdict in (Verdict.ROTATED, Verdict.ROLLED_BACK)]
+    served = [each for each in done if each.verdict in (ResultCode.ROTATED, ResultCode.ROLLED_BACK)]
     until = min((each.until for each in done if each.until is not None), default=None)
-    day = day_of(until) if until is not None else ""
+    day = format_utc_day(until) if until is not None else ""
     back = f"`rotator rollback {done[0].name if len(done) == 1 else 'NAME'}`"
     it, key = ("it", "key is") if len(served) == 1 else ("them", "keys are")
     if served and day:
-        explain(
+        print_terminal_hint(
             f"Vault serves {it} now. The replaced {key} not disabled before {day}, so applications have time "
             f"to read {it}. {back} takes that back."
         )
     elif served:
         refused = any(each.keys for each in served)
         later = f" Applications are refused until they read {it}." if refused else ""
-        explain(f"Vault serves {it} now.{later}")
+        print_terminal_hint(f"Vault serves {it} now.{later}")
     elif day:
-        explain(
+        print_terminal_hint(
             f"Applications that still have it are refused. {back} serves it again, until {day}."
         )
 
 
-def new_key(outcome: Outcome) -> dict[str, Any]:
+def served_key_json_fields(outcome: Outcome) -> dict[str, Any]:
     """Return for a JSON document which key serves a target now."""
     return {"old": outcome.old, "new": outcome.new, "secret_version": outcome.version}
 
 
-def replaced(outcome: Outcome) -> str:
-    return f"{short(outcome.old)} -> {short(outcome.new)} (version {outcome.version})"
+def format_replacement(outcome: Outcome) -> str:
+    return f"{short_hash(outcome.old)} -> {short_hash(outcome.new)} (version {outcome.version})"
 
 
 def results_exit_code(results: OperationResults) -> int:
     """Return the exit code for the results of `run_operations`."""
-    return code_of(results.outcomes, refused=results.management_key_rejected)
+    return outcomes_exit_code(
+        results.outcomes, management_key_rejected=results.management_key_rejected
+    )
 
 
-def code_of(outcomes: Iterable[Outcome], *, refused: bool = False) -> int:
+def outcomes_exit_code(
+    outcomes: Iterable[Outcome], *, management_key_rejected: bool = False
+) -> int:
     """Return the exit code for some outcomes.
 
     Args:
-        refused: OpenRouter rejects the management key, so failures count as needing attention.
+        management_key_rejected: OpenRouter rejects the management key, so failures count as needing attention.
     """
     problems = {outcome.verdict for outcome in outcomes if not outcome.is_success}
     if not problems:
         return exit_codes.DONE
-    has_failed = Verdict.FAILED in problems and not refused
+    has_failed = ResultCode.FAILED in problems and not management_key_rejected
     return exit_codes.FAILURE if has_failed else exit_codes.ATTENTION
