@@ -1,9 +1,10 @@
-"""Instants, lengths of time, money, limits and names as people read them, in every output alike."""
+"""Formatters for times, durations, money, limits and names, shared by all output."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from math import inf
 from zoneinfo import ZoneInfo
 
@@ -11,104 +12,130 @@ from rotator.core.target import NEVER_RESETS, KeySettings
 from rotator.redaction import escape_control_characters
 
 _MAX_QUOTED_CHARS = 60
+_PERIOD_SUFFIXES = {
+    "daily": "/day",
+    "weekly": "/week",
+    "monthly": "/month",
+    NEVER_RESETS: " lifetime",
+}
 
 
 def quote_untrusted(text: str) -> str:
-    """Return what somebody else wrote as it stands in our sentences: short, and on one line.
+    """Quote untrusted text for use in a message: truncated, with control characters escaped.
 
-    Without a backtick: that would begin a command, or end one.
+    Backticks become apostrophes, because messages use backticks to mark commands to run.
     """
     short = text if len(text) <= _MAX_QUOTED_CHARS else f"{text[:_MAX_QUOTED_CHARS]}..."
     return f'"{escape_control_characters(short.replace("`", chr(39)))}"'
 
 
 def format_timestamp(at: datetime | None) -> str | None:
-    """Return an instant as JSON shows it: RFC 3339 in UTC, milliseconds, closing ``Z``."""
+    """Format a UTC time for JSON: RFC 3339 with milliseconds and ``Z``. None stays None."""
     if at is None:
         return None
     return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def format_local_time(at: datetime, zone: ZoneInfo) -> str:
-    """Return an instant as a clock in the zone of its schedule shows it, with the zone's name."""
+    """Format a time in the given time zone, such as ``2026-03-01 09:30 Europe/Berlin``."""
     return f"{at.astimezone(zone):%Y-%m-%d %H:%M} {zone}"
 
 
 def format_utc_day(at: datetime) -> str:
-    """Return when a day begins by which money is counted."""
+    """Format a time in UTC with its weekday, such as ``Friday, 2026-03-06, 00:00 UTC``.
+
+    Dates that affect spending use this format, because OpenRouter resets limits at midnight UTC.
+    """
     return f"{at.astimezone(UTC):%A, %Y-%m-%d, %H:%M} UTC"
 
 
 def format_age(seconds: float) -> str:
-    """Return a length of time in the one unit that says most, such as ``29d`` or ``5m``."""
-    for name, unit in (("d", 86400), ("h", 3600), ("m", 60)):
-        if seconds >= 2 * unit or (unit <= seconds and name == "d"):
-            return f"{seconds / unit:.0f}{name}"
+    """Format a duration approximately, in a single unit, such as ``29d``, ``90m`` or ``45s``."""
+    for suffix, unit_seconds in (("d", 86400), ("h", 3600), ("m", 60)):
+        if seconds >= 2 * unit_seconds or (unit_seconds <= seconds and suffix == "d"):
+            return f"{seconds / unit_seconds:.0f}{suffix}"
     return f"{max(0, seconds):.0f}s"
 
 
 def format_money(amount: float | None) -> str:
-    """Return an amount of US dollars, such as ``$1,234.50``, or ``?`` if it is unknown."""
+    """Format US dollars rounded to cents, such as ``$50`` or ``$1,234.50``; ``?`` if unknown."""
     if amount is None:
         return "?"
-    return "under $0.01" if 0 < amount < 0.005 else f"${amount:,.2f}"
+    return "under $0.01" if 0 < amount < 0.005 else f"${amount:,.2f}".removesuffix(".00")
+
+
+def format_exact_money(amount: float) -> str:
+    """Format US dollars like `format_money`, but keep fractions of a cent, as in ``$0.0001``.
+
+    Limits use this format, so that two different limits never look the same.
+    """
+    # 15 significant digits hide floating-point error, and Decimal avoids an exponent.
+    dollars, _, fraction = f"{Decimal(f'{amount:.15g}'):,f}".partition(".")
+    return f"${dollars}.{fraction:0<2}" if fraction else f"${dollars}"
 
 
 def format_limit(amount: float, reset: str | None) -> str:
-    """Return what a key may spend, such as ``$20 monthly`` or ``$5 in all``."""
-    return f"${amount:,.15g} {reset or 'in all'}"
+    """Format a limit with its period, such as ``$50/month``, or ``$5 lifetime`` without a reset."""
+    reset = reset or NEVER_RESETS
+    # An audit record that a later release wrote may name a period that this release does not know.
+    return format_exact_money(amount) + _PERIOD_SUFFIXES.get(reset, f" {reset}")
 
 
 def format_configured_limit(settings: KeySettings) -> str:
-    """Return a limit in US dollars, such as ``20 monthly`` or ``5 in all``, or ``-`` if nothing says it."""
+    """Format a configured limit like `format_limit`, or as ``unlimited``, or ``-`` if none is set.
+
+    The period is omitted if the settings leave it to be inherited from the served key.
+    """
     limit, reset = settings.limit, settings.limit_reset
     if limit is None or limit == inf:
         return "-" if limit is None else "unlimited"
-    return f"{limit:.15g} {'in all' if reset == NEVER_RESETS else reset or ''}".rstrip()
+    return format_exact_money(limit) if reset is None else format_limit(limit, reset)
 
 
 def format_names(names: Collection[str], max_names: int = 3) -> str:
-    """Return some names, and how many more there are."""
+    """List the first names and count the rest, such as ``a, b, c and 4 more``."""
     more = f" and {len(names) - max_names} more" if len(names) > max_names else ""
     return f"{', '.join(list(names)[:max_names])}{more}"
 
 
 def find_closest_match(word: str, known: Iterable[str], cutoff: float = 0.6) -> str | None:
-    """Return which of the known words somebody may have meant, or None."""
-    from difflib import get_close_matches  # only a mistake needs it
+    """Return the known word most similar to a misspelled word, or None if none is close enough."""
+    from difflib import get_close_matches  # imported lazily: only error messages need it
 
     return next(iter(get_close_matches(word, list(known), 1, cutoff)), None)
 
 
 def format_suggestion(word: str, known: Iterable[str]) -> str:
-    """Return the question "did you mean ...?", or "" if nothing is like the word."""
-    found = find_closest_match(word, known)
-    return f'did you mean "{found}"?' if found is not None else ""
+    """Return ``did you mean "..."?`` for a misspelled word, or "" if no known word is similar."""
+    closest = find_closest_match(word, known)
+    return f'did you mean "{closest}"?' if closest is not None else ""
 
 
 def pluralize(count: int, noun: str) -> str:
-    """Return a count with its noun, such as ``1 target`` or ``2 targets``."""
+    """Format a count with its noun, such as ``1 target`` or ``2 targets``."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def format_target_count(count: int) -> str:
-    """Return a number of targets in words, such as ``one target`` or ``1,000 targets``."""
+    """Format a number of targets for a sentence, such as ``one target`` or ``1,000 targets``."""
     return "one target" if count == 1 else f"{count:,} targets"
 
 
 def format_until_reset(at: datetime | None) -> str:
-    """Return until when a limit is spent, such as ``until 1 January``."""
+    """Say how long a limit stays exhausted, such as ``until 1 January``; None means no reset."""
     return f"until {at.day} {at:%B}" if at is not None else "until you raise the limit"
 
 
 def format_time_ago(at: datetime | None, now: datetime) -> str:
-    """Return a past instant as people read it: ``5m ago``, or ``not yet`` for none."""
+    """Format a past time relative to now, such as ``5m ago``, or ``not yet`` for None."""
     return "not yet" if at is None else f"{format_age((now - at).total_seconds())} ago"
 
 
 def format_time_until(at: datetime | None, now: datetime) -> str:
-    """Return a future instant as people read it: ``in 5d``, ``now``, or ``-`` for none."""
+    """Format a future time relative to now: ``in 5d``, ``now`` if it is due, or ``-`` for None."""
     if at is None:
         return "-"
-    left = at - now
-    return "now" if left <= timedelta(seconds=1) else f"in {format_age(left.total_seconds())}"
+    remaining = at - now
+    if remaining <= timedelta(seconds=1):
+        return "now"
+    return f"in {format_age(remaining.total_seconds())}"

@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+from rotator.core.formatting import format_limit
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import KeyTerms, LostLimit, TrackedKey
 from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger
@@ -125,7 +126,7 @@ def _plan_report_or_clear(snapshot: Snapshot) -> Plan | None:
 
 def describe_lost_limit(lost: LostLimit, served: TrackedKey) -> str:
     """Return the text of the log line, the audit event and the notification."""
-    limit = f"${lost.limit:,.15g} {lost.reset or 'lifetime'}"
+    limit = format_limit(lost.limit, lost.reset)
     return (
         f"The served key {served.hash[:12]} has no limit, but the earlier key {lost.key[:12]} had a "
         f"{limit} limit. Set `limit` in the target's configuration, which applies to all its keys, "

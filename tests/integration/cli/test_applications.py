@@ -129,11 +129,11 @@ def test_it_says_when_the_days_key_changes_run_out(served: Stand) -> None:
 def test_a_named_customer_is_answered_with_what_refuses_it(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     assert stand.call("member", "add", "acme", "--plan", "free").exit_code == 0
-    assert "customers/acme: its key is on, with $5.00 left" in told(stand, "customers/acme", code=0)
+    assert "customers/acme: its key is on, with $5 left" in told(stand, "customers/acme", code=0)
     (key,) = stand.issued()
     stand.sandbox.account.spend(key, 6.0)
     spent = told(stand, "customers/acme", code=0)
-    assert "customers/acme has spent $6.00 of $5.00: refused until" in spent
+    assert "customers/acme has spent $6 of $5: refused until" in spent
     assert "`rotator member set customers/acme --limit USD --until DAY`" in spent
     assert stand.call("member", "suspend", "acme").exit_code == 0
     off = told(stand, "customers/acme", code=0)

@@ -49,7 +49,7 @@ def test_a_console_limit_is_reported_like_a_configured_one_and_left_unchanged(st
     assert stand.call("run", "--once").exit_code == 0
     assert stand.issued() == before
     details = " ".join(stand.call("status", "billing-api").stdout.split())
-    assert "$10.00 limit reached. Requests are rejected until 1 " in details
+    assert "$10 limit reached. Requests are rejected until 1 " in details
     assert "(set on the key at OpenRouter)" in details
     check = stand.call("check")
     assert check.exit_code == 0

@@ -45,7 +45,7 @@ def test_what_a_deleted_key_had_spent_counts_against_the_limit_and_in_the_report
     assert (acme["spent"], acme["allowance"]["spent"]) == (18.0, 18.0)
     assert acme["at_least"] is True
     told = stand.call("spend", "customers/acme").stdout
-    assert "1 target spent at least $18.00 so far." in told
+    assert "1 target spent at least $18 so far." in told
     new = key_of(stand, "acme")
     assert new is not None
     stand.sandbox.account.spend(new["hash"], 2.5)
@@ -77,9 +77,9 @@ def test_what_only_the_daemon_had_seen_stays_in_the_report_if_somebody_deletes_t
         eventually(seen, "the daemon has seen what was spent")
         if deleted == "while the daemon runs":
             stand.sandbox.account.set_deleted(key)
-            eventually(lambda: "$7.00" in told(), "the report has it", 30)
+            eventually(lambda: "at least $7 " in told(), "the report has it", 30)
     stand.sandbox.account.set_deleted(key)
-    assert "1 target spent at least $7.00 so far." in told()
+    assert "1 target spent at least $7 so far." in told()
 
 
 def test_the_report_says_at_least_if_a_key_was_deleted_before_anybody_saw_what_it_spent(
@@ -90,9 +90,9 @@ def test_the_report_says_at_least_if_a_key_was_deleted_before_anybody_saw_what_i
     key = stand.served()
     stand.sandbox.account.spend(key, 7.0)
     stand.sandbox.account.set_deleted(key)
-    assert "1 target spent at least $0.00 so far." in stand.call("spend").stdout
+    assert "1 target spent at least $0 so far." in stand.call("spend").stdout
     stand.call("run", "--once")
-    assert "1 target spent at least $0.00 so far." in stand.call("spend").stdout
+    assert "1 target spent at least $0 so far." in stand.call("spend").stdout
     kept = str(stand.sandbox.vault.read("rotator/spend/keys")["data"])
     assert key[:16] not in kept, "to a limit, what it spent is unknown, and not nothing"
 
@@ -126,11 +126,11 @@ def shared(stand: Stand) -> str:
 
 def test_a_shared_key_counts_once_also_after_some_have_left_it(stand: Stand, shared: str) -> None:
     told = stand.call("spend").stdout
-    assert "3 targets spent $71.00 so far." in told
+    assert "3 targets spent $71 so far." in told
     assert "payroll and search use the key of billing-api" in told
     rotated = " ".join(stand.call("rotate", "payroll", "search").output.split())
     for name in ("payroll", "search"):  # whichever is first still sees the other one
-        assert f"{name}: its limit of $100 monthly now holds for each of billing-api, " in rotated
+        assert f"{name}: its limit of $100/month now holds for each of billing-api, " in rotated
     stand.sandbox.account.spend(shared, 9.0)
     stand.sandbox.account.spend(stand.served("search"), 2.0)
     stand.call("run", "--once")
@@ -170,7 +170,7 @@ def test_what_a_key_spent_before_it_was_pasted_is_of_other_keys(stand: Stand) ->
     found = stand.document("spend")
     assert [(each["name"], each["spent"]) for each in found["spending"]] == [("billing-api", 1.5)]
     assert found["other_keys"] == {"spent": 300.0, "byok": 0.0}
-    assert "Other keys of the account spent $300.00." in stand.call("spend").stdout
+    assert "Other keys of the account spent $300." in stand.call("spend").stdout
 
 
 def test_json_and_csv_have_six_decimals_and_cents_are_rounded_once(stand: Stand) -> None:

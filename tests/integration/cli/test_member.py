@@ -76,15 +76,15 @@ def test_a_mistake_says_what_to_type(stand: Stand, words: list[str], told: str) 
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (["set", "shop", "--limit", "+10"], "shop: the limit is 20 in all now: write 30"),
+        (["set", "shop", "--limit", "+10"], "shop: the limit is $20 lifetime now: write 30"),
         (["set", "shop", "--limit", "-5/never"], "now: write 15 for 5 less"),
         (["set", "shop", "--limit", "+ $10"], "write 30 for 10 more"),
         (["set", "shop", "--limit", "+10.25"], "write 30.25 for 10.25 more"),
         (["set", "shop", "--limit", "-50"], "now: write 0"),
         (["set", "shop", "--limit", "+1e3"], "must be as in 20, 20/day"),
-        (["set", "shop", "--limit", "+10", "--until", "friday"], "20 in all now: write 30"),
+        (["set", "shop", "--limit", "+10", "--until", "friday"], "$20 lifetime now: write 30"),
         (["set", "free", "--limit", "+10"], "free: there is no limit now"),
-        (["add", "new", "--limit", "+10"], "new: the limit is 20 monthly now: write 30"),
+        (["add", "new", "--limit", "+10"], "new: the limit is $20/month now: write 30"),
     ],
 )
 def test_a_limit_with_a_sign_is_answered_by_the_sum(
@@ -128,11 +128,11 @@ def test_a_limit_below_what_is_spent_says_until_when_calls_are_refused(stand: St
     for period, until in (("month", "until [0-9]+ [A-Z][a-z]+"), ("never", "until you raise")):
         lowered = stand.call("member", "set", "acme", "--limit", f"10/{period}")
         assert lowered.exit_code == 0
-        assert re.search(f"has spent \\$15.00 of \\$10.00: refused {until}", lowered.stdout)
+        assert re.search(f"has spent \\$15 of \\$10: refused {until}", lowered.stdout)
         assert re.search(f" nothing {until}", stand.call("member", "list").stdout)
     raised = stand.call("member", "set", "acme", "--limit", "16")
     assert "refused" not in raised.stdout
-    assert " $1.00 " in stand.call("member", "list").stdout
+    assert " $1 " in stand.call("member", "list").stdout
 
 
 def test_a_customer_who_is_off_over_the_limit_is_on_again_with_a_higher_one(stand: Stand) -> None:
@@ -141,7 +141,7 @@ def test_a_customer_who_is_off_over_the_limit_is_on_again_with_a_higher_one(stan
     stand.call("member", "add", "acme")
     spend(stand, "acme", 15.0)
     lowered = stand.call("member", "set", "acme", "--limit", "10")
-    assert "has spent $15.00 of $10.00: refused until" in lowered.stdout
+    assert "has spent $15 of $10: refused until" in lowered.stdout
     stand.call("run", "--once")
     assert (key_of(stand, "acme") or {})["disabled"]
     assert stand.call("member", "set", "acme", "--limit", "30").exit_code == 0
@@ -177,15 +177,15 @@ def test_the_list_says_what_each_key_has_and_does_without_it_if_openrouter_is_aw
     assert "lower its max_tokens, or raise the limit" in shown
     spend(stand, "acme", -1.6)
     shown = stand.call("member", "list").stdout
-    assert re.search(r"acme +active .*20 in all +90% +\$2.00 ", shown)
-    assert re.search(r"gone +ended .*5 in all +0% +nothing +-", shown)
+    assert re.search(r"acme +active .*\$20 lifetime +90% +\$2 ", shown)
+    assert re.search(r"gone +ended .*\$5 lifetime +0% +nothing +-", shown)
     stand.sandbox.faults.add(
         Fault(kind=FaultKind.ERROR, api="openrouter", status=503, count=None, path="*")
     )
     away = stand.call("member", "list")
     assert away.exit_code == 0
     assert "cannot tell what customers can still spend" in away.output
-    assert re.search(r"acme +active .*20 in all +- +\? ", away.stdout)
+    assert re.search(r"acme +active .*\$20 lifetime +- +\? ", away.stdout)
 
 
 def test_a_list_of_hundreds_asks_openrouter_nothing(stand: Stand) -> None:
@@ -249,7 +249,7 @@ def test_many_are_imported_at_once_or_not_at_all(stand: Stand) -> None:
     file = stand.folder / "customers.csv"
     file.write_text("member,limit,state\nacme,20,\nbeta,unlimited,suspended\n")
     shown = stand.call("member", "import", str(file), "--dry-run").stdout
-    assert "acme: limit 5 monthly -> 20 monthly" in shown
+    assert "acme: limit $5/month -> $20/month" in shown
     assert "beta: new, state suspended, limit unlimited" in shown
     assert stand.sandbox.vault.read("customers")["data"] == {"acme": {"limit": 5}}
     result = stand.call("member", "import", str(file))
@@ -374,7 +374,7 @@ def test_a_mistake_in_the_path_of_the_customers_is_found(stand: Stand) -> None:
     [
         (
             ["--limit", "500/day"],
-            "more than the group's max_limit allows: at most 16.12 daily; to allow more, raise that in",
+            "more than the group's max_limit allows: at most $16.12/day; to allow more, raise that in",
         ),
         (
             ["--limit", "501"],
@@ -420,7 +420,7 @@ def test_a_sign_up_that_names_no_limit_gets_the_highest(stand: Stand) -> None:
         stand.call("status").stdout.split()
     )
     more = stand.call("member", "set", "daily", "--limit", "+1").output
-    assert "the limit is 16.12 daily now: write 17.12 for 1 more" in " ".join(more.split())
+    assert "the limit is $16.12/day now: write 17.12 for 1 more" in " ".join(more.split())
     told = " ".join(stand.call("check").stdout.split())
     assert "customers/old may spend more than `max_limit`" in told
     assert "`rotator member set old --limit 500.00`" in told

@@ -45,7 +45,7 @@ def test_an_amount_with_a_sign_is_answered_by_the_sum(stand: Stand, cell: str) -
     result = stand.call("member", "import", save(stand, f"member;limit\nacme;{cell}\n"))
     assert result.exit_code == 2
     assert "csv:2: limit +" in result.output
-    assert "the limit is 20 monthly now: write 30 for 10 more" in result.output
+    assert "the limit is $20/month now: write 30 for 10 more" in result.output
 
 
 def test_a_list_from_stripe_says_all_that_must_be_changed_at_once(stand: Stand) -> None:
@@ -108,12 +108,12 @@ def test_the_preview_says_who_is_cut_off_and_who_is_not_in_the_list(stand: Stand
         assert result.exit_code == 0, result.output
         changed, summary = result.stdout.splitlines()[:4], result.stdout.splitlines()[4:8]
         assert changed[1].startswith(
-            "c1: limit 20 monthly -> 10 monthly; has spent $15.00 of $10.00: refused until "
+            "c1: limit $20/month -> $10/month; has spent $15 of $10: refused until "
         )
         assert [changed[0], *changed[2:]] == [
             "c0: state active -> ended",
-            "c2: limit 20 monthly -> 10 monthly",
-            "new: new, state active, limit 1500 monthly",
+            "c2: limit $20/month -> $10/month",
+            "new: new, state active, limit $1,500/month",
         ]
         assert summary[:2] == ["1 new, 3 changed, 1 unchanged", "2 customers cut off: c0, c1"]
         assert summary[2].startswith("7 customers not in the list: c4, c5, c6, c7, c8 and 2 more.")
@@ -253,8 +253,8 @@ def test_a_new_name_in_a_list_of_those_to_stop_may_be_misspelt(stand: Stand) -> 
     patch(stand, mueller={}, schmidt={}, acme1={})
     listed = save(stand, "member,state\nmueler,suspended\nschmidt,suspended\nacme2,active\n")
     shown = stand.call("member", "import", listed, "--dry-run").stdout
-    assert "mueler: new, state suspended, limit 20 monthly; is it mueller?\n" in shown
-    assert "acme2: new, state active, limit 20 monthly\n" in shown
+    assert "mueler: new, state suspended, limit $20/month; is it mueller?\n" in shown
+    assert "acme2: new, state active, limit $20/month\n" in shown
     assert "member end mueller" not in shown
 
 

@@ -65,16 +65,16 @@ def test_a_raise_says_what_follows(stand: Stand) -> None:
     result = stand.call("member", "set", "acme", "--limit", "100", "--until", "friday")
     assert result.exit_code == 0, result.output
     told = " ".join(result.stdout.split())
-    assert "customers/acme: limit 100 monthly until Friday, 20" in told
-    assert "from then on 50 monthly, and refused if more is spent by then" in told
+    assert "customers/acme: limit $100/month until Friday, 20" in told
+    assert "from then on $50/month, and refused if more is spent by then" in told
     assert limits(stand) == {"acme": 100}
     result = stand.call("member", "set", "acme", "--plan", "free")
     told = " ".join(result.stdout.split())
-    assert "customers/acme: plan free; limit 100 monthly until Friday, 20" in told
-    assert "from then on 5 monthly" in told
+    assert "customers/acme: plan free; limit $100/month until Friday, 20" in told
+    assert "from then on $5/month" in told
     stand.call("member", "set", "acme", "--plan", "pro")
     shown = " ".join(stand.call("status", "customers/acme").stdout.split())
-    assert "plan pro raise $100.00 until Friday, 20" in shown
+    assert "plan pro raise $100 until Friday, 20" in shown
     (acme,) = stand.document("member", "list")["members"]
     assert acme["raised_until"] is not None
     assert stand.sandbox.vault.read("customers")["data"]["acme"] == {
@@ -92,7 +92,7 @@ def test_a_raise_says_what_follows(stand: Stand) -> None:
         (["--plan", "gold"], "plan must be one of free, pro"),
         (["--limit", "40", "--until", "friday"], "has a limit of $50 anyway"),
         (["--limit", "70/day", "--until", "friday"], "or a --limit without a period"),
-        (["--limit", "-5", "--until", "friday"], "the limit is 50 monthly now: write 45"),
+        (["--limit", "-5", "--until", "friday"], "the limit is $50/month now: write 45"),
         (["--limit", "nan", "--until", "friday"], "must be as in 20, 20/day"),
         (["--limit", "70", "--until", "2020-01-01"], "must be a day in the future"),
     ],

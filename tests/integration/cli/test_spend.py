@@ -143,7 +143,7 @@ def test_a_customer_with_two_keys_has_one_sum(november: Stand) -> None:
         assert rows(november, named, *month).keys() == ours.keys()
     (acme,) = november.document("spend", "customers/acme", *month)["spending"]
     assert (acme["name"], acme["spent"]) == ("customers/acme", 4.0)
-    assert "3 customers spent $10.00." in november.call("spend", "customers", *month).stdout
+    assert "3 customers spent $10." in november.call("spend", "customers", *month).stdout
 
 
 def test_who_has_spent_most_of_a_limit_is_listed_with_limit_and_share(stand: Stand) -> None:
@@ -205,7 +205,7 @@ def test_a_customer_can_be_shown_what_is_spent_of_the_limit(stand: Stand) -> Non
     assert read == 1, "only the ledger of the one that was asked for"
     assert month is not None
     last = stand.call("spend", "customers/acme").stdout.splitlines()[-1]
-    assert last == f"It has spent $9.00 of its limit of $20.00, which resets on 1 {month:%B}."
+    assert last == f"It has spent $9 of its limit of $20, which resets on 1 {month:%B}."
     assert "of its limit" not in stand.call("spend", "customers").stdout
     rows = stand.document("spend", "--by", "group")["spending"]
     assert [(row["name"], row["allowance"]) for row in rows] == [

@@ -104,7 +104,8 @@ def test_the_next_rotation_is_shown_in_the_zone_of_its_schedule(stand: Stand) ->
 def test_the_limit_is_shown_with_its_period() -> None:
     monthly = KeyTerms(20.0, "monthly", include_byok_in_limit=False, creator_user_id=None)
     assert (
-        shown(KeySettings(limit=20.0, limit_reset="never"), terms=monthly)["limit"] == "$20 in all"
+        shown(KeySettings(limit=20.0, limit_reset="never"), terms=monthly)["limit"]
+        == "$20 lifetime"
     )
     assert "the key came with this period" in shown(KeySettings(limit=20.0), terms=monthly)["limit"]
 

@@ -286,11 +286,11 @@ def test_an_answer_says_what_is_true_now_and_what_takes_it_back(stand: Stand) ->
     leaked = told("rotate", "billing-api", "--compromised")
     assert "Applications are refused until they read it." in leaked
     assert told("member", "set", "acme", "--limit", "2/day").endswith(
-        " acme may spend $2 daily. acme had limit 60 monthly before."
+        " acme may spend $2/day. acme had limit $60/month before."
     )
     told("member", "set", "acme", "--limit", "9", "--until", "friday")
     assert told("member", "set", "acme", "--limit", "3", "--until", "friday").endswith(
-        " acme had limit 9 daily before."
+        " acme had limit $9/day before."
     )
     ended = told("member", "end", "acme")
     assert "`rotator member resume acme` switches the same keys on again." in ended

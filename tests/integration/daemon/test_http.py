@@ -151,7 +151,7 @@ def test_what_is_spent_is_on_the_page_and_in_the_metrics_and_is_warned_of(stand:
     stand.sandbox.account.spend(stand.served(), 15.5)
     metric = 'rotator_target_limit_share{target="billing-api"} 0.775'
     eventually(lambda: metric in asked(port, "/metrics")[1], "a listing has shown it")
-    assert "$15.50 of $20.00 this month" in asked(port, "/")[1]
+    assert "$15.50 of $20 this month" in asked(port, "/")[1]
     eventually(lambda: "target.spending" in stand.audit.read_text(), "people hear of it")
     (told,) = [each for each in stand.events() if each["event"] == "target.spending"]
     assert (told["share"], told["spent"], told["limit"]) == (75, 15.5, 20.0)

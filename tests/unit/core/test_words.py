@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta, timezone
+from math import inf
 
 import pytest
 
 from rotator.core.formatting import (
     format_age,
+    format_configured_limit,
+    format_limit,
+    format_money,
     format_target_count,
     format_time_ago,
     format_time_until,
     format_timestamp,
 )
+from rotator.core.target import KeySettings
 from tests.unit.core.builders import NOW
 
 
@@ -58,3 +63,47 @@ def test_one_target_is_not_several() -> None:
     assert [format_target_count(each) for each in (0, 1, 2, 1000)] == [
         "0 targets", "one target", "2 targets", "1,000 targets",
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("amount", "text"),
+    [
+        (0, "$0"),
+        (0.004, "under $0.01"),
+        (0.25, "$0.25"),
+        (49.999, "$50"),
+        (1000, "$1,000"),
+        (1234.5, "$1,234.50"),
+        (None, "?"),
+    ],
+)
+def test_money_is_rounded_to_cents_and_omits_zero_cents(amount, text):
+    assert format_money(amount) == text
+
+
+@pytest.mark.parametrize(
+    ("amount", "reset", "text"),
+    [
+        (50.0, "monthly", "$50/month"),
+        (1500, "weekly", "$1,500/week"),
+        (0.1 + 0.2, "daily", "$0.30/day"),
+        (0.00001, None, "$0.00001 lifetime"),
+        (0, "hourly", "$0 hourly"),
+    ],
+)
+def test_a_limit_shows_its_exact_amount_and_its_period(amount, reset, text):
+    assert format_limit(amount, reset) == text
+
+
+@pytest.mark.parametrize(
+    ("settings", "text"),
+    [
+        (KeySettings(limit=20, limit_reset="monthly"), "$20/month"),
+        (KeySettings(limit=5, limit_reset="never"), "$5 lifetime"),
+        (KeySettings(limit=5), "$5"),
+        (KeySettings(limit=inf), "unlimited"),
+        (KeySettings(), "-"),
+    ],
+)
+def test_a_configured_limit_has_a_period_only_if_one_is_configured(settings, text):
+    assert format_configured_limit(settings) == text

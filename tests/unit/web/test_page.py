@@ -401,8 +401,8 @@ def test_the_top_spenders_are_shown_with_their_limits_however_many_there_are(
     amounts = [each.text for each in page.all("span", "spent")]
     assert len(amounts) == 8
     assert amounts[:3] == [
-        "$50.00 this month, $20.00 of $20.00 today",
-        "$40.00 this month, $36.40 of $40.00 this week",
+        "$50 this month, $20 of $20 today",
+        "$40 this month, $36.40 of $40 this week",
         "$30.50 this month, no limit",
     ]
     told = "$220.50 this month by 10,003 targets. 2 targets have spent 90 % of a limit or more."

@@ -225,7 +225,7 @@ def test_a_changed_limit_has_its_amount() -> None:
         **DONE,
     )
     (entry,) = told(limit)
-    assert (entry.target, entry.sentence) == ("customers/acme", "limit changed to $12.5 monthly")
+    assert (entry.target, entry.sentence) == ("customers/acme", "limit changed to $12.50/month")
 
 
 def test_intents_and_bookkeeping_are_no_entries() -> None:

@@ -101,7 +101,7 @@ def test_a_target_is_over_its_limit_if_no_key_gets_the_last_fraction(old, spent,
     assert (compute_budget_usage(observed).spent_fraction >= 1) is is_over
     assert plan_limit_warning(observed).action.edit.warning.share == (100 if is_over else 90)
     finding = check_limit_exhausted(observed)
-    expected = "$10.00 limit reached. Requests are rejected" if is_over else None
+    expected = "$10 limit reached. Requests are rejected" if is_over else None
     assert (finding and finding.detail[: len(expected)]) == expected
     assert not is_over or "higher" not in finding.detail
     assert plan_limits(observed) is None

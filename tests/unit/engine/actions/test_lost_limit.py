@@ -62,7 +62,7 @@ def test_a_pasted_key_without_a_limit_is_reported_once_and_changes_nothing(caplo
     lab = started()
     old, new = lab.served_hash(), paste(lab)
     (detail,) = reports(lab)
-    assert all(part in detail for part in ("$5 monthly", old[:12], new[:12], "`limit`"))
+    assert all(part in detail for part in ("$5/month", old[:12], new[:12], "`limit`"))
     assert [r.getMessage() for r in caplog.records] == [f"target app: {detail}"]
     assert list(notifications(lab).values()) == [detail]
     assert (lab.account.keys[new].limit, lab.run().status.state) == (None, TargetState.OK)
