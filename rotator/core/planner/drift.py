@@ -34,17 +34,13 @@ from rotator.core.model.actions import (
 )
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.model.untracked_keys import is_untracked
+from rotator.core.planner.key_records import build_restored_key, build_served_key
 from rotator.core.planner.lost_limit import (
     detect_lost_limit,
     plan_key_limit_drift,
     request_lost_limit_lookups,
 )
-from rotator.core.planner.recovery import (
-    build_restored_key,
-    build_served_key,
-    list_intermediate_versions,
-    request_value_if_unread,
-)
+from rotator.core.planner.recovery import list_intermediate_versions, request_value_if_unread
 from rotator.core.reasons import Reason
 from rotator.core.rules.conditions import check_access_expired, check_too_many_invalid_keys
 from rotator.core.rules.desired_state import compute_desired_state, is_compromised

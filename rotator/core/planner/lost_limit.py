@@ -15,7 +15,7 @@ from rotator.core.ledger import edits
 from rotator.core.ledger.model import KeyTerms, LostLimit, TrackedKey
 from rotator.core.model.actions import NeedKeyLookup, Plan, UpdateLedger
 from rotator.core.model.snapshot import Snapshot
-from rotator.core.planner.recovery import extract_key_terms
+from rotator.core.planner.key_records import extract_key_terms
 from rotator.core.reasons import Reason
 
 LOST_LIMIT_RETENTION = timedelta(days=2)

@@ -51,12 +51,9 @@ from rotator.core.planner.drift import (
 )
 from rotator.core.planner.hooks import plan_publish_hooks
 from rotator.core.planner.invariants import assert_invariants
+from rotator.core.planner.key_records import build_retiring_key
 from rotator.core.planner.kv_refresh import add_kv_refresh
-from rotator.core.planner.recovery import (
-    build_retiring_key,
-    plan_claim_recovery,
-    request_value_if_unread,
-)
+from rotator.core.planner.recovery import plan_claim_recovery, request_value_if_unread
 from rotator.core.planner.retirement import plan_retirement
 from rotator.core.planner.rollback import plan_rollback
 from rotator.core.planner.rotation import (

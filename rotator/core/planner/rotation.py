@@ -13,8 +13,8 @@ from rotator.core.ledger.model import Claim, ClaimKind, KeyTerms, ServedKey, Tra
 from rotator.core.model.actions import Finding, RotateKey
 from rotator.core.model.expiry import compute_new_key_expiry, compute_renewal_time
 from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
+from rotator.core.planner.key_records import extract_key_terms
 from rotator.core.planner.lost_limit import detect_lost_limit
-from rotator.core.planner.recovery import extract_key_terms
 from rotator.core.reasons import EMERGENCY_REASONS, Reason
 from rotator.core.rules.desired_state import is_compromised
 from rotator.core.scheduling.schedule import (

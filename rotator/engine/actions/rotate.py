@@ -20,7 +20,7 @@ from rotator.core.ledger import edits
 from rotator.core.ledger.model import ClaimKind, RetiringKey
 from rotator.core.model.actions import RollBackKey, RotateKey
 from rotator.core.model.snapshot import ObservedSecret, ObservedValue, Snapshot
-from rotator.core.planner.recovery import (
+from rotator.core.planner.key_records import (
     build_restored_key,
     build_retiring_key,
     build_served_key,

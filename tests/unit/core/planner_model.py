@@ -45,12 +45,12 @@ from rotator.core.model.snapshot import (
     Snapshot,
     TargetListing,
 )
-from rotator.core.planner.plan import plan_target
-from rotator.core.planner.recovery import (
+from rotator.core.planner.key_records import (
     build_restored_key,
     extract_key_terms,
     keep_last_observed_version,
 )
+from rotator.core.planner.plan import plan_target
 from rotator.core.reasons import Reason
 from rotator.core.target import Target
 from tests.unit.core.builders import IDENTITY, INSTALLATION, NOW, SETTINGS, h

@@ -40,7 +40,11 @@ from rotator.core.model.actions import (
 )
 from rotator.core.model.request import OperatorRequest
 from rotator.core.model.snapshot import KeyLookupResult, ObservedLedger, Snapshot
-from rotator.core.planner.recovery import build_restored_key, build_retiring_key, build_served_key
+from rotator.core.planner.key_records import (
+    build_restored_key,
+    build_retiring_key,
+    build_served_key,
+)
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import RetirementStage, compute_stage
 from tests.unit.core.builders import (

@@ -21,7 +21,7 @@ from rotator.core.model.actions import (
 )
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.model.snapshot import ObservedLedger, Snapshot
-from rotator.core.planner.recovery import build_restored_key
+from rotator.core.planner.key_records import build_restored_key
 from rotator.core.planner.rollback import MAX_ROLLBACK_VERSIONS, choose_rollback_key
 from rotator.core.reasons import Reason
 from tests.unit.core.builders import (
