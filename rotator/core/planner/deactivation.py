@@ -20,8 +20,8 @@ from rotator.core.model.actions import (
     WithdrawField,
 )
 from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
+from rotator.core.planner.claims import build_claim
 from rotator.core.planner.retirement import plan_retirement
-from rotator.core.planner.rotation import build_claim
 from rotator.core.reasons import Reason
 from rotator.core.rules.desired_state import compute_deactivation, compute_desired_state
 from rotator.core.rules.drain import get_retirement_policy

@@ -13,7 +13,7 @@ from rotator.core.ledger import edits
 from rotator.core.ledger.model import ClaimKind
 from rotator.core.model.actions import FenceSecret, Plan, UpdateLedger
 from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
-from rotator.core.planner.rotation import build_claim
+from rotator.core.planner.claims import build_claim
 from rotator.core.reasons import Reason
 
 _REFRESH_AT_LIFETIME_FRACTION = 0.75

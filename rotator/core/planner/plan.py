@@ -41,6 +41,7 @@ from rotator.core.model.untracked_keys import (
     find_untracked_keys,
     is_untracked,
 )
+from rotator.core.planner.claims import build_claim
 from rotator.core.planner.deactivation import plan_deactivation
 from rotator.core.planner.drift import (
     diagnose_served_key,
@@ -57,7 +58,6 @@ from rotator.core.planner.recovery import plan_claim_recovery, request_value_if_
 from rotator.core.planner.retirement import plan_retirement
 from rotator.core.planner.rollback import plan_rollback
 from rotator.core.planner.rotation import (
-    build_claim,
     build_new_key_spec,
     build_rotate_action,
     check_access_ending,

@@ -24,8 +24,8 @@ from rotator.core.model.actions import (
 )
 from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
 from rotator.core.model.untracked_keys import check_untracked_keys
+from rotator.core.planner.claims import build_claim
 from rotator.core.planner.recovery import MAX_VERSIONS_PER_POLL
-from rotator.core.planner.rotation import build_claim
 from rotator.core.reasons import Reason
 from rotator.core.rules.conditions import (
     check_backoff,

@@ -18,8 +18,8 @@ from rotator.core.ledger.model import ClaimKind, RemovalMode, RetiringKey
 from rotator.core.model.actions import Finding, NeedKeyLookup, NeedSecretVersions, Plan, RollBackKey
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.model.snapshot import Snapshot
+from rotator.core.planner.claims import build_claim
 from rotator.core.planner.lost_limit import detect_lost_limit
-from rotator.core.planner.rotation import build_claim
 from rotator.core.reasons import Reason
 from rotator.core.rules.conditions import check_foreign_value, check_key_served_twice
 from rotator.core.rules.desired_state import compute_desired_state, is_compromised

@@ -9,10 +9,11 @@ from rotator.core.formatting import format_timestamp
 from rotator.core.keys.marker import KeyMarker
 from rotator.core.keys.model import IssuedKey, KeyLimit, NewKeySpec, clamp_limit
 from rotator.core.ledger.edits import MarkCompromised
-from rotator.core.ledger.model import Claim, ClaimKind, KeyTerms, ServedKey, TrackedKey
+from rotator.core.ledger.model import ClaimKind, KeyTerms, ServedKey, TrackedKey
 from rotator.core.model.actions import Finding, RotateKey
 from rotator.core.model.expiry import compute_new_key_expiry, compute_renewal_time
 from rotator.core.model.snapshot import VAULT_CLOCK_RESOLUTION, Snapshot
+from rotator.core.planner.claims import build_claim
 from rotator.core.planner.key_records import extract_key_terms
 from rotator.core.planner.lost_limit import detect_lost_limit
 from rotator.core.reasons import EMERGENCY_REASONS, Reason
@@ -236,32 +237,6 @@ def _cap_lifetime_limit(
         return min(limit, terms.limit) if has_configured_limit else None
     left = get_key_remaining_limit(old)
     return None if left is None else min(limit, left)
-
-
-EMERGENCY_CLAIM_TIMEOUT = timedelta(seconds=90)
-"""The longest claim in an emergency: if the command dies, another process soon goes on."""
-
-
-def build_claim(
-    snapshot: Snapshot, kind: ClaimKind, reason: Reason, key: str | None = None
-) -> Claim:
-    """Return a claim on the target, based on the secret as it was observed."""
-    timeout, ledger = snapshot.settings.claim_timeout, snapshot.ledger
-    if (
-        reason in EMERGENCY_REASONS and ledger.failure is None
-    ):  # after a failure, slow services get time
-        timeout = min(timeout, EMERGENCY_CLAIM_TIMEOUT)
-    return Claim(
-        kind=kind,
-        op=snapshot.claim_ids.op,
-        holder=snapshot.identity.holder,
-        started_at=snapshot.now,
-        timeout=timeout,
-        reason=reason,
-        base_version=snapshot.secret.version,
-        base_created_time=snapshot.secret.created_time,
-        key=key,
-    )
 
 
 def build_rotate_action(snapshot: Snapshot, new: NewKeySpec, reason: Reason) -> RotateKey:

@@ -18,7 +18,8 @@ from rotator.core.ledger.model import ClaimKind, KeyTerms
 from rotator.core.model.actions import DisableOldKey, Finding, NeedKeyLookup, RotateKey
 from rotator.core.model.request import OperatorRequest, RequestBaseline
 from rotator.core.model.snapshot import ObservedLedger, Snapshot
-from rotator.core.planner.rotation import EMERGENCY_CLAIM_TIMEOUT, build_new_key_spec
+from rotator.core.planner.claims import EMERGENCY_CLAIM_TIMEOUT
+from rotator.core.planner.rotation import build_new_key_spec
 from rotator.core.reasons import Reason
 from rotator.core.target import Blackout, KeySettings, RotationWindow
 from tests.unit.core.builders import (
