@@ -1,6 +1,7 @@
-"""The command line: ``rotator [--config FILE] COMMAND``.
+"""The command line interface: ``rotator [--config FILE] COMMAND``.
 
-Each command is a module of its own, imported only when it is called.
+Commands parse their arguments, call `rotator.services` and print the result. Each command has its
+own module, which is imported only when the command runs.
 """
 
 from __future__ import annotations
@@ -9,25 +10,26 @@ import os
 import sys
 
 INTERRUPTED_EXIT_CODE = 130
-"""The exit code if Ctrl-C comes before a command has begun."""
+"""The exit code if Ctrl-C is pressed before a command has started."""
 
 
 def main() -> None:
-    """Run the command line of this process.
+    """Entry point of the ``rotator`` executable: prepare the process, and run the command line.
 
-    The process holds secrets, so it must not leave a core dump.
+    Core dumps are disabled first, because the process holds secrets in memory.
     """
     try:
         import resource
     except ModuleNotFoundError:
         sys.exit("rotator needs Linux or macOS. On Windows, run it in WSL or in a container.")
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    # Or pydantic opens a file of each installed package, to find plugins that we do not use.
+    # Otherwise pydantic opens a file of every installed package to find plugins, and we use none.
     os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")
-    # httpx imports its own command line if it can, and structlog imports colored tracebacks. rotator
-    # uses neither, and with pygments they would take a tenth of its start-up time and 2 MiB.
-    for unused in ("httpx._main", "rich.traceback"):
-        sys.modules.setdefault(unused, None)  # type: ignore[arg-type]
+    # httpx imports its own command line if it can, and structlog imports colored tracebacks.
+    # rotator uses neither. Together with pygments they cost a tenth of the startup time and 2 MiB,
+    # so make these imports fail.
+    for unused_module in ("httpx._main", "rich.traceback"):
+        sys.modules.setdefault(unused_module, None)  # type: ignore[arg-type]
     try:
         from rotator.cli.app import run_cli
 

@@ -1,4 +1,4 @@
-"""The root command: the shared options, and how errors become exit codes."""
+"""The root command: global options, lazy loading of commands, and exit codes for errors."""
 
 from __future__ import annotations
 
@@ -74,38 +74,40 @@ COMMAND_SECTIONS = {
         "completion": ("completion", "Print tab completion for bash, zsh or fish."),
     },
 }
-"""Every command as the help shows it, with its module and what the help says of it."""
+"""The sections of ``rotator --help``. Each maps a command's name to its module and summary."""
 
-COMMANDS = {name: each for group in COMMAND_SECTIONS.values() for name, each in group.items()}
+COMMANDS = {name: entry for section in COMMAND_SECTIONS.values() for name, entry in section.items()}
 
 _ROOT_OPTIONS = frozenset({"--config", "--log-level"})
 
 
 @dataclass(frozen=True, slots=True)
 class CliSession:
-    """The shared options."""
+    """The global options of one invocation, with methods to load the configuration they name."""
 
     config_path: Path
     log_level: str | None
 
     def load_config(self, *, log_level: str | None = "critical", lenient: bool = False) -> Config:
-        """Read the configuration and set up the logs.
+        """Read the configuration file and set up logging.
 
         Args:
-            log_level: the level, or None for the configured one. A short command prints what matters.
-            lenient: only warn of mistakes that the command can do without: an emergency must not
-                wait until somebody has corrected another target.
+            log_level: the level to use unless ``--log-level`` is given, or None for the configured
+                level. The default is almost silent, because short commands print their own results.
+            lenient: skip invalid entries with a warning instead of failing, so that an emergency
+                does not have to wait until an unrelated target is fixed.
 
         Raises:
-            ConfigurationError: it cannot be used.
+            ConfigurationError: the configuration is unreadable or invalid.
         """
         config = self.read_config_file(lenient=lenient)
-        for mistake in config.ignored:
-            warn(f"left out: {mistake}")
+        for validation_error in config.ignored:
+            warn(f"left out: {validation_error}")
         self.set_up_logging(config, log_level)
         return config
 
     def read_config_file(self, *, lenient: bool = False) -> Config:
+        """Read the configuration. If the file is unreadable, the error says how to name another."""
         from rotator.config import load
 
         try:
@@ -117,6 +119,7 @@ class CliSession:
             raise ConfigurationError((*error.problems, hint)) from None
 
     def set_up_logging(self, config: Config, log_level: str | None = None) -> None:
+        """Configure logging. ``--log-level`` overrides `log_level`, which overrides `config`."""
         from rotator.adapters.logs import configure_logging
 
         configure_logging(self.log_level or log_level or config.log.level, config.log.format)
@@ -129,27 +132,30 @@ class CliSession:
 
 
 def normalize_args(args: Sequence[str]) -> list[str]:
-    """Accept what people know from kubectl and gh: `--config` after the command, and `-o json`."""
-    left, first, others = list(args), list[str](), list[str]()
-    while left:
-        word = left.pop(0)
-        if word == "--":
-            return [*first, *others, word, *left]
-        if word.partition("=")[0] in _ROOT_OPTIONS:
-            first.append(word)
-            if "=" not in word:
-                if not left:
-                    return [word]  # click says that its value is missing
-                first.append(left.pop(0))
-        elif word in {"-o", "--output"} and left[:1] == ["json"]:
-            left[0] = "--json"
+    """Rewrite arguments in the style of kubectl and gh into the form that click expects.
+
+    Global options such as ``--config`` move before the command, and ``-o json`` becomes ``--json``.
+    """
+    remaining, root_args, command_args = list(args), list[str](), list[str]()
+    while remaining:
+        arg = remaining.pop(0)
+        if arg == "--":
+            return [*root_args, *command_args, arg, *remaining]
+        if arg.partition("=")[0] in _ROOT_OPTIONS:
+            root_args.append(arg)
+            if "=" not in arg:
+                if not remaining:
+                    return [arg]  # click then reports the missing value
+                root_args.append(remaining.pop(0))
+        elif arg in {"-o", "--output"} and remaining[:1] == ["json"]:
+            remaining[0] = "--json"
         else:
-            others.append("--json" if word in {"-ojson", "-o=json", "--output=json"} else word)
-    return first + others
+            command_args.append("--json" if arg in {"-ojson", "-o=json", "--output=json"} else arg)
+    return root_args + command_args
 
 
 class LazyCommandGroup(click.Group):
-    """The commands. Each is imported only when it is called: help and completion need none."""
+    """A click group that imports a command only to run it, so help and completion are fast."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if os.environ.get("ROTATOR_CONFIG") == "":
@@ -172,15 +178,15 @@ class LazyCommandGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         del ctx
-        widest = max(map(len, COMMANDS))
+        name_width = max(map(len, COMMANDS))
         for title, commands in COMMAND_SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl(
-                    [(name.ljust(widest), told) for name, (_, told) in commands.items()]
+                    [(name.ljust(name_width), summary) for name, (_, summary) in commands.items()]
                 )
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Do what click does, but import no command."""
+        """Complete command names and global options without importing any command."""
         options = click.Command.shell_complete(self, ctx, incomplete)
         names = (name for name in COMMANDS if name.startswith(incomplete))
         return [CompletionItem(name, help=COMMANDS[name][1]) for name in names] + options
@@ -188,7 +194,7 @@ class LazyCommandGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Do what click does, but suggest the closest name for an unknown command."""
+        """Find the command to run. For an unknown or moved command, suggest what to run instead."""
         name = args[0]
         if name in MOVED_COMMANDS and not ctx.resilient_parsing:
             ctx.fail(
@@ -206,27 +212,31 @@ class LazyCommandGroup(click.Group):
         return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command, and turn our own errors into one line and an exit code."""
+        """Run the command, and turn its result or its `RotatorError` into an exit code.
+
+        A command that succeeded exits with `ATTENTION` if its audit events went to standard error.
+        """
         try:
-            # Without the first, click would exit with 1 if nobody reads.
+            # Handle a broken pipe here, because click's own handler would exit with 1.
             with _handle_stdout_errors(), _sanitize_click_errors():
                 code = super().invoke(ctx)
             ctx.exit(code or exit_codes.DONE)
         except RotatorError as error:
             ctx.exit(report_error(error))
-        except click.exceptions.Exit as ended:
-            done = ended.exit_code == exit_codes.DONE
+        except click.exceptions.Exit as exit_request:
+            succeeded = exit_request.exit_code == exit_codes.DONE
             ctx.exit(
                 exit_codes.ATTENTION
-                if done and exit_codes.AUDIT_FALLBACK_META_KEY in ctx.meta
-                else ended.exit_code
+                if succeeded and exit_codes.AUDIT_FALLBACK_META_KEY in ctx.meta
+                else exit_request.exit_code
             )
 
 
 def _import_without_gc(name: str) -> ModuleType:
-    """Import a module, and keep the garbage collector from looking through what it brings.
+    """Import a module with the garbage collector paused, and exempt its objects from collection.
 
-    All that stays until the process ends. To look at it took a sixth of a short command's time.
+    These objects live until the process exits, and scanning them costs a sixth of the run time of a
+    short command.
     """
     if name not in sys.modules:
         gc.disable()
@@ -240,39 +250,43 @@ def _import_without_gc(name: str) -> ModuleType:
 
 @contextmanager
 def _sanitize_click_errors() -> Iterator[None]:
-    """Print what somebody typed without secrets, and without what moves a terminal's cursor."""
+    """Redact secrets and escape control characters in click's errors, which quote user input.
+
+    Also print the cause of a usage error first, followed by the hint to ``--help``.
+    """
     try:
         yield
     except click.ClickException as error:
-        told = "\n".join(map(escape_controls, redact(error.message).split("\n")))
-        is_usage = type(error).show is click.UsageError.show  # not the help for a missing command
-        if is_usage and (ctx := getattr(error, "ctx", None)) is not None:
-            told += f"\nTry '{ctx.command_path} --help' for help."
-            error.ctx = None  # type: ignore[attr-defined] # else the cause would not come first
-        error.message = told  # type: ignore[misc] # click has no other way
+        message = "\n".join(map(escape_controls, redact(error.message).split("\n")))
+        # This excludes the subclass that prints the whole help when no command is given.
+        is_usage_error = type(error).show is click.UsageError.show
+        if is_usage_error and (ctx := getattr(error, "ctx", None)) is not None:
+            message += f"\nTry '{ctx.command_path} --help' for help."
+            error.ctx = None  # type: ignore[attr-defined] # or click prints the usage first
+        error.message = message  # type: ignore[misc] # click offers no setter
         raise
 
 
 def _reject_empty_arguments(command: click.Command) -> None:
-    """Refuse empty arguments: they come from variables that a script did not set."""
+    """Make a command and its subcommands reject empty arguments, as from unset shell variables."""
     for parameter in command.params:
         if isinstance(parameter, click.Argument) and parameter.callback is None:
             parameter.callback = _validate_not_empty
     if isinstance(command, click.Group):
-        for each in command.commands.values():
-            _reject_empty_arguments(each)
+        for subcommand in command.commands.values():
+            _reject_empty_arguments(subcommand)
 
 
 def _validate_not_empty(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
     del ctx
     if value == "" or (isinstance(value, tuple) and "" in value):
-        told = "is empty: is a variable of your script not set?"
-        raise click.BadParameter(told, param_hint=parameter.human_readable_name)
+        message = "is empty: is a variable of your script not set?"
+        raise click.BadParameter(message, param_hint=parameter.human_readable_name)
     return value
 
 
 def report_error(error: RotatorError) -> int:
-    """Print an error, and return its exit code."""
+    """Print an error with the next step to take, and return the exit code for it."""
     if isinstance(error, ConfigurationError):
         for problem in error.problems:
             warn(problem)
@@ -286,13 +300,13 @@ def report_error(error: RotatorError) -> int:
     if isinstance(error, OperatorActionRequiredError):
         warn(f"nothing was changed: {error}")
         return exit_codes.ATTENTION
-    told, code = str(error), exit_codes.FAILURE
+    message, code = str(error), exit_codes.FAILURE
     if isinstance(error, UnauthorizedError):
-        told += "" if error.advice else "; see `rotator check`"
+        message += "" if error.advice else "; see `rotator check`"
         code = exit_codes.ATTENTION if error.service == "openrouter" else code
     elif isinstance(error, TransientError) and not error.advice:
-        told += "; try again later"
-    warn(told)
+        message += "; try again later"
+    warn(message)
     return code
 
 
@@ -341,7 +355,7 @@ _WRITE_FAILURE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errn
 
 @contextmanager
 def _handle_stdout_errors() -> Iterator[None]:
-    """End quietly if nobody reads our output any more, and with a message if it cannot be written."""
+    """Exit silently on a broken pipe, and with a message if the output cannot be written."""
     try:
         yield
         sys.stdout.flush()
@@ -350,6 +364,7 @@ def _handle_stdout_errors() -> Iterator[None]:
             if error.errno not in _WRITE_FAILURE_ERRNOS or error.filename is not None:
                 raise
             warn(f"cannot write the output: {error.strerror}")
+        # Python flushes standard output again at exit, which would print a second error.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         sys.exit(exit_codes.NO_READER if isinstance(error, BrokenPipeError) else exit_codes.FAILURE)
 
@@ -357,19 +372,21 @@ def _handle_stdout_errors() -> Iterator[None]:
 def _open_standard_streams() -> None:
     """Open ``/dev/null`` for each closed standard stream.
 
-    Otherwise the next file that is opened would take its place.
+    Otherwise the next file that is opened would get the stream's descriptor, and output could be
+    written into that file.
     """
-    for number in range(3):
+    for descriptor in range(3):
         try:
-            os.fstat(number)
+            os.fstat(descriptor)
         except OSError:
-            os.open(os.devnull, os.O_RDWR)  # this is the lowest free number
+            os.open(os.devnull, os.O_RDWR)  # takes the lowest free descriptor, which is this one
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:
-            setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115, PTH123 - for the process's life
+            setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115, PTH123 - stays open until exit
 
 
 def run_cli() -> None:
+    """Parse the process's arguments, run the command, and exit with its code."""
     _open_standard_streams()
     with _handle_stdout_errors():
         cli(prog_name="rotator")

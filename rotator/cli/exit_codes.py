@@ -1,4 +1,4 @@
-"""Exit codes. Scripts depend on them."""
+"""Exit codes of all commands. Scripts depend on them, so they never change."""
 
 from __future__ import annotations
 
@@ -8,39 +8,39 @@ from collections.abc import Iterable
 from rotator.core.reasons import ATTENTION_STATES, FAILURE_STATES, TargetState
 
 DONE = 0
-"""Done, or nothing to do. A target on hold is not a failure."""
+"""The command succeeded or had nothing to do. A target on hold is not a failure."""
 
 FAILURE = 1
 
 USAGE = 2
-"""Wrong command line or configuration."""
+"""The command line or the configuration is invalid."""
 
 ATTENTION = 3
-"""Something needs attention."""
+"""An operator must act, for example because the management key is rejected."""
 
 AUDIT_FALLBACK_META_KEY = f"{__name__}.lines_to_save"
-"""Set in click's `meta` if somebody has to save audit events from standard error."""
+"""Set in click's `meta` if audit events went to standard error, and the operator must save them."""
 
 NO_READER = 128 + signal.SIGPIPE
-"""Nobody reads our output any more. A shell reports the same for programs that SIGPIPE ends."""
+"""Standard output is a broken pipe. A shell reports the same code after a SIGPIPE."""
 
 
 def most_severe(*codes: int) -> int:
-    """Return the code for several parts of one command."""
-    return next((each for each in (FAILURE, USAGE, ATTENTION) if each in codes), DONE)
+    """Combine exit codes: `FAILURE` outranks `USAGE`, which outranks `ATTENTION` and `DONE`."""
+    return next((code for code in (FAILURE, USAGE, ATTENTION) if code in codes), DONE)
 
 
 def from_states(
     states: Iterable[TargetState], *, key_rejected: bool = False, failed: bool = False
 ) -> int:
-    """Return the code for the states of all targets.
+    """Return the exit code that summarizes the states of several targets.
 
     Args:
-        key_rejected: OpenRouter refuses the management key. What fails because of that is not a
-            failure of its own.
-        failed: something else failed.
+        key_rejected: OpenRouter rejects the management key. Failing targets are then a consequence
+            of the rejection, so the result is `ATTENTION` instead of `FAILURE`.
+        failed: the command failed for a reason that the states do not show.
     """
-    found = set(states)
-    if failed or (found & FAILURE_STATES and not key_rejected):
+    distinct_states = set(states)
+    if failed or (distinct_states & FAILURE_STATES and not key_rejected):
         return FAILURE
-    return ATTENTION if key_rejected or found & ATTENTION_STATES else DONE
+    return ATTENTION if key_rejected or distinct_states & ATTENTION_STATES else DONE

@@ -1,4 +1,4 @@
-"""What the daemon serves over HTTP: health, metrics, and a status page. Nothing here changes anything."""
+"""The daemon's read-only HTTP endpoints: health checks, metrics, allowances and a status page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which request gets which response. Knows nothing of sockets."""
+"""HTTP routing and responses, independent of the server and its sockets."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ _MAX_QUERY_PARAMETERS = 10
 
 @dataclass(frozen=True, slots=True)
 class WebRequest:
-    """What matters of a request.
+    """The parts of an HTTP request that the routes use.
 
     Attributes:
-        method: in capitals.
-        path: decoded, without the query.
-        query: what follows the question mark, not decoded.
+        method: the method, in uppercase.
+        path: the decoded path, without the query string.
+        query: the query string, not decoded.
         host: the ``Host`` header, or "".
-        authorization: the header of this name, or "".
+        authorization: the ``Authorization`` header, or "".
     """
 
     method: str
@@ -64,14 +64,14 @@ class WebRequest:
 
 @dataclass(frozen=True, slots=True)
 class WebResponse:
-    """A response. Headers that every response has are added to the given ones."""
+    """An HTTP response. `headers` adds to or overrides the default headers."""
 
     status: int
     body: bytes
     headers: dict[str, str] = field(default_factory=dict)
 
     def all_headers(self) -> dict[str, str]:
-        """Return every header to be sent."""
+        """Return the default headers merged with this response's headers and its length."""
         length = {"Content-Length": str(len(self.body))}
         return (
             {"Content-Type": "text/plain; charset=utf-8"} | _COMMON_HEADERS | self.headers | length
@@ -79,10 +79,10 @@ class WebResponse:
 
 
 class WebApp:
-    """Responds with what the daemon knows. It asks neither Vault nor OpenRouter.
+    """Serves all routes from the daemon's in-memory state, without reading keys or ledgers.
 
-    The metrics and the page are loaded when they are first asked for, so that the daemon starts
-    as quickly with a server as without one.
+    The metrics and page modules are imported on first use, so that enabling the HTTP server does
+    not slow down the daemon's startup.
     """
 
     def __init__(
@@ -94,14 +94,14 @@ class WebApp:
         page: bool,
         token: Callable[[], Secret] | None = None,
     ) -> None:
-        """Take what the responses are made from.
+        """Create the application.
 
         Args:
-            state: how the process is doing.
-            recorder: has heard the audit trail.
-            host: the configured address. The page may be asked for under it.
+            state: the daemon's shared state.
+            recorder: provides recent audit events and their counts.
+            host: the configured listen host, which the status page accepts as a ``Host`` header.
             page: whether the status page is served.
-            token: returns with what a web application may ask what customers have spent; None for nobody.
+            token: returns the bearer token for ``/allowances/NAME``. None disables that route.
         """
         self._state = state
         self._recorder = recorder
@@ -113,22 +113,22 @@ class WebApp:
         self._page: StatusPage | None = None
 
     def respond(self, request: WebRequest) -> WebResponse:
-        """Return the response; never raises."""
+        """Return the response to a request. An unexpected error is logged and becomes a 500."""
         if request.method not in ("GET", "HEAD"):
             return WebResponse(405, b"only GET and HEAD\n", {"Allow": "GET, HEAD"})
         try:
             return self._route(request)
-        except Exception as error:  # noqa: BLE001 - one broken response must not end the server
+        except Exception as error:  # noqa: BLE001 - one failed request must not stop the server
             _log.error("%s for %s", type(error).__name__, request.path, exc_info=True)
             return WebResponse(500, b"internal error\n")
 
     def _route(self, request: WebRequest) -> WebResponse:
         match request.path:
             case "/healthz":
-                trouble = self._state.unhealthy_reason()
-                if trouble is None:
+                unhealthy_reason = self._state.unhealthy_reason()
+                if unhealthy_reason is None:
                     return WebResponse(200, b"ok\n")
-                return WebResponse(503, f"{trouble}\n".encode(errors="backslashreplace"))
+                return WebResponse(503, f"{unhealthy_reason}\n".encode(errors="backslashreplace"))
             case "/readyz":
                 if self._state.context is not None:
                     return WebResponse(200, b"ok\n")
@@ -143,40 +143,40 @@ class WebApp:
                 return WebResponse(
                     200, self._metrics.render(), {"Content-Type": metrics.CONTENT_TYPE}
                 )
-        kind, _, name = request.path[1:].partition("/")
-        if kind == "allowances" and self._read_allowance_token is not None:
+        route, _, name = request.path[1:].partition("/")
+        if route == "allowances" and self._read_allowance_token is not None:
             return self._serve_allowance(request, self._read_allowance_token, name)
         if not self._is_page_enabled:
-            why = b"the status page is off; turn it on with page = true in [http]\n"
-            return WebResponse(404, why if request.path == "/" else b"not found\n")
+            message = b"the status page is off; turn it on with page = true in [http]\n"
+            return WebResponse(404, message if request.path == "/" else b"not found\n")
         if not self._is_allowed_host(request.host):
-            why = b"use an IP address or localhost to see this page, not a host name\n"
-            return WebResponse(421, why)
+            message = b"use an IP address or localhost to see this page, not a host name\n"
+            return WebResponse(421, message)
         return self._serve_page_or_asset(request)
 
     def _serve_allowance(
-        self, request: WebRequest, read: Callable[[], Secret], name: str
+        self, request: WebRequest, read_token: Callable[[], Secret], name: str
     ) -> WebResponse:
-        """Say what a target has spent of its limit, as the last listing showed it."""
+        """Check the bearer token, and return a target's last known spending and its limit."""
         try:
-            token = read()
+            token = read_token()
         except (ConfigurationError, ServiceError) as error:
             _log.error("http.allowances cannot be read: %s", error)
             return WebResponse(503, b"the token of http.allowances cannot be read\n")
-        given = Secret(request.authorization.removeprefix("Bearer "))
-        if not compare_digest(given.sha256(), token.sha256()):
-            why = b"send the token of http.allowances: Authorization: Bearer ...\n"
-            return WebResponse(401, why, {"WWW-Authenticate": "Bearer"})
-        use, at = self._state.budget_usage.get(name), self._state.budget_usage_at
-        if at is None:
+        presented = Secret(request.authorization.removeprefix("Bearer "))
+        if not compare_digest(presented.sha256(), token.sha256()):
+            message = b"send the token of http.allowances: Authorization: Bearer ...\n"
+            return WebResponse(401, message, {"WWW-Authenticate": "Bearer"})
+        usage, observed_at = self._state.budget_usage.get(name), self._state.budget_usage_at
+        if observed_at is None:
             return WebResponse(
                 503, b"not known yet: try again in a minute\n", {"Retry-After": "60"}
             )
-        if use is None:
+        if usage is None:
             return WebResponse(404, b"no such target, or its key is being prepared\n")
-        spent = {"spent": round(use.spent_this_month, 6), "limit": None, "until": None}
-        shown = use.allowance.to_json() if use.allowance is not None else spent
-        body = json.dumps({"at": format_timestamp(at), **shown}).encode()
+        without_limit = {"spent": round(usage.spent_this_month, 6), "limit": None, "until": None}
+        allowance = usage.allowance.to_json() if usage.allowance is not None else without_limit
+        body = json.dumps({"at": format_timestamp(observed_at), **allowance}).encode()
         return WebResponse(200, body, {"Content-Type": "application/json"})
 
     def _serve_page_or_asset(self, request: WebRequest) -> WebResponse:
@@ -190,23 +190,27 @@ class WebApp:
             except ValueError:
                 return WebResponse(400, b"too many parameters\n")
             return WebResponse(200, self._page.render(query), _PAGE_HEADERS)
-        sheet = page.read_stylesheet()
-        if request.path == f"/{page.stylesheet_filename(sheet)}":
-            kept = {"Cache-Control": "public, max-age=31536000, immutable"}
-            return WebResponse(200, sheet, {"Content-Type": "text/css; charset=utf-8"} | kept)
-        for tone in Severity:
-            if request.path == f"/icon-{tone}.svg":
-                kept = {"Cache-Control": "public, max-age=3600"}
+        stylesheet = page.read_stylesheet()
+        if request.path == f"/{page.stylesheet_filename(stylesheet)}":
+            cache_headers = {"Cache-Control": "public, max-age=31536000, immutable"}
+            return WebResponse(
+                200, stylesheet, {"Content-Type": "text/css; charset=utf-8"} | cache_headers
+            )
+        for severity in Severity:
+            if request.path == f"/icon-{severity}.svg":
+                cache_headers = {"Cache-Control": "public, max-age=3600"}
                 return WebResponse(
-                    200, page.render_icon(tone), {"Content-Type": "image/svg+xml"} | kept
+                    200,
+                    page.render_icon(severity),
+                    {"Content-Type": "image/svg+xml"} | cache_headers,
                 )
         return WebResponse(404, b"not found\n")
 
     def _is_allowed_host(self, host: str) -> bool:
-        """Tell whether a browser asks for us under a name that no stranger can control.
+        """Return whether a ``Host`` header is an IP address, ``localhost`` or the configured host.
 
-        The page of another site can make a name of its own lead to this address (DNS rebinding),
-        but it cannot make a browser send an address, or our own name, as ``Host``.
+        This prevents DNS rebinding: a malicious site can point its own domain at this address, but
+        it cannot make a browser send one of these values as ``Host``.
         """
         name, _, port = host.rpartition(":")
         if not name or not port.isdigit():

@@ -1,4 +1,4 @@
-"""Hears what is written to the audit trail: the last events for the page, counts for the metrics."""
+"""Records audit events in memory: recent events for the status page, and counts for metrics."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from rotator.ports import AuditSink, Clock, UnsettledIntent
 from rotator.redaction import redact
 
 MAX_RECENT_EVENTS = 20
-"""How many events are remembered for the page."""
+"""How many events are kept for the status page."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecordedEvent:
-    """An event of the audit trail.
+    """An audit event as the status page shows it.
 
     Attributes:
-        at: when it was written, by the local clock.
-        details: its details, without anything that looks like a credential.
+        at: when the event was written, by the local clock.
+        details: a summary of the event's fields, with credentials redacted.
     """
 
     at: datetime
@@ -33,15 +33,15 @@ class RecordedEvent:
 
 
 class AuditRecorder:
-    """An audit trail that passes events on to another one, and remembers them.
+    """An `AuditSink` that forwards events to another sink, and keeps statistics about them.
 
     Attributes:
-        events: the last outcomes, the newest first.
-        steps: how many steps ended, by event and result.
-        rotations: how many keys took over, as their ledgers say.
+        events: the most recent outcome events, newest first.
+        steps: the number of finished steps, by event name and result.
+        rotations: how many times a ledger recorded a new served key.
         failures: how many events could not be written.
-        failing: why the last event could not be written, or None.
-        resync: the last complete resync, or None.
+        failing: why the last write or check failed, or None if it succeeded.
+        resync: the event of the last complete resync, or None.
     """
 
     def __init__(self, sink: AuditSink, clock: Clock) -> None:
@@ -56,6 +56,7 @@ class AuditRecorder:
         self.resync: Resync | None = None
 
     def append(self, event: Event) -> str:
+        """Write an event to the wrapped sink, record the result, and return the line's digest."""
         try:
             head = self._sink.append(event)
         except AuditUnavailableError as error:
@@ -69,9 +70,10 @@ class AuditRecorder:
         return head
 
     def _record_outcome(self, event: Event) -> None:
-        heard = RecordedEvent(self._clock.now(), event, redact(_format_event_details(event)))
+        """Add an outcome event to the recent events, and update the counters."""
+        recorded = RecordedEvent(self._clock.now(), event, redact(_format_event_details(event)))
         with self._lock:
-            self.events.appendleft(heard)
+            self.events.appendleft(recorded)
             if isinstance(event, Resync):
                 self.resync = event
             if event.is_step and event.result is not None:
@@ -80,6 +82,7 @@ class AuditRecorder:
                 self.rotations += event.change == PromoteKey.audit_name
 
     def check(self) -> None:
+        """Check that the wrapped sink is writable, and update `failing`."""
         try:
             self._sink.check()
         except AuditUnavailableError as error:
@@ -98,4 +101,4 @@ def _format_event_details(event: Event) -> str:
     if isinstance(event, Resync):
         return f"{event.keys} keys, {event.orphans} orphans, {event.foreign} foreign"
     names = ("change", "error", "detail", "command", "mode", "share")
-    return " ".join(str(found) for name in names if (found := getattr(event, name, None)))
+    return " ".join(str(value) for name in names if (value := getattr(event, name, None)))

@@ -1,4 +1,4 @@
-"""The HTTP server: uvicorn in a thread, with limits that keep silent clients from blocking it."""
+"""The HTTP server: uvicorn in a thread, with limits so that idle clients cannot block it."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from rotator.web.audit_recorder import AuditRecorder
 _log = logging.getLogger(__name__)
 
 MAX_CONNECTION_SECONDS = 15.0
-"""Seconds that a connection may last."""
+"""The time after which a connection is aborted."""
 
 MAX_CONNECTIONS = 64
-"""How many connections there may be. One more closes the oldest."""
+"""The maximum number of connections. A new connection beyond that aborts the oldest."""
 
 
 @contextmanager
@@ -35,16 +35,16 @@ def serve(
     http: HttpConfig | None,
     token: Callable[[], Secret] | None = None,
 ) -> Iterator[None]:
-    """Serve health, metrics and the status page inside the block.
+    """Serve the HTTP endpoints inside the block.
 
     Args:
-        state: how the process is doing.
-        recorder: has heard the audit trail.
-        http: the address to listen on; None serves nothing.
-        token: returns with what a web application may ask what customers have spent.
+        state: the daemon's shared state.
+        recorder: provides recent audit events and their counts.
+        http: the ``[http]`` settings. If None, no server is started.
+        token: returns the bearer token for ``/allowances/NAME``. None disables that route.
 
     Raises:
-        AddressUnavailable: somebody else listens there, or the address is not ours.
+        AddressUnavailableError: the address is in use, or does not belong to this machine.
     """
     if http is None:
         yield
@@ -59,12 +59,12 @@ def serve(
 
 @contextmanager
 def run_server_thread(app: WebApp, listener: socket.socket) -> Iterator[None]:
-    """Run the server in a thread inside the block. Requests that come before it is ready wait."""
+    """Run uvicorn in a thread inside the block. Early requests wait in the listen backlog."""
     servers: list[Any] = []
     stopped = threading.Event()
 
     def run() -> None:
-        import uvicorn  # here, because that takes longer than the daemon needs to be ready
+        import uvicorn  # in this thread, because the import takes longer than the daemon's startup
 
         config = uvicorn.Config(
             _to_asgi_app(app),
@@ -79,6 +79,8 @@ def run_server_thread(app: WebApp, listener: socket.socket) -> Iterator[None]:
             timeout_graceful_shutdown=1,
         )
         server = uvicorn.Server(config)
+        # Register the server before checking `stopped`. Shutdown does the reverse, so either it
+        # finds this server, or this thread sees the event and does not start.
         servers.append(server)
         if not stopped.is_set():
             server.run(sockets=[listener])
@@ -95,33 +97,36 @@ def run_server_thread(app: WebApp, listener: socket.socket) -> Iterator[None]:
 
 
 def _build_limited_protocol() -> type[asyncio.Protocol]:
-    """Return uvicorn's HTTP protocol with limits for clients that send nothing, or slowly.
+    """Return uvicorn's HTTP protocol with limits on the number and duration of connections.
 
     uvicorn has no setting for these limits and does not document this class, so `pyproject.toml`
     allows only versions that `tests/integration/web/test_server.py` has passed with.
     """
     from uvicorn.protocols.http.h11_impl import H11Protocol
 
-    last: deque[asyncio.Transport] = deque(maxlen=MAX_CONNECTIONS)
+    recent_transports: deque[asyncio.Transport] = deque(maxlen=MAX_CONNECTIONS)
 
-    class Limited(H11Protocol):
+    class LimitedProtocol(H11Protocol):
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
             super().connection_made(transport)
-            if len(last) == MAX_CONNECTIONS:
-                last[0].abort()
-            last.append(transport)
+            if len(recent_transports) == MAX_CONNECTIONS:
+                recent_transports[0].abort()
+            recent_transports.append(transport)
             asyncio.get_running_loop().call_later(MAX_CONNECTION_SECONDS, transport.abort)
 
-    return Limited
+    return LimitedProtocol
 
 
 def _to_asgi_app(app: WebApp) -> Any:
+    """Wrap a `WebApp` as an ASGI application that closes each connection after one response."""
+
     async def respond(scope: Any, receive: Any, send: Any) -> None:
-        del receive  # no request has a body that matters
+        del receive  # no route reads a request body
 
         def header(wanted: bytes) -> str:
-            found = [value for name, value in scope["headers"] if name == wanted]
-            return found[0].decode("latin-1") if len(found) == 1 else ""
+            """Return a request header, or "" if it is missing or repeated."""
+            values = [value for name, value in scope["headers"] if name == wanted]
+            return values[0].decode("latin-1") if len(values) == 1 else ""
 
         response = app.respond(
             WebRequest(
@@ -132,7 +137,10 @@ def _to_asgi_app(app: WebApp) -> Any:
                 authorization=header(b"authorization"),
             )
         )
-        headers = [(k.lower().encode(), v.encode()) for k, v in response.all_headers().items()]
+        headers = [
+            (name.lower().encode(), value.encode())
+            for name, value in response.all_headers().items()
+        ]
         headers.append((b"connection", b"close"))
         await send({"type": "http.response.start", "status": response.status, "headers": headers})
         await send({"type": "http.response.body", "body": response.body})
@@ -141,20 +149,25 @@ def _to_asgi_app(app: WebApp) -> Any:
 
 
 def open_listener(host: str, port: int) -> socket.socket:
-    """Return a socket that listens; port 0 takes any free one.
+    """Return a listening TCP socket. Port 0 selects any free port.
 
     Raises:
-        AddressUnavailable: it cannot.
+        AddressUnavailableError: the host cannot be resolved, or the address cannot be bound.
     """
-    where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        both = host == "::" and socket.has_dualstack_ipv6()  # every address, also those of IPv4
-        listener = socket.create_server(
-            found[0][4][:2], family=found[0][0], backlog=128, dualstack_ipv6=both
+        address_infos = socket.getaddrinfo(
+            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
-        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # its connections inherit it
+        dual_stack = host == "::" and socket.has_dualstack_ipv6()  # accept IPv4 connections too
+        listener = socket.create_server(
+            address_infos[0][4][:2],
+            family=address_infos[0][0],
+            backlog=128,
+            dualstack_ipv6=dual_stack,
+        )
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # connections inherit this
     except (OSError, UnicodeError) as error:
-        why = getattr(error, "strerror", None) or error
-        raise AddressUnavailableError(f"http.listen: cannot listen on {where}: {why}") from None
+        cause = getattr(error, "strerror", None) or error
+        raise AddressUnavailableError(f"http.listen: cannot listen on {address}: {cause}") from None
     return listener

@@ -1,7 +1,7 @@
-"""The life of a target's keys as bars on one line of time: geometry only, no markup.
+"""Geometry of the status page's timelines, which show the lifecycle of a target's keys as bars.
 
-Positions are percentages of the width, from the earliest to the latest instant that is
-known of the target, so that each target uses the whole width whatever its policy.
+Positions are percentages of the width. Each timeline spans the earliest to the latest time that is
+known for its target, so that it fills the width whatever the target's policy.
 """
 
 from __future__ import annotations
@@ -15,25 +15,24 @@ from rotator.core.planner.status import RetiringKeyStatus, TargetStatus
 from rotator.core.rules.drain import RetirementStage
 
 MAX_RETIRING_LANES = 3
-"""How many old keys are drawn; more are counted."""
+"""How many old keys are drawn. Any others are only counted."""
 
 _MARGIN_FRACTION = 0.03
 _MIN_SPAN_SECONDS = 1.0
-# Seconds.
 _MIN_BAR_WIDTH_PERCENT = 0.4
 _BAR_GAP_PERCENT = 0.6
-# Percent between two bars of one key.
 
 
 @dataclass(frozen=True, slots=True)
 class TimelineBar:
-    """A stretch of a key's life.
+    """One phase of a key's lifecycle.
 
     Attributes:
-        kind: what it is: ``served``, ``ahead``, ``late``, ``before``, ``grace``, ``drain``,
-            ``quarantine`` or ``stuck``.
-        x: where it begins, in percent.
-        width: in percent.
+        kind: the phase, which is also the bar's CSS class: ``served``, ``ahead`` (until the next
+            rotation), ``late`` (overdue), ``before`` (an old key while it was served), ``grace``,
+            ``drain``, ``quarantine`` or ``stuck``.
+        x: the left edge, in percent.
+        width: the width, in percent.
     """
 
     kind: str
@@ -43,13 +42,13 @@ class TimelineBar:
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """All of a target's keys that are drawn.
+    """The timeline of one target, with a lane for each key.
 
     Attributes:
-        lanes: the bars of the served key from left to right, then of the old ones, the youngest first.
-        now: where the present is, in percent.
+        lanes: each key's bars from left to right: the served key, then old keys, newest first.
+        now: the position of the current time, in percent.
         hidden_count: how many old keys are not drawn.
-        description: the same in one sentence.
+        description: a text alternative, for screen readers and the tooltip.
     """
 
     lanes: tuple[tuple[TimelineBar, ...], ...]
@@ -58,27 +57,27 @@ class Timeline:
     description: str
 
 
-def build_timeline(seen: TargetStatus, now: datetime) -> Timeline | None:
-    """Return the time line of a target, or None where nothing of its keys is known."""
-    served = seen.served
-    if served is None and not seen.retiring:
+def build_timeline(status: TargetStatus, now: datetime) -> Timeline | None:
+    """Return a target's timeline, or None if the target has no known key."""
+    served = status.served
+    if served is None and not status.retiring:
         return None
-    old = sorted(seen.retiring, key=lambda each: each.key.since, reverse=True)
-    drawn = old[:MAX_RETIRING_LANES]
-    scale = _TimeScale(_collect_timestamps(seen, drawn, now))
-    lanes = [_build_retiring_lane(each, now, scale) for each in drawn]
+    old_keys = sorted(status.retiring, key=lambda retiring: retiring.key.since, reverse=True)
+    drawn_keys = old_keys[:MAX_RETIRING_LANES]
+    scale = _TimeScale(_collect_timestamps(status, drawn_keys, now))
+    lanes = [_build_retiring_lane(retiring, now, scale) for retiring in drawn_keys]
     if served is not None:
-        lanes.insert(0, _build_served_lane(served, seen.next_due, now, scale))
+        lanes.insert(0, _build_served_lane(served, status.next_due, now, scale))
     return Timeline(
         lanes=tuple(lanes),
         now=scale.at(now),
-        hidden_count=len(old) - len(drawn),
-        description=_describe_timeline(seen, old, now),
+        hidden_count=len(old_keys) - len(drawn_keys),
+        description=_describe_timeline(status, old_keys, now),
     )
 
 
 class _TimeScale:
-    """Where an instant is in the picture; all arithmetic is in seconds of the epoch."""
+    """Maps times to horizontal positions, so that all given times fit with a margin."""
 
     def __init__(self, instants: list[datetime]) -> None:
         begin, end = min(instants), max(instants)
@@ -88,43 +87,44 @@ class _TimeScale:
         self.begin = begin - timedelta(seconds=length * _MARGIN_FRACTION)
 
     def at(self, instant: datetime) -> float:
-        place = (instant.timestamp() - self._origin_seconds) * self._percent_per_second
-        return 0.0 if place < 0 else min(place, 100.0)
+        """Return the position of a time in percent, clamped to the range from 0 to 100."""
+        position = (instant.timestamp() - self._origin_seconds) * self._percent_per_second
+        return 0.0 if position < 0 else min(position, 100.0)
 
     def build_bars(self, marks: list[tuple[datetime, str]]) -> tuple[TimelineBar, ...]:
-        """Return bars between consecutive instants; the kind stands with the one that ends it."""
-        made = []
+        """Return the bars between consecutive (time, kind) marks. A bar has the kind of its end."""
+        bars = []
         x = self.at(marks[0][0])
         for instant, kind in marks[1:]:
             end = self.at(instant)
             if end > x:
-                made.append(
+                bars.append(
                     TimelineBar(kind, x, max(_MIN_BAR_WIDTH_PERCENT, end - x - _BAR_GAP_PERCENT))
                 )
                 x = end
-        return tuple(made)
+        return tuple(bars)
 
 
 def _collect_timestamps(
-    seen: TargetStatus, drawn: list[RetiringKeyStatus], now: datetime
+    status: TargetStatus, drawn_keys: list[RetiringKeyStatus], now: datetime
 ) -> list[datetime]:
-    """Return what must lie within the picture."""
-    found = [now]
-    if seen.served is not None:
-        found.append(seen.served.minted_at)
-    if seen.next_due is not None:
-        found.append(seen.next_due)
-    for each in drawn:
-        found += [each.key.since, each.key.disabled_at or each.grace_ends_at]
-        if each.progress.until is not None:
-            found.append(each.progress.until)
-    return found
+    """Return the times that the timeline must span."""
+    timestamps = [now]
+    if status.served is not None:
+        timestamps.append(status.served.minted_at)
+    if status.next_due is not None:
+        timestamps.append(status.next_due)
+    for retiring in drawn_keys:
+        timestamps += [retiring.key.since, retiring.key.disabled_at or retiring.grace_ends_at]
+        if retiring.progress.until is not None:
+            timestamps.append(retiring.progress.until)
+    return timestamps
 
 
 def _build_served_lane(
     served: ServedKey, due: datetime | None, now: datetime, scale: _TimeScale
 ) -> tuple[TimelineBar, ...]:
-    """Draw the served key: what it has behind it, what lies ahead, and by how much it is late."""
+    """Return the served key's bars: its age, and the time until or since its rotation is due."""
     marks = [(served.minted_at, "")]
     if due is None or due >= now:
         marks.append((now, "served"))
@@ -136,43 +136,49 @@ def _build_served_lane(
 
 
 def _build_retiring_lane(
-    entry: RetiringKeyStatus, now: datetime, scale: _TimeScale
+    retiring: RetiringKeyStatus, now: datetime, scale: _TimeScale
 ) -> tuple[TimelineBar, ...]:
-    """Draw an old key: served before, in grace, draining, and in quarantine."""
-    key, stage, until = entry.key, entry.progress.stage, entry.progress.until
+    """Return an old key's bars: the time it was served, its grace period, drain and quarantine."""
+    key, stage, until = retiring.key, retiring.progress.stage, retiring.progress.until
     marks = [(scale.begin, "")]
     if key.minted_at is not None:
         marks = [(max(key.minted_at, scale.begin), "")]
     marks.append((key.since, "before"))
     if key.disabled_at is not None:
-        marks.append((min(entry.grace_ends_at, key.disabled_at), "grace"))
+        marks.append((min(retiring.grace_ends_at, key.disabled_at), "grace"))
         marks.append((key.disabled_at, "drain"))
         marks.append(
             (until or now, "stuck" if stage is RetirementStage.ENABLED_BY_HAND else "quarantine")
         )
     else:
-        marks.append((entry.grace_ends_at, "grace"))
-        ends = max(now, until or now)
-        if ends > entry.grace_ends_at:
+        marks.append((retiring.grace_ends_at, "grace"))
+        drain_end = max(now, until or now)
+        if drain_end > retiring.grace_ends_at:
             stuck = stage in (RetirementStage.BLOCKED, RetirementStage.LEFT_BEHIND)
-            marks.append((ends, "stuck" if stuck else "drain"))
+            marks.append((drain_end, "stuck" if stuck else "drain"))
     return scale.build_bars(marks)
 
 
-def _describe_timeline(seen: TargetStatus, old: list[RetiringKeyStatus], now: datetime) -> str:
-    """Say in words what the picture shows."""
+def _describe_timeline(
+    status: TargetStatus, old_keys: list[RetiringKeyStatus], now: datetime
+) -> str:
+    """Return the timeline's text alternative."""
     parts = []
-    if seen.served is not None:
-        parts.append(f"served for {format_age((now - seen.served.minted_at).total_seconds())}")
-    if seen.next_due is not None:
-        late = (now - seen.next_due).total_seconds()
+    if status.served is not None:
+        parts.append(f"served for {format_age((now - status.served.minted_at).total_seconds())}")
+    if status.next_due is not None:
+        overdue_seconds = (now - status.next_due).total_seconds()
         parts.append(
-            f"rotation {format_age(late)} late"
-            if late > 1
-            else f"next {format_time_until(seen.next_due, now)}"
+            f"rotation {format_age(overdue_seconds)} late"
+            if overdue_seconds > 1
+            else f"next {format_time_until(status.next_due, now)}"
         )
-    for each in old:
-        place = each.progress
-        until = f" until {format_time_until(place.until, now)}" if place.until is not None else ""
-        parts.append(f"old key {each.key.hash[:8]} {place.stage}{until}".replace("until in", "for"))
+    for retiring in old_keys:
+        progress = retiring.progress
+        until = (
+            f" until {format_time_until(progress.until, now)}" if progress.until is not None else ""
+        )
+        parts.append(
+            f"old key {retiring.key.hash[:8]} {progress.stage}{until}".replace("until in", "for")
+        )
     return ", ".join(parts)

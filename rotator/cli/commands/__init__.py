@@ -1,1 +1,1 @@
-"""One module or package for each command, named as the command is typed."""
+"""One module or package for each command, named after the command."""

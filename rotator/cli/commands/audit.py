@@ -1,4 +1,4 @@
-"""``audit verify``: was an audit trail changed, and does every intent have its outcome?"""
+"""``rotator audit verify``: check an audit trail for tampering and for intents without outcomes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from rotator.services.audit_verification.workflow import (
 )
 
 _LARGE_FILE_BYTES = 50_000_000
-"""Bytes that take about a second or more."""
+"""The size from which verification takes about a second, and a progress bar is shown."""
 
 
 @click.group()
@@ -71,7 +71,7 @@ def verify(
       rotator audit verify audit.jsonl --head 4c5e...
       kubectl logs rotator-5d8f9c-x2x7b | rotator audit verify --recording -
     """
-    if "" in heads:  # from scripts that read it from a field that the ledgers no longer have
+    if "" in heads:  # old scripts read the digest from a ledger field that no longer exists
         warn(
             "--head is empty, so it is left out. To compare with what Vault remembers, use --ledgers."
         )
@@ -90,15 +90,15 @@ def verify(
     else:
         for finding in report.findings:
             echo(str(finding))
-        found = pluralize(len(report.problems), "problem") if report.problems else "no problems"
+        summary = pluralize(len(report.problems), "problem") if report.problems else "no problems"
         echo(
-            f"{pluralize(report.lines, 'event')}, {pluralize(len(report.chains), 'chain')}: {found}"
+            f"{pluralize(report.lines, 'event')}, {pluralize(len(report.chains), 'chain')}: {summary}"
         )
     return exit_codes.FAILURE if report.problems else exit_codes.DONE
 
 
 def _track_progress(name: str, lines: Iterable[bytes]) -> Iterator[bytes]:
-    """Show on a terminal how much of a large file was read."""
+    """Yield a file's lines, with a progress bar on a terminal if the file is large."""
     size = Path(name).stat().st_size if sys.stderr.isatty() else 0
     if size < _LARGE_FILE_BYTES or name.endswith(".gz"):
         yield from lines
@@ -106,10 +106,10 @@ def _track_progress(name: str, lines: Iterable[bytes]) -> Iterator[bytes]:
     with click.progressbar(
         length=size, label=escape_controls(Path(name).name), file=sys.stderr
     ) as bar:
-        read = 0
+        unreported_bytes = 0
         for line in lines:
             yield line
-            read += len(line)
-            if read >= _LARGE_FILE_BYTES:
-                bar.update(read)
-                read = 0
+            unreported_bytes += len(line)
+            if unreported_bytes >= _LARGE_FILE_BYTES:
+                bar.update(unreported_bytes)
+                unreported_bytes = 0

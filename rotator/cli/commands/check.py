@@ -1,4 +1,4 @@
-"""``check``: is everything set up? If not, what to do about it. Changes nothing."""
+"""``rotator check``: diagnose the configuration, connections, permissions and served keys."""
 
 from __future__ import annotations
 
@@ -46,16 +46,18 @@ def check(
     if as_json:
         print_json({"checks": [_result_to_json(result) for result in results]})
     else:
-        for each in results:
-            _print_result(each)
-    failed = [each for each in results if not each.ok]
+        for result in results:
+            _print_result(result)
+    failed = [result for result in results if not result.ok]
     warnings = sum(result.warning for result in results)
     if strict and warnings and not failed:
         warn(f"check failed because of --strict: {pluralize(warnings, 'warning')}")
         return exit_codes.FAILURE
     if not failed:
         return exit_codes.DONE
-    return exit_codes.ATTENTION if all(each.attention for each in failed) else exit_codes.FAILURE
+    return (
+        exit_codes.ATTENTION if all(result.attention for result in failed) else exit_codes.FAILURE
+    )
 
 
 def _result_to_json(result: CheckResult) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""``completion``: tab completion for a shell."""
+"""``rotator completion``: print a shell's tab completion script."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ def completion(shell: str) -> None:
       eval "$(rotator completion zsh)"               in ~/.zshrc
       rotator completion fish > ~/.config/fish/completions/rotator.fish
     """
-    kind = get_completion_class(shell)
-    assert kind is not None  # click knows all three
+    completion_class = get_completion_class(shell)
+    assert completion_class is not None  # click supports all three shells
     root = click.get_current_context().find_root()
-    script = kind(root.command, {}, "rotator", "_ROTATOR_COMPLETE").source()
+    script = completion_class(root.command, {}, "rotator", "_ROTATOR_COMPLETE").source()
     click.echo(script)
     if is_terminal():
         click.echo(f"# To turn it on, see `rotator completion --help` ({shell}).", err=True)

@@ -1,4 +1,4 @@
-"""``history``: what happened to targets, in sentences."""
+"""``rotator history``: show past events of targets."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ from rotator.services.history import HistoryGap, HistoryRequest, read_history
 
 
 def _parse_since(value: str) -> datetime:
-    """Return a time in the past: so long ago, or when a day began in this machine's time zone."""
+    """Parse ``--since``: a duration before now, or a date, which starts at local midnight."""
     now = current_time()
     try:
         return now - parse_duration(value)
     except ValueError:
         pass
     try:
-        begins = datetime.combine(date.fromisoformat(value), time()).astimezone()
+        midnight = datetime.combine(date.fromisoformat(value), time()).astimezone()
     except (ValueError, OverflowError):
-        told = "must be a duration such as 7d or 12h, or a date such as 2026-12-24"
-        raise click.BadParameter(told) from None
-    if begins > now:
+        message = "must be a duration such as 7d or 12h, or a date such as 2026-12-24"
+        raise click.BadParameter(message) from None
+    if midnight > now:
         raise click.BadParameter("must be in the past")
-    return begins
+    return midnight
 
 
 @click.command()
@@ -65,8 +65,8 @@ def history(session: CliSession, *, names: tuple[str, ...], since: datetime, as_
     for note in notes:
         warn(note)
     if as_json:
-        shown = [entry_to_json(each) for each in result.entries]
-        print_json({"since": format_timestamp(since), "entries": shown, "notes": notes})
+        entries = [entry_to_json(entry) for entry in result.entries]
+        print_json({"since": format_timestamp(since), "entries": entries, "notes": notes})
     else:
         now = current_time()
         for entry in result.entries:

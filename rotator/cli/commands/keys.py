@@ -1,4 +1,4 @@
-"""``keys``: every key of the account, what it spent, and what it could still spend."""
+"""``rotator keys``: list all keys of the account, and disable or enable an unmanaged key."""
 
 from __future__ import annotations
 
@@ -95,46 +95,52 @@ def keys(
         access = read_standalone_access(session, base_url, key_file)
         with exit_on_service_error():
             entries = list_keys(access, terminal_caller())
-    shown = [
-        row
-        for row in entries
-        if (idle is None or row.is_idle(idle))
-        and (not unlimited or (row.state == "works" and row.key.limit is None))
+    matching = [
+        entry
+        for entry in entries
+        if (idle is None or entry.is_idle(idle))
+        and (not unlimited or (entry.state == "works" and entry.key.limit is None))
     ]
     if as_json:
-        print_json({"keys": [_entry_fields(row) for row in shown]})
+        print_json({"keys": [_entry_fields(entry) for entry in matching]})
     elif as_csv:
-        print_csv(_COLUMNS, ([*_entry_fields(row).values()] for row in shown))
+        print_csv(_COLUMNS, ([*_entry_fields(entry).values()] for entry in matching))
     else:
-        _print_table(shown, show_all=everything)
+        _print_table(matching, show_all=everything)
         _print_summary(entries, idle or _DEFAULT_IDLE_THRESHOLD)
 
 
-def _print_table(rows: list[KeyListEntry], *, show_all: bool) -> None:
-    shown = rows if show_all or not is_terminal() else rows[:_MAX_ROWS_ON_TERMINAL]
-    several = len({row.workspace for row in rows}) > 1
-    owned = any(row.owner is not None for row in rows)
-    head = ["KEY", "NAME", "LAST USE", "THIS MONTH", "LIMIT", "CAN STILL SPEND"]
-    head += ["WORKSPACE"] * several + ["WHOSE"] * owned
+def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
+    shown_entries = entries if show_all or not is_terminal() else entries[:_MAX_ROWS_ON_TERMINAL]
+    has_several_workspaces = len({entry.workspace for entry in entries}) > 1
+    has_owners = any(entry.owner is not None for entry in entries)
+    header = ["KEY", "NAME", "LAST USE", "THIS MONTH", "LIMIT", "CAN STILL SPEND"]
+    header += ["WORKSPACE"] * has_several_workspaces + ["WHOSE"] * has_owners
     lines = []
-    for row in shown:
-        key = row.key
-        left = "no limit" if row.remaining_budget is None else format_money(row.remaining_budget)
+    for entry in shown_entries:
+        key = entry.key
+        remaining = (
+            "no limit" if entry.remaining_budget is None else format_money(entry.remaining_budget)
+        )
         line = [
             short_hash(key.hash),
             key.name,
-            format_time_ago(key.last_used_at, row.listed_at)
+            format_time_ago(key.last_used_at, entry.listed_at)
             if key.last_used_at is not None
             else "never",
             format_money(key.credits.monthly),
             "none" if key.limit is None else format_limit(key.limit, key.limit_reset),
-            left if row.state == "works" else row.state,
+            remaining if entry.state == "works" else entry.state,
         ]
-        lines.append(line + [row.workspace] * several + [_format_owner(row.owner)] * owned)
+        lines.append(
+            line
+            + [entry.workspace] * has_several_workspaces
+            + [_format_owner(entry.owner)] * has_owners
+        )
     if lines:
-        print_table(head, lines, right_aligned=(3, 4, 5))
-    if len(shown) < len(rows):
-        echo(f"... and {len(rows) - len(shown)} more, see --all")
+        print_table(header, lines, right_aligned=(3, 4, 5))
+    if len(shown_entries) < len(entries):
+        echo(f"... and {len(entries) - len(shown_entries)} more, see --all")
     echo()
 
 
@@ -149,27 +155,31 @@ def _format_owner(owner: KeyOwner | None) -> str:
     return owner.target + notes.get(owner.role, "")
 
 
-def _print_summary(rows: list[KeyListEntry], idle: timedelta) -> None:
-    """Say in three sentences what the account has, what it spends, and what nobody uses."""
-    working = [row for row in rows if row.state == "works"]
-    spaces = len({row.workspace for row in rows})
-    where = f" in {spaces} workspaces" if spaces > 1 else ""
-    echo(f"The account has {pluralize(len(rows), 'key')}{where}; {len(working)} can be used.")
-    spent = sum(row.key.credits.monthly or 0.0 for row in rows)
-    left = sum(row.remaining_budget or 0.0 for row in working)
-    unlimited = sum(row.remaining_budget is None for row in working)
-    endless = (
+def _print_summary(entries: list[KeyListEntry], idle: timedelta) -> None:
+    """Print the account's totals: the number of keys, their spending, and how many are unused."""
+    working = [entry for entry in entries if entry.state == "works"]
+    workspace_count = len({entry.workspace for entry in entries})
+    in_workspaces = f" in {workspace_count} workspaces" if workspace_count > 1 else ""
+    echo(
+        f"The account has {pluralize(len(entries), 'key')}{in_workspaces}; {len(working)} can be used."
+    )
+    spent = sum(entry.key.credits.monthly or 0.0 for entry in entries)
+    remaining = sum(entry.remaining_budget or 0.0 for entry in working)
+    unlimited = sum(entry.remaining_budget is None for entry in working)
+    unlimited_note = (
         f"; {unlimited} more {'has' if unlimited == 1 else 'have'} no limit" if unlimited else ""
     )
     echo(
-        f"They spent {format_money(spent)} this month, and could still spend {format_money(left)}{endless}."
+        f"They spent {format_money(spent)} this month, and could still spend {format_money(remaining)}{unlimited_note}."
     )
-    unused = sum(row.is_idle(idle) for row in working)
-    days = format_age(idle.total_seconds())
+    unused = sum(entry.is_idle(idle) for entry in working)
+    idle_period = format_age(idle.total_seconds())
     if unused:
-        echo(f"Unused for {days}: {unused} of the working keys; see `rotator keys --idle {days}`.")
+        echo(
+            f"Unused for {idle_period}: {unused} of the working keys; see `rotator keys --idle {idle_period}`."
+        )
     else:
-        echo(f"No working key has been unused for {days}.")
+        echo(f"No working key has been unused for {idle_period}.")
 
 
 _COLUMNS = (
@@ -179,22 +189,22 @@ _COLUMNS = (
 )  # fmt: skip
 
 
-def _entry_fields(row: KeyListEntry) -> dict[str, Any]:
-    """Return what ``--json`` has.
+def _entry_fields(entry: KeyListEntry) -> dict[str, Any]:
+    """Return a key's fields for ``--json`` and ``--csv``.
 
     Fields of keys:
         state: `works`, `disabled` or `expired`
-        spent_today, spent_this_week, spent_this_month: OpenRouter's credits. `byok_this_month` is
-            what was spent with your own provider keys
-        can_spend: what is left of the limit until it resets; null without a limit
-        role: whose it is, if there is a configuration: {KeyRole}
+        spent_today, spent_this_week, spent_this_month: spending from OpenRouter credits.
+            `byok_this_month` is the spending through your own provider keys
+        can_spend: what remains of the limit until it resets, or null without a limit
+        role: how rotator uses the key, if there is a configuration: {KeyRole}
     """
-    key, owner = row.key, row.owner
+    key, owner = entry.key, entry.owner
     values = (
-        key.hash, key.name, row.workspace, row.state,
+        key.hash, key.name, entry.workspace, entry.state,
         format_timestamp(key.created_at), format_timestamp(key.last_used_at), format_timestamp(key.expires_at),
         key.credits.daily, key.credits.weekly, key.credits.monthly, key.byok.monthly,
-        key.limit, key.limit_reset, row.remaining_budget,
+        key.limit, key.limit_reset, entry.remaining_budget,
         owner.target if owner is not None else None,
         str(owner.role) if owner is not None else None,
     )  # fmt: skip
@@ -233,6 +243,8 @@ def enable(session: CliSession, *, key: str) -> None:
 
 
 def _change_state(session: CliSession, request: KeyStateRequest, *, yes: bool = False) -> None:
+    """Disable or enable a key, and print the result. On a terminal, ask before disabling."""
+
     def confirm(entry: KeyListEntry) -> bool:
         key = entry.key
         last_use = (

@@ -1,4 +1,4 @@
-"""``notify``: test the messages to people."""
+"""``rotator notify test``: send a test notification."""
 
 from __future__ import annotations
 

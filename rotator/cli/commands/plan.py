@@ -67,23 +67,24 @@ def plan(session: CliSession, *, horizon: timedelta | None, as_json: bool, every
         forecast = forecast_rotations(config, horizon, terminal_caller())
         _print_forecast(forecast, config.openrouter.writes_per_day)
         return exit_codes.DONE
-    seen = query_status(
+    report = query_status(
         config, StatusRequest(all_customers=everything, preview=True), terminal_caller()
     )
     if as_json:
         print_json(
             status_report_to_json(
-                seen, lambda row: plan_to_json(row.view, row.plan, row.error, row.next_attachments)
+                report,
+                lambda row: plan_to_json(row.view, row.plan, row.error, row.next_attachments),
             )
         )
     else:
-        print_global_warnings(seen)
-        if seen.rows or not seen.groups:
-            _print_plan_table(seen.rows, seen.now, show_all=everything)
-        print_groups(seen.groups)
-        print_last_run(config, seen)
-        report_row_errors(seen.rows)
-    return status_exit_code(seen)
+        print_global_warnings(report)
+        if report.rows or not report.groups:
+            _print_plan_table(report.rows, report.now, show_all=everything)
+        print_groups(report.groups)
+        print_last_run(config, report)
+        report_row_errors(report.rows)
+    return status_exit_code(report)
 
 
 def _print_forecast(forecast: RotationForecast, writes_per_day: int) -> None:
@@ -104,54 +105,65 @@ def _print_forecast(forecast: RotationForecast, writes_per_day: int) -> None:
         )
 
 
-def _print_plan_table(found: list[StatusRow], now: datetime, *, show_all: bool) -> None:
+def _print_plan_table(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None:
+    """Print each target's next step and its time, followed by notes and the counts by state."""
     lines = []
-    shown = visible_rows(found, show_all=show_all)
-    for row in shown:
+    shown_rows = visible_rows(rows, show_all=show_all)
+    for row in shown_rows:
         if row.error is not None:
             lines.append([str(row.state), row.target.name, "-", "-"])
             continue
-        acts = row.plan.action or row.plan.needs or row.plan.reason in _IMMEDIATE_STEP_BY_REASON
-        when = "now" if acts else format_time_until(row.plan.wake_at, now)
+        is_immediate = (
+            row.plan.action or row.plan.needs or row.plan.reason in _IMMEDIATE_STEP_BY_REASON
+        )
+        when = "now" if is_immediate else format_time_until(row.plan.wake_at, now)
         lines.append([str(row.state), row.target.name, when, describe_next_step(row)])
     print_table(("STATE", "TARGET", "WHEN", "WHAT"), lines, styles=STATE_STYLES)
-    print_notes(found, now, show_all=show_all)
-    print_state_counts(found, shown)
+    print_notes(rows, now, show_all=show_all)
+    print_state_counts(rows, shown_rows)
 
 
 def describe_next_step(row: StatusRow) -> str:
-    """Say in a few words what happens to a target next, with the reason's code."""
-    chosen, seen = row.plan, row.view
-    if isinstance(chosen.action, RotateKey) and chosen.reason is Reason.FIRST_KEY:
-        new = chosen.action.new_key
-        most = "NO spending limit"
-        if new.limit is not None:
-            most = f"limit {format_limit(new.limit, new.limit_reset)}"
-        return f"make a key, {most} ({chosen.reason})"
-    if chosen.action is not None:
-        return f"{chosen.action.pending_text} ({chosen.reason})"
-    if chosen.needs:
-        return f"look closer ({chosen.reason})"
-    if chosen.reason in _IMMEDIATE_STEP_BY_REASON:
-        return f"{_IMMEDIATE_STEP_BY_REASON[chosen.reason]} ({chosen.reason})"
-    if chosen.wake_at is not None and seen.next_due is not None and seen.next_due <= chosen.wake_at:
+    """Return a short description of a target's next step, with the reason code in parentheses."""
+    target_plan, status = row.plan, row.view
+    if isinstance(target_plan.action, RotateKey) and target_plan.reason is Reason.FIRST_KEY:
+        new_key = target_plan.action.new_key
+        limit = "NO spending limit"
+        if new_key.limit is not None:
+            limit = f"limit {format_limit(new_key.limit, new_key.limit_reset)}"
+        return f"make a key, {limit} ({target_plan.reason})"
+    if target_plan.action is not None:
+        return f"{target_plan.action.pending_text} ({target_plan.reason})"
+    if target_plan.needs:
+        return f"look closer ({target_plan.reason})"
+    if target_plan.reason in _IMMEDIATE_STEP_BY_REASON:
+        return f"{_IMMEDIATE_STEP_BY_REASON[target_plan.reason]} ({target_plan.reason})"
+    if (
+        target_plan.wake_at is not None
+        and status.next_due is not None
+        and status.next_due <= target_plan.wake_at
+    ):
         until_then = "; keep the key until then" if row.is_new else ""
-        at = format_local_time(seen.next_due, seen.target.policy.timezone)
-        early = ", early to spread rotations" if seen.is_due_early else ""
-        return f"rotate at {at} ({seen.due_why}){early}{until_then}"
-    if chosen.wake_at is None:
-        stop = next((each for each in chosen.findings if each.attention), None)
-        why = next((each.reason for each in chosen.findings), chosen.reason)
-        return f"leave it alone ({stop.reason})" if stop else f"nothing ({why})"
-    coming = [
-        (each.progress.until, each.progress.stage)
-        for each in seen.retiring
-        if each.progress.until is not None and each.progress.stage in _NEXT_STEP_BY_STAGE
+        due_time = format_local_time(status.next_due, status.target.policy.timezone)
+        early = ", early to spread rotations" if status.is_due_early else ""
+        return f"rotate at {due_time} ({status.due_why}){early}{until_then}"
+    if target_plan.wake_at is None:
+        blocker = next((finding for finding in target_plan.findings if finding.attention), None)
+        reason = next((finding.reason for finding in target_plan.findings), target_plan.reason)
+        return f"leave it alone ({blocker.reason})" if blocker else f"nothing ({reason})"
+    stage_ends = [
+        (key.progress.until, key.progress.stage)
+        for key in status.retiring
+        if key.progress.until is not None and key.progress.stage in _NEXT_STEP_BY_STAGE
     ]
-    if not coming:
-        ends = any(each.reason is Reason.TEMPORARY for each in chosen.findings)
-        return f"let access end ({Reason.TEMPORARY})" if ends else f"look ({chosen.reason})"
-    _, stage = min(coming)
+    if not stage_ends:
+        is_temporary = any(finding.reason is Reason.TEMPORARY for finding in target_plan.findings)
+        return (
+            f"let access end ({Reason.TEMPORARY})"
+            if is_temporary
+            else f"look ({target_plan.reason})"
+        )
+    _, stage = min(stage_ends)
     return f"{_NEXT_STEP_BY_STAGE[stage]} ({stage})"
 
 

@@ -62,6 +62,7 @@ def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int
 
 
 def _release_group(config: Config, request: GroupReleaseRequest) -> int:
+    """Release a group, print which customers were approved or retried, and return the exit code."""
     name = request.group.name
 
     def print_customers(verb: str, customers: tuple[str, ...]) -> None:

@@ -137,7 +137,7 @@ def rotate(
 
 
 def _ask_to_rotate_all(config: Config, *, compromised: bool, yes: bool) -> None:
-    """End the command unless the operator agrees to rotate every target."""
+    """On a terminal, abort the command unless the operator agrees to rotate every target."""
     groups = f" and of every customer in {', '.join(group.name for group in config.groups)}"
     scope = f"all {len(config.targets)} targets{groups if config.groups else ''}"
     effect = ", and disable all old ones now" if compromised else ""
@@ -145,7 +145,7 @@ def _ask_to_rotate_all(config: Config, *, compromised: bool, yes: bool) -> None:
 
 
 def _confirm_text_overwrite(overwrite: TextOverwrite, *, yes: bool) -> bool:
-    """Print how the text can be recovered, and return whether the operator agrees to replace it."""
+    """Ask whether a key may overwrite other text in a secret, and print how to recover the text."""
     name, secret, version = overwrite.target.name, overwrite.target.secret, overwrite.version
     field, path = shlex.quote(secret.field), shlex.quote(secret.path)
     warn(
@@ -160,7 +160,7 @@ def _confirm_text_overwrite(overwrite: TextOverwrite, *, yes: bool) -> bool:
 
 
 def _confirm_newer_ledgers(targets: Iterable[str]) -> bool:
-    """Return whether to replace leaked keys although a newer release wrote these targets' ledgers."""
+    """Ask whether to replace leaked keys although a newer release wrote the targets' ledgers."""
     names = " ".join(targets)
     if not os.isatty(0):
         warn(f"to do it all the same, type `rotator rotate {names} --compromised --yes`")
@@ -199,7 +199,7 @@ def _outcome_json(outcome: Outcome) -> dict[str, Any]:
 
 
 def _exit_code(result: RotationResult) -> int:
-    """Return the exit code. After a retry, the first run counts only if another target failed in it."""
+    """Return the exit code. For a target that was retried, only the retry counts."""
     first_code = results_exit_code(result.first)
     if result.retry is None:
         return first_code

@@ -1,4 +1,4 @@
-"""``run``: the daemon, or one pass with ``--once``."""
+"""``rotator run``: start the daemon, or reconcile all targets once with ``--once``."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def _run_once(session: CliSession, *, as_json: bool) -> int:
     config = session.load_config(log_level=None)
     with InterruptFlag().catch_signals() as stopping:
         result = reconcile_all_once(config, terminal_caller(stopping))
-    if isinstance(result, RunNotStarted):  # the operator may read only this, in a mail from cron
+    if isinstance(result, RunNotStarted):  # cron's email may contain only this line
         warn(f"{result.error}; nothing was changed, and applications keep their keys")
         return exit_codes.FAILURE
     if as_json:
@@ -128,6 +128,7 @@ def _print_result(result: SingleRunResult) -> None:
 
 
 def _format_target(target: ReconciledTarget) -> Iterator[str]:
+    """Yield what the run did to a target and, after a failure, which old keys still work."""
     fallback = "noted what has changed" if target.actions else "nothing done"
     summary = (
         f"{target.name}: {target.status.state}, {summarize_actions(target.actions) or fallback}"

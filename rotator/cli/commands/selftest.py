@@ -1,4 +1,4 @@
-"""``selftest``: check rotator's assumptions about OpenRouter against the user's account."""
+"""``rotator selftest``: check rotator's assumptions about OpenRouter in the user's account."""
 
 from __future__ import annotations
 
@@ -160,7 +160,7 @@ def _choose_account(
     """Return the configuration, or the account that the options and the environment name."""
     if key_file is not None or not should_use_configuration(session):
         return read_standalone_access(session, base_url, key_file)
-    # Ignoring the option would create keys in another place than the user has named.
+    # Ignoring the option would create keys at a different address than the user asked for.
     if click.get_current_context().get_parameter_source("base_url") is not ParameterSource.DEFAULT:
         raise click.UsageError(
             f"--base-url cannot be combined with the configuration {session.config_path}: "
@@ -170,10 +170,11 @@ def _choose_account(
 
 
 def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
+    """Print what the self-test will create, change and spend, before it asks for confirmation."""
     workspace, options = request.workspace_id, request.options
-    where = f"workspace {workspace}" if workspace else "the default workspace"
+    location = f"workspace {workspace}" if workspace else "the default workspace"
     warn(
-        f"the self-test will create a few keys named {preview.key_name_prefix}-* in {where} at "
+        f"the self-test will create a few keys named {preview.key_name_prefix}-* in {location} at "
         f"{preview.base_url}. Each has a limit of at most ${preview.max_key_limit} and expires in "
         "an hour, and some get the same creator as one of your keys."
     )
@@ -194,6 +195,8 @@ def _print_preview(preview: SelftestPreview, request: SelftestRequest) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _SelftestPrinter:
+    """Prints results as they arrive, unless `quiet`. Leftover test keys are always reported."""
+
     quiet: bool
 
     def on_result(self, result: AssumptionResult) -> None:

@@ -1,4 +1,4 @@
-"""``spend``: what targets spent, across all generations of their keys."""
+"""``rotator spend``: report the spending of targets, summed over all their keys."""
 
 from __future__ import annotations
 
@@ -83,18 +83,29 @@ def spend(
     if as_json:
         print_json(_report_to_json(report))
     elif as_csv:
-        head = ("period", "name", "spent", "byok", "today", "this_week", "limit", "share", "cents")
-        print_csv(head, ([report.period, *_csv_cells(row)] for row in report.rows))
+        header = (
+            "period",
+            "name",
+            "spent",
+            "byok",
+            "today",
+            "this_week",
+            "limit",
+            "share",
+            "cents",
+        )
+        print_csv(header, ([report.period, *_csv_cells(row)] for row in report.rows))
     else:
         _print_report(report, by, include_other_keys=not names)
     if not as_json:
         _print_caveats(report, include_other_keys=as_csv and not names)
     _warn_about_missing_targets(report.missing)
-    states = (each.state or TargetState.UNREACHABLE for each in report.missing.values())
+    states = (finding.state or TargetState.UNREACHABLE for finding in report.missing.values())
     return exit_codes.from_states(states)
 
 
 def _warn_about_missing_targets(missing: Mapping[str, Finding]) -> None:
+    """Warn about the targets that the total omits because their ledgers are unreadable."""
     for name, finding in sorted(missing.items())[:_MAX_MISSING_WARNINGS]:
         warn(f"the sum lacks {name}: {finding.sentence}")
     if len(missing) > _MAX_MISSING_WARNINGS:
@@ -102,13 +113,13 @@ def _warn_about_missing_targets(missing: Mapping[str, Finding]) -> None:
 
 
 def _print_caveats(report: SpendReport, *, include_other_keys: bool) -> None:
-    """Tell a person why the rows may be less than OpenRouter's own sum."""
+    """On a terminal, explain why the rows may add up to less than OpenRouter's own total."""
     if include_other_keys and report.other_keys.credits:
-        others = format_money(report.other_keys.credits)
-        print_terminal_hint(f"Not in the table: other keys of the account spent {others}.")
-    if unsure := [each.name for each in report.rows if each.is_lower_bound]:
-        told = "may have spent more: a key was deleted before all that it had spent was seen"
-        print_terminal_hint(f"{format_names(unsure)} {told}.")
+        amount = format_money(report.other_keys.credits)
+        print_terminal_hint(f"Not in the table: other keys of the account spent {amount}.")
+    if undercounted := [row.name for row in report.rows if row.is_lower_bound]:
+        caveat = "may have spent more: a key was deleted before all that it had spent was seen"
+        print_terminal_hint(f"{format_names(undercounted)} {caveat}.")
 
 
 def _amounts_to_json(row: SpendRow) -> dict[str, Any]:
@@ -127,20 +138,21 @@ def _csv_cells(row: SpendRow) -> tuple[object, ...]:
 
 
 def _report_to_json(report: SpendReport) -> dict[str, Any]:
-    """Return what ``--json`` has.
+    """Return the document that ``spend --json`` prints.
 
     Fields of spend:
-        spent, byok: in the whole `period`, with OpenRouter's credits and with your own provider
-            keys
-        to, today, this_week: when the period is over, `to` is its end, and the other two are null.
-            A week is called `2026-W51`
-        allowance: what you can [show a customer](spending.md#show-your-customers-what-they-spent).
-            Null without a limit, for a group, and for a period that is over. Of two keys, the
-            fuller one's
-        at_least: true if somebody deleted a key of the target before rotator saw all that it spent
-        counted_for: the target that has the spending of a shared key
+        spent, byok: the spending in the whole `period`, from OpenRouter credits and through your
+            own provider keys (BYOK)
+        to, today, this_week: for a past period, `to` is its end, and the other two are null.
+            A week is written as `2026-W51`
+        allowance: figures to [show a customer](spending.md#show-your-customers-what-they-spent).
+            Null without a limit, for a group, and for a past period. For a customer with two keys,
+            they describe the key that is closest to its limit
+        at_least: true if the amount is a lower bound, because a key was deleted outside rotator
+            before its final usage was recorded
+        counted_for: for a shared key, the target to which the spending is attributed
         other_keys: what the account's other keys spent
-        missing: targets that are not in the sum, because their ledgers cannot be read
+        missing: targets that the total omits, because their ledgers cannot be read
     """
     return {
         "period": report.period,
@@ -160,28 +172,29 @@ def _report_to_json(report: SpendReport) -> dict[str, Any]:
             "byok": round(report.other_keys.byok, 6),
         },
         "missing": [
-            {"name": name, "reason": str(each.reason), "detail": each.sentence}
-            for name, each in sorted(report.missing.items())
+            {"name": name, "reason": str(finding.reason), "detail": finding.sentence}
+            for name, finding in sorted(report.missing.items())
         ],
     }
 
 
 def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool) -> None:
+    """Print the spending table, the total, and notes on other keys, shared keys and the limit."""
     rows = report.rows
-    own = any(row.spent.byok for row in rows)
-    head = [by.upper()]
-    head += ["SPENT"] if report.end is not None else ["TODAY", "THIS WEEK", "THIS MONTH"]
-    head += ["OWN PROVIDER KEYS"] * own
-    limited = any(row.limit_share is not None for row in rows)
-    head += ["OF LIMIT"] * limited
+    has_byok = any(row.spent.byok for row in rows)
+    header = [by.upper()]
+    header += ["SPENT"] if report.end is not None else ["TODAY", "THIS WEEK", "THIS MONTH"]
+    header += ["OWN PROVIDER KEYS"] * has_byok
+    has_limits = any(row.limit_share is not None for row in rows)
+    header += ["OF LIMIT"] * has_limits
     lines = []
     for row in rows:
-        spent = [format_money(row.today), format_money(row.this_week)] if report.end is None else []
-        spent += [format_money(row.spent.credits), *[format_money(row.spent.byok)] * own]
-        spent += ["-" if row.limit_share is None else f"{row.limit_share:.0%}"] * limited
-        lines.append([row.name, *spent])
+        cells = [format_money(row.today), format_money(row.this_week)] if report.end is None else []
+        cells += [format_money(row.spent.credits), *[format_money(row.spent.byok)] * has_byok]
+        cells += ["-" if row.limit_share is None else f"{row.limit_share:.0%}"] * has_limits
+        lines.append([row.name, *cells])
     if lines:
-        print_table(head, lines, flexible_column=0, right_aligned=range(1, len(head)))
+        print_table(header, lines, flexible_column=0, right_aligned=range(1, len(header)))
         echo()
     at_least = "at least " if any(row.is_lower_bound for row in rows) else ""
     total = at_least + format_money(sum(row.spent.credits for row in rows))
@@ -191,19 +204,21 @@ def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool
         echo(
             f"Other keys of the account spent {format_money(report.other_keys.credits)}. `rotator keys` lists them."
         )
-    sharing: dict[str, list[str]] = {}
-    for row in sorted(rows, key=lambda each: each.name):
+    names_by_key_owner: dict[str, list[str]] = {}
+    for row in sorted(rows, key=lambda row: row.name):
         if row.key_owner is not None:
-            sharing.setdefault(row.key_owner, []).append(row.name)
-    for owner, names in sharing.items():
-        use = "uses" if len(names) == 1 else "use"
+            names_by_key_owner.setdefault(row.key_owner, []).append(row.name)
+    for owner, names in names_by_key_owner.items():
+        verb = "uses" if len(names) == 1 else "use"
         echo(
-            f"{' and '.join(names) if len(names) < 3 else format_names(names)} {use} the key of {owner}, where it counts."
+            f"{' and '.join(names) if len(names) < 3 else format_names(names)} {verb} the key of {owner}, where it counts."
         )
     if len(rows) == 1 and (allowance := rows[0].allowance) is not None:
         of_limit = (
             f"{format_money(allowance.spent)} of its limit of {format_money(allowance.limit)}"
         )
-        ends = allowance.resets_at
-        again = f", which resets on {ends.day} {ends:%B}" if ends is not None else ""
-        echo(f"It has spent {of_limit}{again}.")
+        resets_at = allowance.resets_at
+        reset_note = (
+            f", which resets on {resets_at.day} {resets_at:%B}" if resets_at is not None else ""
+        )
+        echo(f"It has spent {of_limit}{reset_note}.")

@@ -59,80 +59,85 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
       rotator status --json | jq '.targets[] | select(.state != "ok")'
     """
     config = session.load_config(lenient=True)
-    seen = query_status(config, StatusRequest(names, all_customers=everything), terminal_caller())
+    report = query_status(config, StatusRequest(names, all_customers=everything), terminal_caller())
     if as_json:
-        sign, _ = seen.last_run or (None, "")
-        left = round(seen.credit.remaining, 2) if seen.credit is not None else None
+        last_run, _ = report.last_run or (None, "")
+        credit = round(report.credit.remaining, 2) if report.credit is not None else None
         print_json(
             {
-                **status_report_to_json(seen, _row_to_json),
-                "last_run": sign and sign.to_json(),
-                "credit": left,
+                **status_report_to_json(report, _row_to_json),
+                "last_run": last_run and last_run.to_json(),
+                "credit": credit,
             }
         )
     else:
-        print_global_warnings(seen)
+        print_global_warnings(report)
         if names:
-            _print_named_targets(config, seen)
+            _print_named_targets(config, report)
         else:
-            if seen.rows or not seen.groups:
-                _print_status_table(seen.rows, seen.now, show_all=everything)
-            print_groups(seen.groups)
-            if seen.customers_at_limit:
-                echo(f"{format_names(seen.customers_at_limit, 5)}: {Reason.LIMIT_SPENT.meaning}")
+            if report.rows or not report.groups:
+                _print_status_table(report.rows, report.now, show_all=everything)
+            print_groups(report.groups)
+            if report.customers_at_limit:
+                echo(f"{format_names(report.customers_at_limit, 5)}: {Reason.LIMIT_SPENT.meaning}")
             if config.warnings:
                 advice = pluralize(len(config.warnings), "piece")
                 echo(f"{advice} of advice about the configuration: `rotator check --offline`")
-            print_last_run(config, seen)
-        report_row_errors(seen.rows)
-    return status_exit_code(seen)
+            print_last_run(config, report)
+        report_row_errors(report.rows)
+    return status_exit_code(report)
 
 
-def _print_named_targets(config: Config, seen: StatusReport) -> None:
-    views = {row.target.name: row.view for row in seen.rows if row.error is None}
-    ledgers = {name: each.ledger for name, each in views.items() if each.ledger is not None}
-    told = read_recent_entries(config, ledgers, seen.now)
+def _print_named_targets(config: Config, report: StatusReport) -> None:
+    """Print the details and recent events of each target that could be read."""
+    views = {row.target.name: row.view for row in report.rows if row.error is None}
+    ledgers = {name: view.ledger for name, view in views.items() if view.ledger is not None}
+    recent_entries = read_recent_entries(config, ledgers, report.now)
     for name, view in views.items():
-        print_details(view, seen.now, told.get(name, ()), seen.customer_settings.get(name))
+        print_details(
+            view, report.now, recent_entries.get(name, ()), report.customer_settings.get(name)
+        )
 
 
 def _row_to_json(row: StatusRow) -> dict[str, Any]:
-    shown = target_to_json(row.view)
+    """Return a target's JSON. An error in reading the target is reported as its `failure`."""
+    document = target_to_json(row.view)
     if row.error is not None:
-        shown["failure"] = {
+        document["failure"] = {
             "reason": str(Reason.UNAVAILABLE),
             "detail": str(row.error),
             "since": None,
             "count": 1,
             "next_try": None,
         }
-    return shown
+    return document
 
 
-def _print_status_table(found: list[StatusRow], now: datetime, *, show_all: bool) -> None:
+def _print_status_table(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None:
+    """Print one row for each target, followed by notes and the counts by state."""
     lines = []
-    shown = visible_rows(found, show_all=show_all)
-    for row in shown:
-        seen, served = row.view, row.view.served
+    shown_rows = visible_rows(rows, show_all=show_all)
+    for row in shown_rows:
+        view, served = row.view, row.view.served
         age = (
             format_age((now - served.effective_minted_at).total_seconds())
             if served is not None
             else "-"
         )
         key = served.hash[:12] if served is not None else "-"
-        due = format_time_until(seen.next_due, now) if seen.hold is None else "on hold"
-        lines.append([str(row.state), row.target.name, key, age, due, _format_stage_counts(seen)])
+        due = format_time_until(view.next_due, now) if view.hold is None else "on hold"
+        lines.append([str(row.state), row.target.name, key, age, due, _format_stage_counts(view)])
     print_table(("STATE", "TARGET", "KEY", "AGE", "NEXT", "OLD"), lines, styles=STATE_STYLES)
-    print_notes(found, now, show_all=show_all)
-    if any(row.state is TargetState.NEW for row in found):
+    print_notes(rows, now, show_all=show_all)
+    if any(row.state is TargetState.NEW for row in rows):
         echo()
         echo("rotator has not touched the new targets yet. `rotator plan` shows what it will do.")
-    print_state_counts(found, shown)
+    print_state_counts(rows, shown_rows)
 
 
-def _format_stage_counts(seen: TargetStatus) -> str:
+def _format_stage_counts(view: TargetStatus) -> str:
     """Return how many old keys are in each stage, such as ``1 grace, 1 quarantine``."""
-    counts = Counter(key.progress.stage for key in seen.retiring)
+    counts = Counter(key.progress.stage for key in view.retiring)
     return (
         ", ".join(f"{counts[stage]} {stage}" for stage in RetirementStage if counts[stage]) or "-"
     )

@@ -1,4 +1,4 @@
-"""``uninstall``: removes what rotator keeps for itself, and nothing that an application needs."""
+"""``rotator uninstall``: remove rotator's state, and keep everything that applications need."""
 
 from __future__ import annotations
 
@@ -78,6 +78,7 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
 
 
 def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
+    """Print what uninstalling will remove and what it will keep."""
     if plan is None:
         echo(f"Vault has nothing of rotator at {config.vault.state}")
         return
@@ -112,6 +113,7 @@ def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
 
 
 def _print_item(text: str, names: Sequence[str]) -> None:
+    """Print a list item with its names, or nothing if there are no names."""
     if names:
         echo(f"- {text}: {', '.join(names)}", indent=4)
 
@@ -129,6 +131,7 @@ def _print_old_keys(heading: str, entries: Sequence[OldKeyEntry]) -> None:
 
 
 def _print_remaining_keys(config: Config, entries: Sequence[OldKeyEntry]) -> None:
+    """Print the old keys that were not deleted, and how to delete them later."""
     _print_old_keys("These old keys remain at OpenRouter", entries)
     url = f"{config.openrouter.base_url}/keys/HASH"
     echo(
@@ -138,6 +141,7 @@ def _print_remaining_keys(config: Config, entries: Sequence[OldKeyEntry]) -> Non
 
 
 def _vault_cleanup_commands(leftovers: VaultLeftovers) -> Iterator[str]:
+    """Yield the commands that remove rotator's empty mount, role and policies from Vault."""
     if leftovers.empty_mount is not None:
         yield f"vault secrets disable {leftovers.empty_mount}"
     if leftovers.role_path is not None:
@@ -147,7 +151,7 @@ def _vault_cleanup_commands(leftovers: VaultLeftovers) -> Iterator[str]:
 
 
 def _host_cleanup_commands(config: Config) -> Iterator[str]:
-    """Yield the commands that remove the program and its files, which it cannot do while it runs."""
+    """Yield the commands that remove the program and its files, which it cannot do itself."""
     if config.source == Path(DEFAULT_CONFIG_PATH) and _SYSTEMD_UNIT.exists():
         yield "rm -rf /etc/systemd/system/rotator* /etc/logrotate.d/rotator /usr/local/sbin/rotator"
         yield "rm -rf /opt/rotator /etc/rotator /var/lib/rotator /var/lib/private/rotator"

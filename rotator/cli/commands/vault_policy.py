@@ -1,4 +1,4 @@
-"""``vault-policy``: the least Vault policy that a configuration needs."""
+"""``rotator vault-policy``: print the least-privilege Vault policy for a configuration."""
 
 from __future__ import annotations
 

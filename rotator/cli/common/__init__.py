@@ -1,1 +1,1 @@
-"""What several commands share."""
+"""Options, prompts and output formats that several commands share."""

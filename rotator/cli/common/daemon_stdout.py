@@ -1,6 +1,6 @@
-"""Finds the daemon's standard output, so that a command's audit events get into the same log.
+"""Opens the daemon's standard output, so that a command's audit events reach the same log.
 
-In a container only the output of the first process is collected, and not that of ``podman exec``.
+A container runtime collects only the output of the first process, not that of ``podman exec``.
 """
 
 from __future__ import annotations
@@ -15,42 +15,47 @@ from typing import BinaryIO
 from rotator.cli.app import DEFAULT_CONFIG_PATH, normalize_args
 
 
-def open_daemon_stdout(config: Path) -> BinaryIO | None:
-    """Open the standard output of a ``rotator run`` of this user with this configuration file.
+def open_daemon_stdout(config_path: Path) -> BinaryIO | None:
+    """Open the standard output of this user's ``rotator run`` with the given configuration file.
 
-    None if there is none, or if its output is neither a pipe nor a terminal. Only in those do the
-    lines of several processes never mix.
+    Return None if no such daemon is running, or if its output is neither a pipe nor a terminal.
+    With any other kind of file, lines from several processes could be interleaved.
     """
     for path in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # it has ended, or belongs to somebody else
-            process = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        with suppress(OSError):  # the process has exited, or belongs to another user
+            # Use one descriptor for the check and the open, in case the process id is reused.
+            proc_fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                if _is_daemon(process, config):
-                    return _open_process_stdout(process)
+                if _is_daemon(proc_fd, config_path):
+                    return _open_process_stdout(proc_fd)
             finally:
-                os.close(process)
+                os.close(proc_fd)
     return None
 
 
-def _is_daemon(process: int, config: Path) -> bool:
-    """Tell whether a process, given as its directory in /proc, is such a daemon."""
-    if os.fstat(process).st_uid != os.geteuid():
+def _is_daemon(proc_fd: int, config_path: Path) -> bool:
+    """Return whether a process is a daemon with our user, interpreter and configuration file.
+
+    Args:
+        proc_fd: a descriptor of the process's directory in ``/proc``.
+    """
+    if os.fstat(proc_fd).st_uid != os.geteuid():
         return False
-    if not os.path.samestat(os.stat("exe", dir_fd=process), Path("/proc/self/exe").stat()):
+    if not os.path.samestat(os.stat("exe", dir_fd=proc_fd), Path("/proc/self/exe").stat()):
         return False
-    variables = (each.partition("=") for each in _read_proc_strings(process, "environ"))
+    variables = (entry.partition("=") for entry in _read_proc_strings(proc_fd, "environ"))
     path = parse_daemon_config_path(
-        _read_proc_strings(process, "cmdline"), {name: text for name, _, text in variables}
+        _read_proc_strings(proc_fd, "cmdline"), {name: value for name, _, value in variables}
     )
     if path is None:
         return False
-    # Its names may mean other files than ours, if it runs in a container.
-    seen = f"root{path}" if path.startswith("/") else f"cwd/{path}"
-    return os.path.samestat(os.stat(seen, dir_fd=process), config.stat())
+    # Resolve the path as the process does: in a container, it may name a different file.
+    path_in_proc = f"root{path}" if path.startswith("/") else f"cwd/{path}"
+    return os.path.samestat(os.stat(path_in_proc, dir_fd=proc_fd), config_path.stat())
 
 
 def parse_daemon_config_path(command: Sequence[str], environment: Mapping[str, str]) -> str | None:
-    """Return the configuration file of a command line, or None if it does not start a daemon."""
+    """Return the configuration path of a daemon's command line, or None for any other command."""
     match command:
         case [_, "-m", "rotator", *rest]:
             pass
@@ -60,26 +65,28 @@ def parse_daemon_config_path(command: Sequence[str], environment: Mapping[str, s
             return None
     path, rest = environment.get("ROTATOR_CONFIG") or DEFAULT_CONFIG_PATH, normalize_args(rest)
     while rest and rest[0].startswith("--"):
-        option, given, value = rest.pop(0).partition("=")
-        if not given and rest:
+        option, equals_sign, value = rest.pop(0).partition("=")
+        if not equals_sign and rest:
             value = rest.pop(0)
         if option == "--config":
             path = value
     return path if rest == ["run"] else None
 
 
-def _open_process_stdout(process: int) -> BinaryIO | None:
-    mode = os.stat("fd/1", dir_fd=process).st_mode
+def _open_process_stdout(proc_fd: int) -> BinaryIO | None:
+    """Open a process's standard output for non-blocking writes, if it is a pipe or a terminal."""
+    mode = os.stat("fd/1", dir_fd=proc_fd).st_mode
     if not (stat.S_ISFIFO(mode) or stat.S_ISCHR(mode)):
         return None
     flags = os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
-    output = os.fdopen(os.open("fd/1", flags, dir_fd=process), "wb", buffering=0)
+    output = os.fdopen(os.open("fd/1", flags, dir_fd=proc_fd), "wb", buffering=0)
     if stat.S_ISFIFO(mode) or output.isatty():
         return output
     output.close()
     return None
 
 
-def _read_proc_strings(process: int, name: str) -> list[str]:
-    with open(os.open(name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=process), "rb") as file:  # noqa: PTH123
-        return [os.fsdecode(each) for each in file.read().split(b"\0")[:-1]]
+def _read_proc_strings(proc_fd: int, name: str) -> list[str]:
+    """Read a file of NUL-terminated strings, such as ``cmdline``, from a ``/proc`` directory."""
+    with open(os.open(name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=proc_fd), "rb") as file:  # noqa: PTH123
+        return [os.fsdecode(raw) for raw in file.read().split(b"\0")[:-1]]

@@ -1,4 +1,4 @@
-"""What happened, as people read it."""
+"""Text and JSON formats of history entries, for ``history`` and ``status NAME``."""
 
 from __future__ import annotations
 
@@ -10,34 +10,34 @@ from rotator.core.ledger.history import HistoryEntry
 
 
 def format_entry_time(at: datetime, now: datetime) -> str:
-    """Return a time in this machine's zone, such as ``12 Dec 03:05``, with its year if that is another."""
+    """Format a time in the local zone, as in ``12 Dec 03:05``. Another year is spelled out."""
     at = at.astimezone()
     year = f" {at.year}" if at.year != now.astimezone().year else ""
     return f"{at.day:>2} {at:%b}{year} {at:%H:%M}"
 
 
 def format_entry(entry: HistoryEntry, now: datetime, *, with_target: bool = False) -> str:
-    """Return an entry in one line, with its target if there may be several."""
-    about = f"{entry.target}: " if with_target and entry.target else ""
-    told = f"{format_entry_time(entry.at, now)}  {about}{entry.sentence}"
+    """Format a history entry as one line: its time, optionally its target, and what happened."""
+    target_prefix = f"{entry.target}: " if with_target and entry.target else ""
+    line = f"{format_entry_time(entry.at, now)}  {target_prefix}{entry.sentence}"
     if entry.last_used_at is not None:
-        told += f", last used {format_entry_time(entry.last_used_at, now).strip()}"
+        line += f", last used {format_entry_time(entry.last_used_at, now).strip()}"
     if entry.times > 1:
         until = (
             f", until {format_entry_time(entry.until, now).strip()}"
             if entry.until is not None
             else ""
         )
-        told += f" ({entry.times} times{until})"
-    return told
+        line += f" ({entry.times} times{until})"
+    return line
 
 
 def entry_to_json(entry: HistoryEntry) -> Any:
-    """Return what ``--json`` has.
+    """Return a history entry as ``history --json`` prints it.
 
     Fields of history:
         what: {HistoryEntryKind}
-        times, until: how often it happened, and when it last did
+        times, until: how many times the event occurred, and when it last occurred
     """
-    told = ("at", "target", "what", "sentence", "key", "old_key", "reason", "by")
-    return attributes_to_json(entry, *told, "times", "until", "last_used_at")
+    fields = ("at", "target", "what", "sentence", "key", "old_key", "reason", "by")
+    return attributes_to_json(entry, *fields, "times", "until", "last_used_at")

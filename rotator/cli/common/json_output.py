@@ -1,4 +1,4 @@
-"""The shapes of ``--json``. ``docs/json.md`` describes them."""
+"""Helpers that build the ``--json`` documents, which ``docs/json.md`` describes."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ if TYPE_CHECKING:
 
 
 def attributes_to_json(value: object, *names: str) -> Any:
-    """Return some attributes of a value as JSON has them, or None for None."""
+    """Return the named attributes of an object as a JSON object, or None if the object is None."""
     return None if value is None else {name: _to_json_value(getattr(value, name)) for name in names}
 
 
 def _to_json_value(value: object) -> object:
     if isinstance(value, datetime):
         return format_timestamp(value)
-    return str(value) if isinstance(value, str) else value  # a member of an enumeration, too
+    return str(value) if isinstance(value, str) else value  # a StrEnum becomes a plain str
 
 
 def outcome_to_json(outcome: Outcome, **fields: Any) -> dict[str, Any]:
-    """Return how a command ended for a target, with what this command says besides."""
+    """Return an operation's outcome for one target as JSON, with the command's own `fields`."""
     return {
         "name": outcome.name,
         "result": str(outcome.verdict),

@@ -1,4 +1,4 @@
-"""What several commands take, read from text. A reader is an option's `type`."""
+"""Options that several commands share, and the parsers that serve as their click `type`."""
 
 from __future__ import annotations
 
@@ -22,32 +22,37 @@ def parse_duration_option(value: str) -> timedelta:
 
 
 def parse_reason_option(value: str) -> str:
-    """Return why somebody does something. People will read it in several places."""
-    words = value.strip()
-    if not words or len(words) > _MAX_REASON_CHARS:
+    """Validate the text of ``--why``. It is stored and displayed, so it must contain no secret."""
+    reason = value.strip()
+    if not reason or len(reason) > _MAX_REASON_CHARS:
         raise click.BadParameter(f"must have 1 to {_MAX_REASON_CHARS} characters")
-    if any("\ud800" <= character <= "\udfff" for character in words):
+    if any("\ud800" <= character <= "\udfff" for character in reason):
         raise click.BadParameter("is not valid text in this terminal's encoding (see LANG)")
-    if redact(words) != words:
+    if redact(reason) != reason:
         raise click.BadParameter(
             "contains something like a secret, and `rotator status` would show it: leave it out"
         )
-    return words
+    return reason
 
 
 def parse_future_day(value: str, zone: tzinfo | None = None) -> datetime:
-    """Return when a day begins, in this machine's time zone if no other is given."""
+    """Parse a weekday or an ISO date, and return midnight at the start of that future day.
+
+    A weekday means its next occurrence after today. Without `zone`, the local time zone is used.
+    """
     now = current_time().astimezone(zone)
-    week = [now.date() + timedelta(ahead) for ahead in range(1, 8)]
-    named = next((each for each in week if f"{each:%A}".lower() == value.lower()), None)
+    next_days = [now.date() + timedelta(offset) for offset in range(1, 8)]
+    weekday_match = next(
+        (candidate for candidate in next_days if f"{candidate:%A}".lower() == value.lower()), None
+    )
     try:
-        chosen = named or date.fromisoformat(value)
+        day = weekday_match or date.fromisoformat(value)
     except ValueError:
         raise click.BadParameter("must be a day, such as friday or 2026-12-20") from None
-    begins = datetime.combine(chosen, time(), zone).astimezone(zone)
-    if begins <= now or not is_plausible_timestamp(begins):
+    midnight = datetime.combine(day, time(), zone).astimezone(zone)
+    if midnight <= now or not is_plausible_timestamp(midnight):
         raise click.BadParameter("must be a day in the future")
-    return begins
+    return midnight
 
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print a JSON document.")

@@ -35,34 +35,43 @@ def print_single_outcome(
 
 
 def print_next_steps(outcomes: Iterable[Outcome]) -> None:
-    """Tell a person what is true of keys now, what comes by itself, and what takes it back."""
-    done = [each for each in outcomes if each.is_success and (each.new or each.keys)]
-    served = [each for each in done if each.verdict in (ResultCode.ROTATED, ResultCode.ROLLED_BACK)]
-    until = min((each.until for each in done if each.until is not None), default=None)
+    """On a terminal, explain the effect on applications, what happens next, and how to undo it."""
+    changed = [
+        outcome for outcome in outcomes if outcome.is_success and (outcome.new or outcome.keys)
+    ]
+    served = [
+        outcome
+        for outcome in changed
+        if outcome.verdict in (ResultCode.ROTATED, ResultCode.ROLLED_BACK)
+    ]
+    until = min((outcome.until for outcome in changed if outcome.until is not None), default=None)
     day = format_utc_day(until) if until is not None else ""
-    back = f"`rotator rollback {done[0].name if len(done) == 1 else 'NAME'}`"
-    it, key = ("it", "key is") if len(served) == 1 else ("them", "keys are")
+    rollback_command = f"`rotator rollback {changed[0].name if len(changed) == 1 else 'NAME'}`"
+    pronoun, key_is = ("it", "key is") if len(served) == 1 else ("them", "keys are")
     if served and day:
         print_terminal_hint(
-            f"Vault serves {it} now. The replaced {key} not disabled before {day}, so applications have time "
-            f"to read {it}. {back} takes that back."
+            f"Vault serves {pronoun} now. The replaced {key_is} not disabled before {day}, so applications have time "
+            f"to read {pronoun}. {rollback_command} takes that back."
         )
     elif served:
-        refused = any(each.keys for each in served)
-        later = f" Applications are refused until they read {it}." if refused else ""
-        print_terminal_hint(f"Vault serves {it} now.{later}")
+        old_keys_disabled = any(outcome.keys for outcome in served)
+        impact = (
+            f" Applications are refused until they read {pronoun}." if old_keys_disabled else ""
+        )
+        print_terminal_hint(f"Vault serves {pronoun} now.{impact}")
     elif day:
         print_terminal_hint(
-            f"Applications that still have it are refused. {back} serves it again, until {day}."
+            f"Applications that still have it are refused. {rollback_command} serves it again, until {day}."
         )
 
 
 def served_key_json_fields(outcome: Outcome) -> dict[str, Any]:
-    """Return for a JSON document which key serves a target now."""
+    """Return the JSON fields for the previous key, the served key and the secret's version."""
     return {"old": outcome.old, "new": outcome.new, "secret_version": outcome.version}
 
 
 def format_replacement(outcome: Outcome) -> str:
+    """Format a change of the served key as ``OLD -> NEW (version N)``."""
     return f"{short_hash(outcome.old)} -> {short_hash(outcome.new)} (version {outcome.version})"
 
 
@@ -76,10 +85,11 @@ def results_exit_code(results: OperationResults) -> int:
 def outcomes_exit_code(
     outcomes: Iterable[Outcome], *, management_key_rejected: bool = False
 ) -> int:
-    """Return the exit code for some outcomes.
+    """Return `DONE` if all outcomes succeeded, `FAILURE` if any failed, and otherwise `ATTENTION`.
 
     Args:
-        management_key_rejected: OpenRouter rejects the management key, so failures count as needing attention.
+        management_key_rejected: OpenRouter rejects the management key, so failures count as
+            needing attention.
     """
     problems = {outcome.verdict for outcome in outcomes if not outcome.is_success}
     if not problems:

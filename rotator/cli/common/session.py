@@ -1,4 +1,4 @@
-"""What several commands share: targets by name, threads, and Ctrl-C."""
+"""Connects commands to services: signal handling, callbacks, prompts and name completion."""
 
 from __future__ import annotations
 
@@ -40,7 +40,10 @@ def pass_session(command: Callable[..., int | None]) -> Callable[..., int | None
 
 
 class InterruptFlag:
-    """Set by the first SIGINT or SIGTERM. The current step is finished, and nothing new begins."""
+    """A flag that the first SIGINT or SIGTERM sets. Calling the object returns the flag.
+
+    Services check it between steps, so that they finish the current step and start no other.
+    """
 
     def __init__(self) -> None:
         self.is_set = False
@@ -50,23 +53,28 @@ class InterruptFlag:
 
     @contextmanager
     def catch_signals(self) -> Iterator[InterruptFlag]:
-        """Catch the signals inside the block. The second one ends the process."""
+        """Handle SIGINT and SIGTERM inside the block. A second signal exits immediately."""
 
-        def heard(number: int, frame: FrameType | None) -> None:
+        def handle_signal(signal_number: int, frame: FrameType | None) -> None:
             del frame
             if self.is_set:
                 os._exit(exit_codes.FAILURE)
             self.is_set = True
-            name = signal.Signals(number).name
-            told = f"rotator: {name}: finishing the current step; press Ctrl-C again to quit now\n"
-            os.write(2, told.encode())  # Python's own stream may be busy
+            name = signal.Signals(signal_number).name
+            message = (
+                f"rotator: {name}: finishing the current step; press Ctrl-C again to quit now\n"
+            )
+            os.write(2, message.encode())  # the signal may have interrupted a write to sys.stderr
 
-        old = {number: signal.signal(number, heard) for number in (signal.SIGINT, signal.SIGTERM)}
+        previous_handlers = {
+            signal_number: signal.signal(signal_number, handle_signal)
+            for signal_number in (signal.SIGINT, signal.SIGTERM)
+        }
         try:
             yield self
         finally:
-            for number, handler in old.items():
-                signal.signal(number, handler)
+            for signal_number, handler in previous_handlers.items():
+                signal.signal(signal_number, handler)
 
 
 def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
@@ -75,8 +83,8 @@ def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
 
     def on_audit_fallback(error: AuditUnavailableError) -> None:
         meta[exit_codes.AUDIT_FALLBACK_META_KEY] = True
-        lines = "Save the lines that follow: they are the audit trail now"
-        warn(f"an emergency does not wait for the audit file. {lines} ({error})")
+        advice = "Save the lines that follow: they are the audit trail now"
+        warn(f"an emergency does not wait for the audit file. {advice} ({error})")
 
     return Caller(warn, stopping, _open_audit_stream, on_audit_fallback)
 
@@ -101,18 +109,18 @@ def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[Bina
 
 
 def is_confirmed(question: str, *, yes: bool = False) -> bool:
-    """Ask a person who has not said `yes` already. Without a terminal, the answer is no."""
+    """Return True if `yes` is set, or else ask the operator. Without a terminal, return False."""
     return yes or (os.isatty(0) and click.confirm(question, err=True))
 
 
 def confirm_or_abort(question: str, *, yes: bool) -> None:
-    """End the command if a person says no. A script means what it says."""
+    """Ask on a terminal, and abort the command if the operator declines. Scripts are not asked."""
     if os.isatty(0) and not is_confirmed(question, yes=yes):
         raise click.Abort
 
 
 def print_installation(config: Config) -> None:
-    """Say where a command acts that changes much, before it does."""
+    """Print which instance and store a command is about to act on, before a major change."""
     warn(
         f"acting on instance {config.instance}, with {config.vault.state} at {config.vault.address}"
     )
@@ -121,15 +129,16 @@ def print_installation(config: Config) -> None:
 def complete_target(
     ctx: click.Context, parameter: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
+    """Complete the names of configured targets, except those already on the command line."""
     del parameter
     path: Any = ctx.find_root().params.get("path") or DEFAULT_CONFIG_PATH
     try:
         config = load(Path(path))
     except ConfigurationError:
         return []
-    taken = ctx.params.get("names") or ()
+    given_names = ctx.params.get("names") or ()
     return [
         CompletionItem(target.name, help=str(target.secret))
         for target in config.targets
-        if target.name.startswith(incomplete) and target.name not in taken
+        if target.name.startswith(incomplete) and target.name not in given_names
     ]

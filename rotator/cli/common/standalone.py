@@ -1,4 +1,4 @@
-"""What a command does that has a management key, and no configuration."""
+"""Options and helpers for commands that can run with a management key but no configuration."""
 
 from __future__ import annotations
 
@@ -42,15 +42,18 @@ base_url_option = partial(
 
 
 def should_use_configuration(session: CliSession) -> bool:
-    """Tell whether to use a configuration. One that was named must be there.
+    """Return whether a command should load the configuration instead of running standalone.
 
-    The machine's own may be for other users: then a management key in the environment will do.
+    A path other than the default is always used, so a missing file is an error. The default file is
+    used if it exists. However, it may belong to another user: if it is unreadable and a management
+    key is in the environment, the command runs standalone.
     """
     mode = os.R_OK if MANAGEMENT_KEY_ENV_VAR in os.environ else os.F_OK
     return str(session.config_path) != DEFAULT_CONFIG_PATH or os.access(session.config_path, mode)
 
 
 def management_key_source(key_file: Path | None) -> SecretSource:
+    """Return where the management key is read from: `key_file`, or else the environment."""
     return (
         SecretSource(file=key_file.absolute())
         if key_file
@@ -59,10 +62,10 @@ def management_key_source(key_file: Path | None) -> SecretSource:
 
 
 def read_management_key(session: CliSession, key_file: Path | None) -> Secret:
-    """Set up the logs without a configuration, and read the key from its file or variable."""
+    """Set up standalone logging, and read the management key from `key_file` or the environment."""
     if key_file is None and MANAGEMENT_KEY_ENV_VAR not in os.environ:
-        told = f"set {MANAGEMENT_KEY_ENV_VAR}, or name a file with --key-file"
-        raise click.UsageError(f"there is no management key: {told}")
+        advice = f"set {MANAGEMENT_KEY_ENV_VAR}, or name a file with --key-file"
+        raise click.UsageError(f"there is no management key: {advice}")
     session.set_up_standalone_logs()
     return SecretResolver(os.environ).read(management_key_source(key_file), "the management key")
 
@@ -78,16 +81,16 @@ def read_standalone_access(
 
 @contextmanager
 def exit_on_service_error() -> Iterator[None]:
-    """End the command with what to do if OpenRouter does not answer, or refuses the management key."""
+    """Exit with advice if OpenRouter is unavailable, or rejects the management key or a request."""
     try:
         yield
     except (RejectedError, UnauthorizedError) as error:
-        more = (
+        advice = (
             ""
             if error.advice
             else f"; use a management key that may do that: {MANAGEMENT_KEYS_URL}"
         )
-        warn(f"{error}{more}")
+        warn(f"{error}{advice}")
         click.get_current_context().exit(exit_codes.ATTENTION)
     except ServiceError as error:
         click.get_current_context().exit(report_error(error))

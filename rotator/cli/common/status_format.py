@@ -25,9 +25,9 @@ _MAX_OK_ROWS = 20
 _MAX_NOTES = 20
 _SEVERITY_COLORS = {Severity.ERROR: "red", Severity.WARNING: "yellow"}
 STATE_STYLES = {
-    str(state): _SEVERITY_COLORS[tone]
-    for state, tone in SEVERITY_BY_STATE.items()
-    if tone in _SEVERITY_COLORS
+    str(state): _SEVERITY_COLORS[severity]
+    for state, severity in SEVERITY_BY_STATE.items()
+    if severity in _SEVERITY_COLORS
 }
 
 
@@ -40,7 +40,7 @@ all_option = click.option(
 
 
 def status_exit_code(status: StatusReport) -> int:
-    """Return the exit code. Failures that a rejected management key causes count as attention."""
+    """Return the exit code of ``status`` or ``plan``. A rejected management key gives 3, not 1."""
     key_rejected = isinstance(status.openrouter_error, UnauthorizedError)
     states = (row.state for row in status.rows)
     failed = bool(status.openrouter_error) and not key_rejected
@@ -53,138 +53,145 @@ def status_exit_code(status: StatusReport) -> int:
     return exit_codes.USAGE if status.is_incomplete else exit_codes.DONE
 
 
-def print_global_warnings(seen: StatusReport) -> None:
-    """Say first what stops everything, and because of what nothing below may be true."""
-    if seen.question is not None:
-        echo(f"No key is changed until you answer this: {seen.question}.")
+def print_global_warnings(report: StatusReport) -> None:
+    """Print problems that affect all targets, or that make the rest of the output unreliable."""
+    if report.question is not None:
+        echo(f"No key is changed until you answer this: {report.question}.")
     if (
-        isinstance(seen.openrouter_error, UnauthorizedError)
-        and seen.openrouter_error.status is not None
+        isinstance(report.openrouter_error, UnauthorizedError)
+        and report.openrouter_error.status is not None
     ):
         echo("OpenRouter refuses the management key. No key is changed until it accepts it again.")
-        echo(str(seen.openrouter_error))
-    elif seen.openrouter_error is not None:
-        echo(f"OpenRouter could not be asked which keys work: {seen.openrouter_error}")
-    if seen.credit is not None and (text := seen.credit.build_alerts().get("ended")):
-        echo(f"{text}.")
-    ends = seen.throttled_until()
-    if ends is not None:
+        echo(str(report.openrouter_error))
+    elif report.openrouter_error is not None:
+        echo(f"OpenRouter could not be asked which keys work: {report.openrouter_error}")
+    if report.credit is not None and (credit_alert := report.credit.build_alerts().get("ended")):
+        echo(f"{credit_alert}.")
+    throttled_until = report.throttled_until()
+    if throttled_until is not None:
         echo(
-            f"OpenRouter asked for a pause (HTTP 429). It ends {format_time_until(ends, seen.now)}."
+            f"OpenRouter asked for a pause (HTTP 429). It ends {format_time_until(throttled_until, report.now)}."
         )
     notes = [
-        each
-        for each in (seen.quota_warning, seen.attachment_error, seen.missing_group_warning)
-        if each is not None
+        warning
+        for warning in (report.quota_warning, report.attachment_error, report.missing_group_warning)
+        if warning is not None
     ]
-    notes += [f"{name} {told}" for name, told in seen.spend_anomalies.items()]
+    notes += [f"{name} {anomaly}" for name, anomaly in report.spend_anomalies.items()]
     for note in notes:
         echo(f"{note}.")
-    stops = seen.question or seen.openrouter_error is not None or seen.is_credit_exhausted()
-    if stops or ends is not None or notes:
+    is_blocked = (
+        report.question or report.openrouter_error is not None or report.is_credit_exhausted()
+    )
+    if is_blocked or throttled_until is not None or notes:
         echo()
 
 
-def print_last_run(config: Config, seen: StatusReport) -> None:
-    if seen.last_run is not None:
-        echo(f"{config.instance} at {config.vault.address}: {seen.last_run[1]}")
+def print_last_run(config: Config, report: StatusReport) -> None:
+    """Print the instance, its store's address, and when rotator last ran there."""
+    if report.last_run is not None:
+        echo(f"{config.instance} at {config.vault.address}: {report.last_run[1]}")
 
 
-def report_row_errors(found: Iterable[StatusRow]) -> None:
-    """Tell each different cause once."""
-    for error in {str(row.error): row.error for row in found if row.error is not None}.values():
+def report_row_errors(rows: Iterable[StatusRow]) -> None:
+    """Print each distinct error that prevented a target from being read."""
+    for error in {str(row.error): row.error for row in rows if row.error is not None}.values():
         report_error(error)
 
 
-def visible_rows(found: list[StatusRow], *, show_all: bool) -> list[StatusRow]:
-    """Return the rows to print. On a terminal, that is not every target that is in order."""
+def visible_rows(rows: list[StatusRow], *, show_all: bool) -> list[StatusRow]:
+    """Return the rows to print. On a terminal, only the first rows in state ``ok`` are included."""
     if show_all or not is_terminal():
-        return found
-    fine = [row for row in found if row.state is TargetState.OK]
-    return [row for row in found if row.state is not TargetState.OK] + fine[:_MAX_OK_ROWS]
+        return rows
+    ok_rows = [row for row in rows if row.state is TargetState.OK]
+    return [row for row in rows if row.state is not TargetState.OK] + ok_rows[:_MAX_OK_ROWS]
 
 
-def print_state_counts(found: list[StatusRow], shown: list[StatusRow]) -> None:
-    counts = Counter(row.state for row in found)
-    told = ", ".join(f"{counts[state]} {state}" for state in TargetState if counts[state])
-    left = len(found) - len(shown)
-    more = f" ({left} not shown, see --all)" if left else ""
+def print_state_counts(rows: list[StatusRow], shown_rows: list[StatusRow]) -> None:
+    """Print how many targets are in each state, and how many rows the table omitted."""
+    counts = Counter(row.state for row in rows)
+    summary = ", ".join(f"{counts[state]} {state}" for state in TargetState if counts[state])
+    hidden_count = len(rows) - len(shown_rows)
+    hidden_note = f" ({hidden_count} not shown, see --all)" if hidden_count else ""
     echo()
-    echo(f"{pluralize(len(found), 'target')}: {told}{more}" if found else "no targets")
+    echo(f"{pluralize(len(rows), 'target')}: {summary}{hidden_note}" if rows else "no targets")
 
 
-def print_notes(found: list[StatusRow], now: datetime, *, show_all: bool) -> None:
-    """Say what a person should see, once for all targets of which the same is true."""
-    names: dict[str, tuple[str, ...]] = {}
-    for row in found:
-        seen = row.view
-        told = [each.sentence for each in seen.displayed_findings]
-        if seen.failure is not None:
-            told.append(f"failing {format_failure(seen.failure, seen.consumer_impact, now)}")
-        if row.next_attachments:
-            told.append(
-                f"the next key gets {', '.join(f'the {each}' for each in row.next_attachments)}"
+def print_notes(rows: list[StatusRow], now: datetime, *, show_all: bool) -> None:
+    """Print the targets' findings and failures. Targets with the same note share one line."""
+    names_by_sentence: dict[str, tuple[str, ...]] = {}
+    for row in rows:
+        status = row.view
+        sentences = [finding.sentence for finding in status.displayed_findings]
+        if status.failure is not None:
+            sentences.append(
+                f"failing {format_failure(status.failure, status.consumer_impact, now)}"
             )
-        for sentence in dict.fromkeys(told):
-            names[sentence] = (*names.get(sentence, ()), row.target.name)
-    notes = [f"{format_names(each)}: {sentence}" for sentence, each in names.items()]
-    most = len(notes) if show_all or not is_terminal() else _MAX_NOTES
+        if row.next_attachments:
+            sentences.append(
+                f"the next key gets {', '.join(f'the {attachment}' for attachment in row.next_attachments)}"
+            )
+        for sentence in dict.fromkeys(sentences):
+            names_by_sentence[sentence] = (*names_by_sentence.get(sentence, ()), row.target.name)
+    notes = [f"{format_names(names)}: {sentence}" for sentence, names in names_by_sentence.items()]
+    max_notes = len(notes) if show_all or not is_terminal() else _MAX_NOTES
     if notes:
         echo()
-    for note in notes[:most]:
+    for note in notes[:max_notes]:
         echo(note)
-    if notes[most:]:
-        echo(f"... and {len(notes) - most} more, see --all")
+    if notes[max_notes:]:
+        echo(f"... and {len(notes) - max_notes} more, see --all")
 
 
-def print_groups(sums: Iterable[GroupSummary]) -> None:
-    for each in sums:
-        states = ", ".join(f"{each.counts[access]} {access}" for access in AccessState)
-        echo(f"{each.name}: {states}")
-        if each.pending_first_keys[0]:
-            number, minutes = each.pending_first_keys
-            echo(f"{each.name}: {pluralize(number, 'first key')} to come, in about {minutes} min")
-        if each.without_key:
-            first = f"`rotator status {each.name}/{each.without_key[0]}` says why"
-            echo(f"{each.name}: no working key: {format_names(each.without_key, 5)} ({first})")
-        if each.served_by:
+def print_groups(groups: Iterable[GroupSummary]) -> None:
+    """Print each group's customer counts, pending first keys and problems."""
+    for group in groups:
+        states = ", ".join(f"{group.counts[access]} {access}" for access in AccessState)
+        echo(f"{group.name}: {states}")
+        if group.pending_first_keys[0]:
+            count, minutes = group.pending_first_keys
+            echo(f"{group.name}: {pluralize(count, 'first key')} to come, in about {minutes} min")
+        if group.without_key:
+            hint = f"`rotator status {group.name}/{group.without_key[0]}` says why"
+            echo(f"{group.name}: no working key: {format_names(group.without_key, 5)} ({hint})")
+        if group.served_by:
             echo(
-                f"{each.name}: served by another group: {format_names([*each.served_by.values()], 5)}"
+                f"{group.name}: served by another group: {format_names([*group.served_by.values()], 5)}"
             )
-        for note in (*each.notes, *each.warnings):
-            echo(f"{each.name}: {note}")
+        for note in (*group.notes, *group.warnings):
+            echo(f"{group.name}: {note}")
 
 
-def group_to_json(each: GroupSummary) -> dict[str, Any]:
+def group_to_json(group: GroupSummary) -> dict[str, Any]:
     return {
-        "name": each.name,
-        "members": each.counts.total(),
-        **{str(access): each.counts[access] for access in AccessState},
-        "coming": each.pending_first_keys[0],
-        "without_key": list(each.without_key),
-        "notes": [*each.notes, *each.warnings],
+        "name": group.name,
+        "members": group.counts.total(),
+        **{str(access): group.counts[access] for access in AccessState},
+        "coming": group.pending_first_keys[0],
+        "without_key": list(group.without_key),
+        "notes": [*group.notes, *group.warnings],
     }
 
 
 def status_report_to_json(
-    seen: StatusReport, row_to_json: Callable[[StatusRow], dict[str, Any]]
+    report: StatusReport, row_to_json: Callable[[StatusRow], dict[str, Any]]
 ) -> dict[str, Any]:
-    """Return what ``--json`` has.
+    """Return the part of the JSON document that ``status`` and ``plan`` share.
 
     Fields of status:
-        question: what [only you can answer](operations.md#i-restored-moved-or-copied-vault) before
-            any key is changed
-        attached_error: why rotator cannot see the [guardrails and lists](rotation.md#guardrails) of
-            keys
-        last_run: when and where rotator last reported that it works. `records`: whether it can
-            write its audit trail. `next_at`: when a daemon reports again (`at` if it stopped).
-            `rules`: digest of its targets, groups and policies
+        question: a [decision that you must make](operations.md#i-restored-moved-or-copied-vault)
+            before rotator changes any key
+        attached_error: why rotator cannot read the
+            [guardrails and allowlists](rotation.md#guardrails) of keys
+        last_run: when and where rotator last reported that it is running. `records`: whether it can
+            write its audit trail. `next_at`: when a daemon will report next (equal to `at` if it
+            stopped). `rules`: a digest of its targets, groups and policies
     """
-    error = str(seen.openrouter_error) if seen.openrouter_error is not None else None
+    error = str(report.openrouter_error) if report.openrouter_error is not None else None
     return {
-        "targets": [row_to_json(row) for row in seen.rows],
-        "groups": [group_to_json(each) for each in seen.groups],
+        "targets": [row_to_json(row) for row in report.rows],
+        "groups": [group_to_json(group) for group in report.groups],
         "openrouter_error": error,
-        "question": seen.question,
-        "attached_error": seen.attachment_error,
+        "question": report.question,
+        "attached_error": report.attachment_error,
     }

@@ -1,4 +1,4 @@
-"""``init``: write a first configuration for the keys that are already in Vault."""
+"""``rotator init``: write a first configuration for the keys that are already in Vault."""
 
 from __future__ import annotations
 

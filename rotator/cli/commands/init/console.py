@@ -51,6 +51,7 @@ class TerminalConsole:
     def format_resume_hint(
         self, paths: Sequence[str], remaining: Sequence[str], error: str | None
     ) -> str:
+        """Return why the search stopped, and the command that searches the remaining secrets."""
         options = ("--base-url", self.base_url) if self.base_url != DEFAULT_BASE_URL else ()
         other_file = str(self.file.with_name("rest.toml"))
         command = shlex.join(

@@ -28,6 +28,7 @@ def print_summary(file: Path, result: InitResult) -> None:
 
 
 def _print_state_notes(result: InitResult) -> None:
+    """Print notes on the state path: existing installations, and who can write to it."""
     state, mount = result.state, result.dedicated_mount
     if state.installation is not None:
         echo(

@@ -1,4 +1,4 @@
-"""``leaked``: identify leaked keys, replace them and disable them."""
+"""``rotator leaked``: identify leaked keys, replace them and disable them."""
 
 from __future__ import annotations
 
@@ -151,6 +151,7 @@ def _load_access(
 
 
 def _print_report(report: LeakReport, *, as_json: bool, single_key: bool) -> None:
+    """Print the final results, and warn if other ledgers could not all be searched for a key."""
     if as_json:
         print_json(build_json_document(report.results, single_key=single_key))
     else:

@@ -31,7 +31,9 @@ _ANSWERS = {"y": True, "yes": True, "n": False, "no": False}
 
 @dataclass(slots=True)
 class LeakConsole:
-    """Words the service's confirmations and results. Without a terminal, every answer is no.
+    """Asks the leak response's questions and prints its results.
+
+    Without a terminal, every question that no option answers is declined.
 
     Attributes:
         headings: whether to name each key before its messages.
@@ -64,7 +66,9 @@ class LeakConsole:
             raise CancelledError from None
 
     def _ask(self, question: str, *, yes: bool) -> bool:
-        self.missed_input |= discard_late_input()  # the rest of a slow paste is no answer
+        self.missed_input |= (
+            discard_late_input()
+        )  # the rest of a slow paste must not count as an answer
         if yes or not os.isatty(0):
             return yes
         prompt = f"{question} [y/N]"
@@ -80,6 +84,7 @@ class LeakConsole:
         return answer
 
     def print_owner(self, label: str, key_hash: str, leak: LeakAssessment) -> None:
+        """Print who owns a leaked key, before the operator is asked whether to stop it."""
         if self.as_json and not os.isatty(0):
             return
         write = warn if self.as_json else echo  # with --json, a question still needs its subject
@@ -89,12 +94,13 @@ class LeakConsole:
         write(describe_leak(leak))
 
     def print_result(self, result: CandidateResult) -> None:
+        """Print one candidate's result. Consecutive identical lookup errors are printed once."""
         previous, self._previous_result = self._previous_result, result
         if isinstance(result, KeyResult):
             if not self.as_json:
                 print_stop_result(result.leak, result.stop)
         elif self.only_candidate:
-            if result.verdict is not KeyVerdict.UNIDENTIFIED:  # that one becomes a usage error
+            if result.verdict is not KeyVerdict.UNIDENTIFIED:  # the command raises a usage error
                 warn(f"nothing was changed: {result.detail}")
         elif result.verdict is KeyVerdict.UNIDENTIFIED:
             warn(f"{result.label}: {result.detail}")

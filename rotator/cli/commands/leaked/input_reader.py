@@ -16,10 +16,10 @@ from rotator.cli.output import warn
 MAX_INPUT_BYTES = 16 * 1024 * 1024
 
 _STDIN_NOTICE_SECONDS, _STDIN_TIMEOUT_SECONDS = 1.0, 60.0
-"""Seconds without input on a pipe."""
+"""How long to wait for input on a pipe before printing a notice, and then before failing."""
 
 _PASTE_IDLE_SECONDS = 1.0
-"""Seconds of silence after Enter that end the input. Enter alone cannot: a paste has many lines."""
+"""The pause after Enter that ends the input. Enter alone cannot, as a paste may have many lines."""
 
 # With bracketed paste, a terminal marks both ends of a paste, however slow the connection is.
 _ENABLE_BRACKETED_PASTE, _DISABLE_BRACKETED_PASTE = "\x1b[?2004h", "\x1b[?2004l"
@@ -42,7 +42,7 @@ def read_input() -> bytes:
 
 
 def discard_late_input() -> bool:
-    """Return whether text reached the terminal after the paste, and keep it away from the shell."""
+    """Discard text that arrived after the paste, so no shell runs it. Return whether any did."""
     if not os.isatty(0):
         return False
     late = False
@@ -53,6 +53,7 @@ def discard_late_input() -> bool:
 
 
 def _read_stream() -> bytes:
+    """Read a pipe or file, up to one byte more than the limit, so that excess can be detected."""
     if not _is_stdin_readable(_STDIN_NOTICE_SECONDS):
         warn("waiting for the key on standard input")
         if not _is_stdin_readable(_STDIN_TIMEOUT_SECONDS):
@@ -64,7 +65,10 @@ def _read_stream() -> bytes:
 
 
 def _read_paste() -> bytes:
-    """Read until Enter and a pause, or Ctrl-D. Excess is consumed too, so no shell executes it."""
+    """Read hidden terminal input until Enter is followed by a pause, or until Ctrl-D.
+
+    Input beyond the size limit is consumed too, so that the shell does not execute it.
+    """
     data, tail, in_paste = bytearray(), b"", False
     with _hidden_input(), _bracketed_paste():
         click.echo("Paste the leaked key or text (hidden), then press Enter: ", nl=False, err=True)
@@ -104,7 +108,7 @@ def _is_stdin_readable(seconds: float | None) -> bool:
 
 @contextmanager
 def _hidden_input() -> Iterator[None]:
-    """Turn off echo, and line editing, which silently drops what exceeds 4,096 bytes in a line."""
+    """Turn off the terminal's echo, and its line editing, which truncates lines at 4,096 bytes."""
     saved, hidden = termios.tcgetattr(0), termios.tcgetattr(0)
     hidden[3] &= ~(termios.ECHO | termios.ICANON)
     hidden[6][termios.VMIN], hidden[6][termios.VTIME] = 1, 0
@@ -117,6 +121,7 @@ def _hidden_input() -> Iterator[None]:
 
 @contextmanager
 def _bracketed_paste() -> Iterator[None]:
+    """Have the terminal mark the start and end of a paste inside the block, if it can."""
     supported = sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
     click.echo(_ENABLE_BRACKETED_PASTE if supported else "", nl=False, err=True)
     try:

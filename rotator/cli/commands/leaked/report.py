@@ -23,6 +23,7 @@ _MAX_UNMATCHED_ON_TERMINAL = 10
 
 
 def choose_exit_code(result: CandidateResult) -> int:
+    """Return one candidate's exit code. A stopped key gives 3 if follow-up or waiting is needed."""
     if isinstance(result, KeyResult):
         stop = result.stop
         causes_outage = stop.stopped and stop.targets_without_key
@@ -37,6 +38,7 @@ def choose_exit_code(result: CandidateResult) -> int:
 
 
 def print_stop_result(leak: LeakAssessment, stop: StopResult) -> None:
+    """Print which targets got a new key, whether the leaked key is rejected, and the next steps."""
     for outcome in stop.replaced:
         echo(f"{outcome.name}: {format_replacement(outcome)}")
     print_next_steps(stop.replaced)
@@ -47,12 +49,18 @@ def print_stop_result(leak: LeakAssessment, stop: StopResult) -> None:
     if stop.detail:
         warn(stop.detail)
     if stop.targets_without_key:
-        elsewhere = leak.unconfigured_target is not None or leak.owner.role is KeyRole.OF_ANOTHER
-        warn(format_missing_key_advice(stop.targets_without_key, in_other_configuration=elsewhere))
+        in_other_configuration = (
+            leak.unconfigured_target is not None or leak.owner.role is KeyRole.OF_ANOTHER
+        )
+        warn(
+            format_missing_key_advice(
+                stop.targets_without_key, in_other_configuration=in_other_configuration
+            )
+        )
 
 
 def print_after_wait(result: KeyResult) -> None:
-    """Say how a key is after the wait for its propagation."""
+    """Print whether OpenRouter rejects a key after the wait for the disable to propagate."""
     stop = result.stop
     if stop.is_rejected:
         echo(f"OpenRouter rejects {result.label} now.")
@@ -65,7 +73,7 @@ def print_after_wait(result: KeyResult) -> None:
 
 
 def print_summary(results: Sequence[CandidateResult]) -> None:
-    """List every candidate with its verdict. On a terminal, many unrelated checksums are only counted."""
+    """List every candidate with its verdict. On a terminal, many unmatched hashes are counted."""
     unmatched = [result for result in results if result.verdict is KeyVerdict.NO_MATCH]
     collapse = is_terminal() and len(unmatched) > _MAX_UNMATCHED_ON_TERMINAL
     echo(f"{len(results)} candidates:")
@@ -84,19 +92,19 @@ def print_summary(results: Sequence[CandidateResult]) -> None:
 
 
 def build_json_document(results: Sequence[CandidateResult], *, single_key: bool) -> dict[str, Any]:
-    """Return the document for ``--json``. If the input reports a `single` key, it is that key's.
+    """Return the document for ``--json``. With `single_key`, the key's fields are at the top level.
 
     Fields of leaked:
         role: as in `keys`, or `management` for a management key, or `other_account`
-        worked, refused: whether the key worked before, and whether OpenRouter refuses it now
+        worked, refused: whether the key worked before, and whether OpenRouter rejects it now
         replaced, without_key: the targets that have a new key, and those that may have no working
             key now
         propagation_seconds: for how long OpenRouter may still accept the stopped key
-        verdict: [what became of the candidate](runbook.md#verdicts-of-rotator-leaked): `rejected`,
+        verdict: [the result for the candidate](runbook.md#verdicts-of-rotator-leaked): `rejected`,
             `propagating`, `not_stopped`, `unidentified`, `not_checked` or `no_match`
-        other_candidates: the hashes beside keys, and the candidates that were not identified as a
-            key. Each has `candidate` (masked), `verdict`, `key` and `detail`; a hash of a known key
-            has all the fields of a key
+        other_candidates: hashes that appeared alongside keys, and candidates that were not
+            identified as a key. Each has `candidate` (masked), `verdict`, `key` and `detail`. The
+            hash of a known key has all the fields of a key
     """
     keys, others = [], []
     for result in results:
@@ -107,16 +115,16 @@ def build_json_document(results: Sequence[CandidateResult], *, single_key: bool)
         else:
             fields = {"key": None, "detail": result.detail, "verdict": str(result.verdict)}
             others.append({"candidate": result.label, **fields})
-    head = keys[0] if single_key and len(keys) == 1 else {"keys": keys}
-    return {**head, "other_candidates": others}
+    key_fields = keys[0] if single_key and len(keys) == 1 else {"keys": keys}
+    return {**key_fields, "other_candidates": others}
 
 
 def _key_fields(result: KeyResult) -> dict[str, Any]:
     leak, stop = result.leak, result.stop
-    whose_key = "management" if leak.is_management_key else str(leak.owner.role)
+    role = "management" if leak.is_management_key else str(leak.owner.role)
     return {
         "key": result.key.hash,
-        "role": "other_account" if leak.is_in_another_account else whose_key,
+        "role": "other_account" if leak.is_in_another_account else role,
         "target": leak.owner.target,
         "worked": leak.works,
         "refused": stop.is_rejected,

@@ -1,4 +1,4 @@
-"""``member``: customers of a group, by hand."""
+"""``rotator member``: add, change, suspend, resume and end customers."""
 
 from __future__ import annotations
 
@@ -56,14 +56,15 @@ def member() -> None:
 
 
 def _parse_limit(value: str) -> dict[str, Any]:
-    """Read ``20``, ``20/month``, ``20/never``, ``unlimited`` or ``default`` as settings."""
+    """Parse ``20``, ``20/month``, ``20/never``, ``unlimited`` or ``default`` into settings."""
     if value == "unlimited":
         return {"limit": value}
     if value == "default":
         return {"limit": value, "limit_reset": value}
     amount, slash, period = value.partition("/")
     limit: dict[str, Any] = {}
-    if parse_relative_limit(amount) is not None:  # refused where the present limit is known
+    # A relative amount such as +10 is rejected later, where the error can name the current limit.
+    if parse_relative_limit(amount) is not None:
         limit = {"limit": amount}
     elif "+" not in amount:
         with suppress(ValueError):
@@ -84,6 +85,7 @@ _why_option = click.option(
 
 
 def _common_options(command: C) -> C:
+    """Add the customer names and the options that every command that changes customers takes."""
     for option in (
         json_option,
         timeout_option,
@@ -96,7 +98,7 @@ def _common_options(command: C) -> C:
 
 
 def _setting_options(command: C) -> C:
-    """Add an option for each setting."""
+    """Add ``--limit``, ``--plan`` and ``--policy`` to a command."""
     for option in (
         click.option("--policy", metavar="NAME", help="The policy, or `default`."),
         click.option(
@@ -117,7 +119,7 @@ def _pop_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Take the settings out of a command's options, and return those that were given."""
     limit = options.pop("limit") or {}
     others = {name: options.pop(name) for name in SETTING_PARSERS if name in options}
-    return limit | {name: each for name, each in others.items() if each is not None}
+    return limit | {name: value for name, value in others.items() if value is not None}
 
 
 _yes_option = click.option(
@@ -125,10 +127,11 @@ _yes_option = click.option(
 )
 
 
-def _day_option(name: str, text: str) -> Callable[[C], C]:
-    told = f"{text}: a weekday or a date, which begins at midnight UTC."
+def _day_option(name: str, description: str) -> Callable[[C], C]:
+    """Return an option that takes a future day in UTC, with `description` as its help."""
+    help_text = f"{description}: a weekday or a date, which begins at midnight UTC."
     return click.option(
-        name, type=lambda value: parse_future_day(value, UTC), metavar="DAY", help=told
+        name, type=lambda value: parse_future_day(value, UTC), metavar="DAY", help=help_text
     )
 
 
@@ -180,11 +183,11 @@ def set_(
         return _update(session, names, settings, **options)
     if until is not None and starts is not None:
         raise click.UsageError("give --from or --until, not both")
-    default = until is not None and DEFAULT in settings.values()
-    is_credit = starts is not None and settings.keys() == {"plan", "limit"}
-    if (settings.keys() not in ({"plan"}, {"limit"}) and not is_credit) or default:
-        needs = "need either a --plan, or a --limit without a period, as in --limit 100"
-        raise click.UsageError(f"--from and --until {needs}")
+    resets_temporarily = until is not None and DEFAULT in settings.values()
+    is_prepaid_plan = starts is not None and settings.keys() == {"plan", "limit"}
+    if (settings.keys() not in ({"plan"}, {"limit"}) and not is_prepaid_plan) or resets_temporarily:
+        requirement = "need either a --plan, or a --limit without a period, as in --limit 100"
+        raise click.UsageError(f"--from and --until {requirement}")
     return _update(session, names, settings, starts=starts, until=until, **options)
 
 
@@ -282,6 +285,7 @@ def _suspend_now(
     yes: bool,
     lock: bool,
 ) -> int:
+    """Suspend customers immediately, even if other parts of the configuration are invalid."""
     config = session.load_config(lenient=True)  # An error in another target must not block this.
     customers = select_customers(config, names, group)
     request = SuspensionRequest(customers, lock=lock, reason=why, timeout=timeout, confirmed=yes)

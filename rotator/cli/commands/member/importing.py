@@ -1,4 +1,4 @@
-"""``member import``: add and change many customers from a CSV file."""
+"""``rotator member import``: add and update customers from a CSV file."""
 
 from __future__ import annotations
 
@@ -33,10 +33,11 @@ from rotator.services.selection import resolve_linked_groups
 
 _STDIN = Path("-")
 _MAX_PRINTED_LINES = 20
-"""Validation errors, or changes, that are printed individually. The rest are only counted."""
+"""How many validation errors or changes are printed individually. The rest are only counted."""
 
 
 def _parse_mappings(_: click.Context, __: click.Parameter, values: Sequence[str]) -> dict[str, str]:
+    """Parse ``--map-column TITLE=NAME`` values into a mapping from column title to setting."""
     mappings: dict[str, str] = {}
     for value in values:
         title, _equals, name = map(normalize_column_title, value.rpartition("="))
@@ -146,7 +147,7 @@ def _read_file(file: Path, layout: CsvLayout) -> CustomerFile:
 
 
 def _confirm_typos(typos: Mapping[str, str]) -> bool:
-    """Ask on a terminal, and abort if the operator declines. A script is not asked."""
+    """On a terminal, ask whether to add ids that resemble existing ids, and abort if not."""
     confirm_or_abort(
         f"Add {format_names([f'{new} beside {existing}' for new, existing in typos.items()])}?",
         yes=False,
@@ -204,6 +205,7 @@ def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) ->
 
 
 def _format_change(change: RowChange) -> str:
+    """Describe a row's effect: a new customer's settings, or each changed setting's two values."""
     before, after = change.before, change.after
     if before is None:
         given = (
@@ -220,6 +222,7 @@ def _format_change(change: RowChange) -> str:
 
 
 def _print_absent(preview: ImportPreview) -> None:
+    """Print the existing customers that the file does not list, and that stay unchanged."""
     # Do not suggest ending a customer who may be in the file under a misspelled id.
     misspelled = preview.possible_typos.values()
     example = next((customer for customer in preview.absent if customer not in misspelled), None)

@@ -1,4 +1,4 @@
-"""``member list``: customers with their settings, and what their keys can still spend."""
+"""``rotator member list``: show customers, their settings, and what they can still spend."""
 
 from __future__ import annotations
 
@@ -115,6 +115,7 @@ def _table_cells(listing: CustomerListing, customer: ListedCustomer) -> dict[str
 
 
 def _format_remaining(customer: ListedCustomer) -> str:
+    """Return the cell that says how much a customer can still spend, or ``?`` if unknown."""
     usage = customer.usage
     if customer.served_by is not None:
         return f"see {customer.served_by}"
@@ -127,7 +128,7 @@ def _format_remaining(customer: ListedCustomer) -> str:
 
 
 def _print_csv(listing: CustomerListing) -> None:
-    """Print a file that changes nothing when `member import` reads it."""
+    """Export customers as CSV, in a form that `member import` reads back without any change."""
     rows: list[list[object]] = []
     without_settings = []
     for customer in listing.customers:
@@ -156,7 +157,7 @@ def _survives_import(group: Group, customer: ListedCustomer) -> bool:
 
 
 def _csv_cells(group: Group, settings: Customer) -> Iterator[object]:
-    """Yield a customer's state and settings, with their schedules. What a plan decides stays empty."""
+    """Yield a customer's state and settings with their schedules. Plan-defined cells are empty."""
     plan = group.plans.get(settings.plan or "")
     exported = (
         ("plan", "limit")
@@ -177,11 +178,11 @@ def _customer_json(listing: CustomerListing, customer: ListedCustomer) -> dict[s
     """Return a customer's entry in the ``--json`` output.
 
     Fields of member list:
-        limit, raised_until: what counts now, a number or `"unlimited"`, and until when, if somebody
-            raised it for a while
-        next: the settings that [change on a day](customers.md#settings-of-a-customer)
-        can_spend: what the served key can still spend until its limit resets: 0 if it is off, null
-            if there are more than 200 customers
+        limit, raised_until: the limit in effect, as a number or `"unlimited"`, and when a temporary
+            limit increase expires
+        next: the [scheduled changes](customers.md#settings-of-a-customer) of settings
+        can_spend: what the served key can still spend until its limit resets. It is 0 if the key is
+            disabled, and null if there are more than 200 customers
     """
     settings, target = customer.settings, customer.target
     increase = listing.group.effective_increase(settings)

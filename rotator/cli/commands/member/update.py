@@ -78,7 +78,11 @@ def run_suspension(config: Config, request: SuspensionRequest, *, as_json: bool)
 
 @contextmanager
 def _terminal_callbacks() -> Iterator[tuple[Caller, ConfirmMassStop]]:
-    """Yield a service's callbacks. Ctrl-C stops after the current step, or declines at the prompt."""
+    """Yield a service's callbacks, with signal handling.
+
+    Ctrl-C normally stops the service after the current step. During the confirmation prompt the
+    default handlers are restored, so that Ctrl-C aborts the prompt.
+    """
     interrupt = InterruptFlag()
     with ExitStack() as signal_handlers:
 
@@ -94,6 +98,7 @@ def _terminal_callbacks() -> Iterator[tuple[Caller, ConfirmMassStop]]:
 
 
 def _confirm_mass_stop(mass_stop: MassStop) -> bool:
+    """Ask before stopping more customers than `max_ended`. Without a terminal, require --yes."""
     stopped = mass_stop.stopped
     summary = f"This stops {len(stopped)} of {mass_stop.total} customers: {format_names(stopped)}"
     if not os.isatty(0):
@@ -116,6 +121,7 @@ def _print_json(outcomes: Sequence[Outcome], locations: Mapping[str, SecretRef])
 
 
 def _print_update_outcome(group: Group, target: CustomerOutcome) -> None:
+    """Print one target's outcome. Outside the primary group, only the state applies."""
     settings = target.change.settings
     if target.is_primary:
         upcoming = _describe_upcoming(group, target.change)
@@ -128,6 +134,7 @@ def _print_update_outcome(group: Group, target: CustomerOutcome) -> None:
 def _print_outcome(
     outcome: Outcome, settings: Mapping[str, Any], location: SecretRef, upcoming: Iterable[str] = ()
 ) -> None:
+    """Print a customer's changed settings and served key, or why the change failed."""
     if outcome.verdict is not ResultCode.DONE:
         warn(f"{outcome.name}: {outcome.detail}")
         return
