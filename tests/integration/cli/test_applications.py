@@ -38,7 +38,7 @@ def test_a_target_that_fails_is_named_although_its_key_works(served: Stand) -> N
         Fault(kind=FaultKind.ERROR, method="POST", path="*/keys", status=402, count=None)
     )
     assert eventually(lambda: served.call("run", "--once").exit_code == 1, "the key is due")
-    assert "billing: OpenRouter refused to create a key." in told(served, code=0)
+    assert "billing: OpenRouter rejected the request to create a key." in told(served, code=0)
 
 
 def test_a_served_key_that_is_gone_counts_more_than_the_failure_to_replace_it(

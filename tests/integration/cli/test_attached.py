@@ -23,7 +23,7 @@ def test_status_says_what_a_key_is_attached_to_and_check_which_list_is_full(stan
     undone = {LISTS["/byok"]: [served]}
     account.change_list("/byok", owner, provider_key, undone)
     told = " ".join(stand.call("check").output.split())
-    assert "may lack its guardrail, a policy or its place on a list" in told
+    assert "may be missing its guardrail, a policy or an allowlist entry" in told
 
     others = [account.create_key(owner, {"name": "x"})["data"]["hash"] for _ in range(100)]
     full = account.add_list("/byok", *others)
@@ -76,7 +76,7 @@ def test_status_says_what_a_key_lacks_after_a_leak_until_it_has_that(stand: Stan
     stand.sandbox.faults.add(broken)
     stand.call("rotate", "app", "--compromised", "--yes")
     assert f"maybe not yet to the guardrail {guardrail}" in stand.call("status", "app").output
-    assert "may lack its guardrail" in " ".join(stand.call("check").output.split())
+    assert "may be missing its guardrail" in " ".join(stand.call("check").output.split())
     stand.sandbox.faults.clear()
     stand.call("run", "--once")
     told = stand.call("status", "app").output

@@ -53,7 +53,9 @@ def test_a_console_limit_is_reported_like_a_configured_one_and_left_unchanged(st
     assert "(set on the key at OpenRouter)" in details
     check = stand.call("check")
     assert check.exit_code == 0
-    assert "warn  served keys: billing-api: The target has spent its limit" in check.stdout
+    assert (
+        "warn  served keys: billing-api: The target has reached its spending limit" in check.stdout
+    )
 
 
 def test_over_limit_disable_does_not_disable_a_key_for_its_console_limit(stand):
@@ -95,7 +97,9 @@ def test_customers_at_their_limit_are_named_when_there_are_too_many_for_rows(sta
     stand.call("run", "--once")
     stand.sandbox.account.spend(key_of(stand, "acme")["hash"], 20)
     monkeypatch.setattr("rotator.services.status_query.MAX_CUSTOMER_LOOKUPS", 1)
-    assert "customers/acme: The target has spent its limit" in stand.call("status").stdout
+    assert (
+        "customers/acme: The target has reached its spending limit" in stand.call("status").stdout
+    )
     assert "one target with a working key; 1 at their" in stand.call("check").stdout
 
 

@@ -54,7 +54,7 @@ def test_it_tells_what_was_done_by_whom_with_the_keys_that_vault_served(stand: S
     assert held.endswith(" put it on hold: migration")
     assert released.endswith(" released it")
     assert " retired old keys" in retired
-    assert off == f"key {old} disabled. An operator retired it"
+    assert off == f"key {old} disabled. An operator retired the key"
 
 
 def test_without_a_name_each_line_has_its_target(rotated: Stand) -> None:

@@ -13,7 +13,7 @@ from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand
 
 LEDGER = "rotator/targets/billing-api"
-TOLD = "A newer rotator wrote the target's ledger: upgrade this one."
+TOLD = "A newer version of rotator wrote the target's ledger: upgrade rotator on this host."
 
 
 def ledger(stand: Stand) -> dict[str, Any]:

@@ -46,7 +46,7 @@ def test_a_target_in_another_workspace_holds_up_no_other(stand: Stand, elsewhere
     ran = stand.call("run", "--once")
     assert ran.exit_code != 0
     assert works(stand, stand.value())
-    assert "The management key sees no such workspace" in stand.call("status").output
+    assert "The management key cannot see the target's workspace" in stand.call("status").output
     account.only_workspace = None
     assert stand.call("rotate", "research").exit_code == 0
     assert works(stand, stand.value("research"))

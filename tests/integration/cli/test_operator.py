@@ -152,7 +152,7 @@ def test_status_and_plan_need_no_right_to_read_any_value(stand: Stand) -> None:
     stand.put(stand.value())
     changed = stand.call("status", **environment)
     assert changed.exit_code == 0
-    assert "was not read" in changed.output
+    assert "has not read yet" in changed.output
 
 
 def test_status_costs_one_listing_and_two_reads_of_vault_for_each_target(stand: Stand) -> None:

@@ -235,7 +235,7 @@ def test_it_waits_for_the_claim_of_a_process_that_died_and_then_rolls_back(stand
     stand.sandbox.faults.clear()
     result = stand.call("rollback", "billing-api", old, "--timeout", "180s")
     assert result.exit_code == 0, result.stderr
-    assert "waiting: Another process is changing the target." in result.stderr
+    assert "waiting: A change to the target is in progress." in result.stderr
     assert re.search(rf"{old[:12]}", result.stdout)
     assert stand.served() == old
     assert new in retiring(stand)

@@ -177,7 +177,7 @@ def test_a_refused_create_is_told_at_once_and_the_old_key_stays(stand: Stand) ->
     )
     result = stand.call("rotate", "billing-api")
     assert result.exit_code == 1
-    assert "refused to create a key" in result.stderr
+    assert "rejected the request to create a key" in result.stderr
     assert stand.served() == old
 
 
@@ -207,7 +207,7 @@ def test_it_waits_for_the_claim_of_a_process_that_died_and_then_rotates(stand: S
     # In this process: on a busy machine, another one would start when the claim has run out.
     result = stand.call("rotate", "billing-api", "--timeout", "60s")
     assert result.exit_code == 0, result.stderr
-    assert "waiting: Another process is changing the target." in result.stderr
+    assert "waiting: A change to the target is in progress." in result.stderr
     new = stand.served()
     assert f"{old[:12]} -> {new[:12]}" in result.stdout
     assert stand.call("run", "--once").exit_code == 0

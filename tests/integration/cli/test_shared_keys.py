@@ -30,7 +30,7 @@ def test_every_target_of_a_shared_key_says_so_from_the_first_look_on(stand: Stan
     found = [each for each in stand.document("check")["checks"] if each["warning"]]
     assert [(each["detail"], each["hint"]) for each in found] == [
         (
-            "billing, search, support: Several targets use this key, so no schedule replaces it.",
+            "billing, search, support: Several targets share this key, so it is not rotated on schedule.",
             f"`rotator {typed}` gives each its own.",
         )
     ]

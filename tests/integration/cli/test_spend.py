@@ -274,7 +274,7 @@ def test_a_sum_that_lacks_targets_names_them_and_is_not_done(three: Stand) -> No
     assert result.exit_code == 1
     assert "1 target spent $2.25 so far." in result.stdout
     newer, refused = result.stderr.splitlines()
-    assert "the sum lacks newer: A newer rotator wrote the target's ledger" in newer
+    assert "the sum lacks newer: A newer version of rotator wrote the target's ledger" in newer
     assert "the sum lacks refused: " in refused
     told = three.document("spend", code=1)
     assert [each["name"] for each in told["spending"]] == ["billing-api"]

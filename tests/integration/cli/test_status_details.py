@@ -125,7 +125,7 @@ def test_an_old_key_that_waits_for_a_target_that_cannot_be_read_says_so(stand: S
     stand.call("rotate", "billing-api")
     damaged = Fault(kind=FaultKind.ERROR, api="vault", path="*/apps/search", count=None)
     stand.sandbox.faults.add(damaged)
-    waits = "billing-api: Another target may use the key, and it is not known yet whether one does. It waits for search."
+    waits = "billing-api: Another target may use the key, and rotator has not been able to check that yet. It waits for search."
     assert eventually(
         lambda: waits in stand.call("status").stdout.splitlines(), "the old key is quiet"
     )

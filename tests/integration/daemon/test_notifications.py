@@ -185,7 +185,7 @@ def test_what_lasts_is_not_told_again_after_a_change_by_another_process(
             ),
         )
     (message,) = receiver.messages
-    assert message["message"].startswith("billing: Something else keeps writing old values")
+    assert message["message"].startswith("billing: Another writer keeps putting old keys back")
 
 
 def test_a_refused_management_key_is_one_trouble_however_many_targets_fail_of_it() -> None:

@@ -22,7 +22,7 @@ def test_a_target_that_waits_for_a_pause_to_end_has_not_failed() -> None:
     lab.context.rate_limiter.throttle(3600)
     report = lab.run()
     assert report.failure is None
-    assert report.deferral_reason.startswith("OpenRouter asked for a pause (HTTP 429)")
+    assert report.deferral_reason.startswith("OpenRouter is rate limiting requests (HTTP 429)")
     assert report.deferral_reason.endswith("The pause ends at 02:00:00 UTC")
     assert lab.served_hash() == first
     book = lab.ledger()

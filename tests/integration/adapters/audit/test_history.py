@@ -135,7 +135,7 @@ def test_a_disabled_key_has_its_last_use_from_the_ledger() -> None:
     assert (entry.sentence, entry.last_used_at) == (f"key {OLD[:12]} disabled", used)
     (late,) = sentences(replace(off, reason="deadline"))
     assert late == (
-        f"key {OLD[:12]} disabled. The old key is still used, but the policy's deadline has passed"
+        f"key {OLD[:12]} disabled. The old key may still be in use, but the drain deadline has passed"
     )
 
 
@@ -209,7 +209,7 @@ def test_what_needs_a_person_is_told_once_by_its_meaning() -> None:
         detail="A long sentence with what to type.",
     )
     (entry,) = told(need, replace(need, op="e2/attention"))
-    meaning = "An old key is still used, or may be, after the policy's deadline."
+    meaning = "An old key may still be in use after the drain deadline, so it stays enabled."
     assert entry.sentence == meaning
     assert entry.times == 2
 

@@ -220,7 +220,7 @@ def test_a_command_that_waits_for_a_pause_says_once_when_it_ends() -> None:
     ends = lab.clock.now() + timedelta(minutes=1)
     assert rotate_key(waiting, OperatorRequest()).verdict is ResultCode.ROTATED
     assert [f"{ends:%H:%M:%S} UTC" in each for each in told] == [True, False]
-    assert all("OpenRouter asked for a pause (HTTP 429)" in each for each in told)
+    assert all("OpenRouter is rate limiting requests (HTTP 429)" in each for each in told)
 
 
 def test_what_is_done_but_cannot_be_read_back_is_told_as_a_failure() -> None:
