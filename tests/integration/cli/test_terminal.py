@@ -250,6 +250,12 @@ def test_a_command_whose_standard_streams_are_closed_does_its_work(stand: Stand)
     assert redirected(stand, ">&-", "status").stderr == ""
 
 
+def test_closed_standard_input_is_read_as_empty(stand: Stand) -> None:
+    result = redirected(stand, "<&-", "audit", "verify", "-")
+    assert result.stderr == "rotator: the input is empty, so nothing was verified\n"
+    assert result.returncode == 0
+
+
 def test_the_root_s_help_shows_each_command_once_and_no_text_is_cut() -> None:
     shown = CliRunner().invoke(cli, ["--help"], terminal_width=80).stdout
     listed = shown.partition("Set up and run:")[2]
