@@ -20,6 +20,7 @@ from rotator.cli.output import echo, warn
 from rotator.config import Config
 from rotator.core.formatting import format_names, pluralize
 from rotator.core.reasons import Reason
+from rotator.core.target import parse_customer_ref
 from rotator.services.holds import (
     GroupReleaseRequest,
     ReleaseRequest,
@@ -51,8 +52,9 @@ def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int
     with interruptible_caller() as caller:
         results = release_target(config, ReleaseRequest(name, timeout), caller)
     (outcome,) = results.outcomes
-    if outcome.reason in (Reason.SUSPENDED, Reason.ENDED):
-        hint = f"`rotator member resume {name.partition('/')[2]}` switches its key on again"
+    customer = parse_customer_ref(name)
+    if customer is not None and outcome.reason in (Reason.SUSPENDED, Reason.ENDED):
+        hint = f"`rotator member resume {customer.customer_id}` switches its key on again"
         return print_single_outcome(
             results, f"{name} is {outcome.reason}, so all its keys are off ({hint})"
         )

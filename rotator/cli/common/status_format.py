@@ -16,7 +16,7 @@ from rotator.cli.output import echo, is_terminal
 from rotator.config import Config
 from rotator.core.formatting import format_names, format_time_until, pluralize
 from rotator.core.reasons import SEVERITY_BY_STATE, Severity, TargetState
-from rotator.core.target import AccessState
+from rotator.core.target import AccessState, CustomerRef
 from rotator.errors import UnauthorizedError
 from rotator.services.group_summary import GroupSummary
 from rotator.services.status_query import StatusReport, StatusRow
@@ -152,7 +152,7 @@ def print_groups(groups: Iterable[GroupSummary]) -> None:
             count, minutes = group.pending_first_keys
             echo(f"{group.name}: {pluralize(count, 'first key')} to come, in about {minutes} min")
         if group.without_key:
-            hint = f"`rotator status {group.name}/{group.without_key[0]}` says why"
+            hint = f"`rotator status {CustomerRef(group.name, group.without_key[0])}` says why"
             echo(f"{group.name}: no working key: {format_names(group.without_key, 5)} ({hint})")
         if group.served_by:
             echo(
