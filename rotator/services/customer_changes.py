@@ -73,8 +73,11 @@ def select_customers(
 
 
 def _strip_group(groups: Collection[Group], name: str) -> str:
-    prefix, _, customer = name.partition("/")
-    return customer if prefix in {group.name for group in groups} else name
+    """Return the id in a target name of one of the groups. Return any other name unchanged."""
+    customer = parse_customer_ref(name)
+    if customer is not None and customer.group in {group.name for group in groups}:
+        return customer.customer_id
+    return name
 
 
 def require_customer_ref(target_name: str) -> CustomerRef:

@@ -99,3 +99,12 @@ def test_keys_are_disabled_and_stay_disabled_if_the_list_cannot_be_written(stand
     stand.sandbox.faults.clear()
     reconcile_customer(stand, "acme")
     assert disabled_customers(stand) == ["acme"]
+
+
+def test_a_customer_whose_id_is_the_name_of_the_group_can_be_suspended(stand):
+    patch(stand, customers={})
+    reconcile_customer(stand, "customers/customers")
+    (outcome,) = suspend(stand, "customers")
+    assert (outcome.name, outcome.verdict) == ("customers/customers", ResultCode.DONE)
+    assert key_of(stand, "customers")["disabled"]
+    assert disabled_customers(stand) == []
