@@ -50,9 +50,12 @@ class WritePriority(IntEnum):
     SCHEDULED = 4
 
 
+SCHEDULED_QUOTA_FRACTION = 0.9
+"""The share of the daily write quota that scheduled rotations may use."""
+
 _DAILY_QUOTA_FRACTION = dict.fromkeys(WritePriority, 0.98) | {
     WritePriority.URGENT: 1.0,
-    WritePriority.SCHEDULED: 0.9,
+    WritePriority.SCHEDULED: SCHEDULED_QUOTA_FRACTION,
 }
 _SIGN_UP_QUOTA_FRACTION = 0.8
 

@@ -32,3 +32,8 @@ def list_account_keys(
         except RejectedError as error:
             warn(f"workspace {workspace.name} is left out: {error}")
     return list(by_hash.values())
+
+
+def fetch_keys_by_hash(issuer: KeyIssuer, warn: Callable[[str], None]) -> dict[str, IssuedKey]:
+    """Return the keys that `list_account_keys` finds, by hash and without their workspaces."""
+    return {key.hash: key for key, _ in list_account_keys(issuer, warn)}

@@ -105,7 +105,7 @@ def list_customers(
             if source.group == group
         ]
         now = context.clock.now()
-        snapshots = _observe_customers(context, served_here, caller)
+        snapshots = observe_customers(context, served_here, caller)
 
     deferred = {customer for sync in syncs for customer in sync.deferred_stops}
     invalid = {customer for sync in syncs for customer in sync.errors}
@@ -136,16 +136,20 @@ def list_customers(
     )
 
 
-def _observe_customers(
+def observe_customers(
     context: Context, targets: Collection[Target], caller: Caller
 ) -> dict[str, Snapshot]:
-    """Return a snapshot by customer id. Return none for a large group: it takes thousands of calls."""
-    if len(targets) > MAX_CUSTOMER_LOOKUPS:
+    """Return a snapshot of each customer's target, by customer id, to show the customer's spending.
+
+    The spending is optional, so the result is empty if the lookup fails, which is a warning, or if
+    there are more than `MAX_CUSTOMER_LOOKUPS` targets, which could take thousands of requests.
+    """
+    if not targets or len(targets) > MAX_CUSTOMER_LOOKUPS:
         return {}
     try:
         snapshots = observe_targets_with_listing(context, targets)
     except ServiceError as error:
-        caller.warn(f"cannot tell what customers can still spend: {error}")
+        caller.warn(f"failed to look up the customers' spending: {error}")
         return {}
     return {
         require_customer_ref(snapshot.target.name).customer_id: snapshot for snapshot in snapshots

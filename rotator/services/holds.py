@@ -10,11 +10,13 @@ from functools import partial
 from rotator.config import Config
 from rotator.core.customers.group import Group
 from rotator.core.model.outcome import Outcome, ResultCode
+from rotator.core.target import parse_customer_ref
 from rotator.engine.context import Context
 from rotator.engine.operations.hold import is_backing_off, place_hold, release_hold
 from rotator.engine.operations.operation import Operation
 from rotator.engine.storage.audit import audit_command
 from rotator.services.connection import Caller, current_operator
+from rotator.services.customer_changes import require_customer_ref
 from rotator.services.operation_runner import OperationResults, run_operations
 from rotator.wiring import Runtime
 
@@ -93,11 +95,14 @@ def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> O
     approved: list[str] = []
 
     def approve_waiting_change(runtime: Runtime, context: Context) -> None:
+        if (customer := parse_customer_ref(request.name)) is None:
+            return
         for group in config.groups:
-            if request.name.startswith(f"{group.name}/"):
+            if group.name == customer.group:
                 runtime.customers.sync(context)
-                customer = request.name.partition("/")[2]
-                approved.extend(runtime.customers.release_deferred_stops(context, group, customer))
+                approved.extend(
+                    runtime.customers.release_deferred_stops(context, group, customer.customer_id)
+                )
 
     return run_operations(
         config,
@@ -135,7 +140,7 @@ def release_group(
             on_released(released)
 
     def retry_if_failed(operation: Operation) -> Outcome:
-        if operation.name.startswith(f"{group.name}/") and is_backing_off(operation):
+        if operation.target.group == group.name and is_backing_off(operation):
             return release_hold(operation)
         return Outcome(operation.name, ResultCode.UNCHANGED)
 
@@ -152,6 +157,6 @@ def release_group(
     retried = (outcome for outcome in outcomes if outcome.verdict is ResultCode.DONE)
     return GroupReleaseResult(
         released,
-        tuple(outcome.name.partition("/")[2] for outcome in retried),
+        tuple(require_customer_ref(outcome.name).customer_id for outcome in retried),
         tuple(outcome for outcome in outcomes if not outcome.is_success),
     )

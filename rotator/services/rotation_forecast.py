@@ -10,14 +10,12 @@ from datetime import date, datetime, timedelta
 from rotator.config import Config
 from rotator.core.scheduling.schedule import compute_scheduled_rotation
 from rotator.core.target import AccessState, Target
+from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.services.connection import Caller, open_runtime
 from rotator.services.status_query import observe_targets
 
 WRITES_PER_ROTATION = 3
 """A rotation creates a key, disables the old one, and deletes it."""
-
-SCHEDULED_QUOTA_SHARE = 0.9
-"""The share of the day's changes that scheduled rotations may use."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +46,7 @@ def forecast_rotations(config: Config, horizon: timedelta, caller: Caller) -> Ro
         if customer.access is AccessState.ACTIVE:
             counts.update(iter_rotation_days(customer, None, now, end))
     by_day = dict(sorted(counts.items()))
-    max_writes = SCHEDULED_QUOTA_SHARE * config.openrouter.writes_per_day
+    max_writes = SCHEDULED_QUOTA_FRACTION * config.openrouter.writes_per_day
     over_quota = tuple(
         day for day, count in by_day.items() if count * WRITES_PER_ROTATION > max_writes
     )

@@ -39,6 +39,11 @@ def validate_target_names(config: Config, names: Iterable[str]) -> None:
     resolve_targets(config, config.targets, outside_groups)
 
 
+def config_entry_name(target_name: str) -> str:
+    """Return the name under which a target is configured: for a customer, the group's name."""
+    return customer.group if (customer := parse_customer_ref(target_name)) else target_name
+
+
 def describe_invalid_customers(services: Runtime) -> dict[str, str]:
     """Return by target why customers have none: nothing of their settings could be accepted yet."""
     return {

@@ -21,10 +21,10 @@ from rotator.core.spending.usage import (
 from rotator.core.target import parse_customer_ref
 from rotator.engine.storage.usage_reports import read_period_usage
 from rotator.engine.usage import collect_current_usage
-from rotator.services.account_keys import list_account_keys
+from rotator.services.account_keys import fetch_keys_by_hash
 from rotator.services.clock import current_time
 from rotator.services.connection import Caller, open_runtime
-from rotator.services.selection import validate_target_names
+from rotator.services.selection import config_entry_name, validate_target_names
 from rotator.wiring import Runtime
 
 Grouping = Literal["target", "customer", "group"]
@@ -139,7 +139,7 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
 
     def is_requested(target: str) -> bool:
         name = row_name(target)
-        is_named = not requested or name in requested or _group_name(name) in requested
+        is_named = not requested or name in requested or config_entry_name(name) in requested
         return is_named and (not by_customer or parse_customer_ref(target) is not None)
 
     with open_runtime(config, "spend", caller) as runtime:
@@ -149,7 +149,7 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
             report = _read_closed_period(runtime, period, is_requested)
     rows = _merge_rows_by_name(replace(row, name=row_name(row.name)) for row in report.rows)
     reported = {row.name for row in rows} | {row_name(name) for name in report.missing}
-    if unreported := requested - reported - {_group_name(name) for name in reported}:
+    if unreported := requested - reported - {config_entry_name(name) for name in reported}:
         validate_target_names(config, unreported - {group.name for group in config.groups})
         caller.warn(f"spent nothing, or does not exist: {', '.join(sorted(unreported))}")
     return replace(report, rows=_arrange_rows(rows, request))
@@ -164,8 +164,8 @@ def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]
     if request.grouping == "group":
         rows = _merge_rows_by_name(
             row
-            if _group_name(row.name) == row.name
-            else replace(row, name=_group_name(row.name), allowance=None, key_owner=None)
+            if config_entry_name(row.name) == row.name
+            else replace(row, name=config_entry_name(row.name), allowance=None, key_owner=None)
             for row in rows
         )
     return sorted(rows, key=lambda row: (-row.spent.credits, -row.spent.byok, row.name))
@@ -178,7 +178,7 @@ def _compute_current_month(
     warn: Callable[[str], None],
 ) -> SpendReport:
     """Add up what the keys of targets spent in the current month."""
-    keys = {key.hash: key for key, _ in list_account_keys(services.issuer, warn)}
+    keys = fetch_keys_by_hash(services.issuer, warn)
     context, targets = services.load_targets(services.context())
     books, missing = collect_current_usage(
         context,
@@ -228,11 +228,6 @@ def _read_closed_period(
     return SpendReport(
         name, found.started_at, found.ended_at, rows, other_keys=found.unmanaged_keys
     )
-
-
-def _group_name(target: str) -> str:
-    """Return the group of a target, which is the target itself if it has none."""
-    return customer.group if (customer := parse_customer_ref(target)) else target
 
 
 def _merge_rows_by_name(rows: Iterable[SpendRow]) -> list[SpendRow]:

@@ -17,11 +17,9 @@ from rotator.core.spending.thresholds import describe_exhausted_limit
 from rotator.core.target import AccessState, Target
 from rotator.engine.context import Context
 from rotator.engine.customers.store import deferred_stops_warning
-from rotator.engine.observation.key_watch import observe_targets_with_listing
-from rotator.errors import ServiceError
 from rotator.services.connection import Caller
 from rotator.services.csv_import.reader import CustomerFile
-from rotator.services.customer_changes import require_customer_ref
+from rotator.services.customer_listing import observe_customers
 from rotator.services.group_summary import MAX_CUSTOMER_LOOKUPS
 
 _MAX_TYPO_CHECKS = 20
@@ -181,13 +179,8 @@ def _find_reached_limits(
     context: Context, targets: Collection[Target], caller: Caller
 ) -> dict[str, str]:
     """Return, by customer, a message that says until when the new limit rejects requests."""
-    try:
-        snapshots = observe_targets_with_listing(context, targets) if targets else []
-    except ServiceError as error:
-        caller.warn(f"cannot tell who has spent a lower limit already: {error}")
-        return {}
     return {
-        require_customer_ref(snapshot.target.name).customer_id: message
-        for snapshot in snapshots
+        customer: message
+        for customer, snapshot in observe_customers(context, targets, caller).items()
         if (message := describe_exhausted_limit(snapshot))
     }

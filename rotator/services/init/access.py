@@ -13,7 +13,7 @@ from rotator.config.parsers import strip_quotes
 from rotator.core.keys.model import IssuedKey
 from rotator.errors import ConfigurationError
 from rotator.secret import Secret
-from rotator.services.account_keys import list_account_keys
+from rotator.services.account_keys import fetch_keys_by_hash
 from rotator.services.errors import InvalidRequestError
 from rotator.services.init.callbacks import InitPrompts
 from rotator.services.init.vault_environment import (
@@ -113,4 +113,4 @@ def fetch_account_keys(access: InitAccess, warn: Callable[[str], None]) -> dict[
         ServiceError: OpenRouter is unreachable, or rejects the management key.
     """
     with access.openrouter.open_issuer() as issuer:
-        return {key.hash: key for key, _ in list_account_keys(issuer, warn)}
+        return fetch_keys_by_hash(issuer, warn)

@@ -29,6 +29,7 @@ from rotator.core.keys.discovery import (
 from rotator.core.keys.model import IssuedKey
 from rotator.engine.observation.discovery import recover_groups
 from rotator.errors import RejectedError
+from rotator.services.clock import current_time
 from rotator.services.errors import InvalidRequestError
 from rotator.services.init.access import InitAccess, open_vault
 from rotator.services.init.callbacks import InitConsole, InitPrompts
@@ -148,7 +149,7 @@ def _inspect_vault(
         console.report(f"rotator will make a first key in {target.secret}.")
         targets = (target,)
     secrets = [target.secret for target in targets]
-    state = state or choose_new_state(writable, secrets, keys.values(), SystemClock().now())
+    state = state or choose_new_state(writable, secrets, keys.values(), current_time())
     if not found.error:
         _report_unwritable_secrets(vault, secrets, console)
     return InitResult(targets, notes, state, DEFAULT_MOUNT in mounts, resume_hint)
@@ -164,7 +165,7 @@ def _discover_targets(
     """Return targets for the keys that were found, and the groups of an existing installation."""
     locations = [location for location in found.key_locations if is_configurable(location)]
     installation = state.installation if state is not None else None
-    discovery = propose_targets(locations, keys, installation, SystemClock().now())
+    discovery = propose_targets(locations, keys, installation, current_time())
     for note in discovery.notes:
         console.report(note)
     if invalid := [

@@ -24,7 +24,7 @@ from rotator.engine.operations.emergency import with_wait_budget
 from rotator.errors import RejectedError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
-from rotator.services.account_keys import list_account_keys
+from rotator.services.account_keys import fetch_keys_by_hash
 from rotator.services.leak_response.candidates import (
     HexDigits,
     KeyCandidate,
@@ -153,8 +153,7 @@ class KeyIdentifier:
 
     @cached_property
     def _listing(self) -> Mapping[str, IssuedKey]:
-        keys = list_account_keys(self._scope.context.issuer, self._scope.caller.warn)
-        return {key.hash: key for key, _ in keys}
+        return fetch_keys_by_hash(self._scope.context.issuer, self._scope.caller.warn)
 
     @cached_property
     def _former_owners(self) -> Mapping[str, KeyOwner]:

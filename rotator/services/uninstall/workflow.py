@@ -13,7 +13,6 @@ from rotator.core.ledger.model import Ledger
 from rotator.core.model.actions import summarize_actions
 from rotator.core.reasons import Reason
 from rotator.core.rules.drain import compute_stage
-from rotator.core.target import parse_customer_ref
 from rotator.engine.context import Context, ledger_document_name, walk_documents
 from rotator.engine.observation.observe import parse_ledger_record
 from rotator.engine.operations.outcome import describe_blocker
@@ -27,6 +26,7 @@ from rotator.events import LedgerChange, Phase
 from rotator.ports import LedgerStore
 from rotator.services.connection import Caller, current_operator, map_in_threads, open_runtime
 from rotator.services.errors import CancelledError
+from rotator.services.selection import config_entry_name
 from rotator.services.uninstall.old_keys import OldKeyEntry, list_old_keys
 from rotator.services.uninstall.vault import (
     VaultLeftovers,
@@ -152,7 +152,7 @@ def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> Unins
         document_count=len(documents),
         has_liveness_record=liveness is not None,
         unconfigured_targets=tuple(
-            name for name in ledgers if _config_entry_name(name) not in configured
+            name for name in ledgers if config_entry_name(name) not in configured
         ),
         due_keys=tuple(due),
         kept_keys=tuple(kept),
@@ -160,11 +160,6 @@ def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> Unins
         deactivated_targets=tuple(name for name in served if ledgers[name].paused is not None),
         expirations={name: key.expires_at for name, key in served.items() if key.expires_at},
     )
-
-
-def _config_entry_name(target: str) -> str:
-    """Return the name under which a target is configured: for a customer, that of the group."""
-    return customer.group if (customer := parse_customer_ref(target)) else target
 
 
 def _list_documents(store: LedgerStore) -> tuple[str, ...]:

@@ -184,7 +184,7 @@ def test_the_list_says_what_each_key_has_and_does_without_it_if_openrouter_is_aw
     )
     away = stand.call("member", "list")
     assert away.exit_code == 0
-    assert "cannot tell what customers can still spend" in away.output
+    assert "failed to look up the customers' spending" in away.output
     assert re.search(r"acme +active .*\$20 lifetime +- +\? ", away.stdout)
 
 
