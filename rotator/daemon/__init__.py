@@ -1,7 +1,37 @@
-"""The daemon, and `run --once`.
+"""The daemon (`rotator run`) and the single run (`rotator run --once`).
 
-The daemon decides when to look at a target; what is done about it is up to the engine. One look
-goes this way: `loop` (the heartbeat) → `reconciler` (a worker thread) → `engine.reconcile`.
+The daemon decides when to reconcile a target, and the engine decides what to do with it. A
+scheduled reconcile goes from the heartbeat in `loop` through `controller.reconciler` to a worker
+thread, which calls `engine.reconcile`.
+
+Threads:
+
+* The main thread (`supervisor`) handles signals, reloads the configuration, reports to systemd,
+  aborts a process that hangs, and performs the shutdown.
+* The timer thread (APScheduler's only executor, see `controller.timers`) runs the heartbeat and the
+  other timers. It only starts jobs and queues targets, and never calls a service.
+* Each `BackgroundJob` has a thread while it runs: startup, key listing, resync, secret polling,
+  customer sync, token renewal, liveness, the Vault recovery check and the final save of usage.
+  Different jobs run concurrently, but a job never overlaps with itself.
+* The workers (`controller.workers`) reconcile targets. A target has one worker at a time.
+* The notification thread (`notifications`) and the HTTP server's threads read `DaemonState`, but
+  never write it.
+
+Locks:
+
+* `Daemon._configure_lock` serializes updates of the set of targets. It is held during calls to
+  Vault and OpenRouter.
+* `CustomerRegistry._lock` serializes syncs of the customer lists, and is also held during such
+  calls. A thread that needs both locks takes `_configure_lock` first.
+* `VaultOutageDetector._lock` lets one thread at a time probe Vault. Any failed call to Vault may
+  take it, including one made under the two locks above.
+* `TargetRegistry._lock` protects the registry's entries, `WorkerPool._condition` the task queue,
+  and `BackgroundJob._lock` a job's run request and thread. None of them is held during a call to a
+  service, or while another lock in this list is acquired.
+* `DaemonState` has no lock: writers replace whole attribute values.
+
+These locks only coordinate the threads of one process. Processes are coordinated by the claim in
+each target's ledger, and by check-and-set writes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Compares the account with the targets: a quick listing every minute, a full resync every hour."""
+"""Detects changes in the OpenRouter account, with frequent key listings and periodic resyncs.
+
+By default, the keys are listed every minute (`daemon.watch`), and all targets are resynced every
+hour (`daemon.resync`).
+"""
 
 from __future__ import annotations
 
@@ -28,31 +32,41 @@ from rotator.errors import (
 _log = logging.getLogger(__name__)
 
 MAX_LISTING_REQUESTS_PER_MINUTE = 20
-"""How many calls listings may take on average. One call returns 100 keys."""
+"""Average request rate that key listings may use. One request returns up to 100 keys."""
 
 _RATE_LIMIT_SLOWDOWN_SECONDS = 3600.0
-"""Seconds after a 429 in which listings may take only half as many."""
+"""How long key listings run at half that rate after an HTTP 429."""
 
 
 class AccountWatcher:
-    """Notices what others did to the account's keys.
+    """Owns the two jobs that compare the account's keys with the targets.
+
+    The jobs have separate threads, and may run concurrently. No lock is needed, because each
+    private attribute has one writer: the resync job writes `_resync_retry_pending` and
+    `_last_key_counts`, and the listing job writes the rest.
 
     Attributes:
-        listing_job: the job that lists the keys, and looks at targets with news.
-        resync_job: the job that looks at every target.
+        listing_job: lists the keys, and queues the targets that are affected by a change.
+        resync_job: reconciles every target.
     """
 
     def __init__(
         self,
         state: DaemonState,
         reconciler: Reconciler,
-        identity: Callable[[], ProcessIdentity],
-        find_members: Callable[[], object] = lambda: None,
+        read_identity: Callable[[], ProcessIdentity],
+        sync_customers: Callable[[], object] = lambda: None,
     ) -> None:
+        """Create both jobs, without starting them.
+
+        Args:
+            read_identity: reads this installation's current identity from Vault.
+            sync_customers: updates the set of targets from the customer lists, before each resync.
+        """
         self._state = state
-        self._sync_customers = find_members
+        self._sync_customers = sync_customers
         self._reconciler = reconciler
-        self._read_identity = identity
+        self._read_identity = read_identity
         self._next_listing_at = self._rate_limited_at = float("-inf")
         self._resync_retry_pending = False
         self._last_key_counts: dict[str, int] = {}
@@ -60,10 +74,18 @@ class AccountWatcher:
         self.listing_job = BackgroundJob("listing", self._poll_key_listing, state.watchdog)
         self.resync_job = BackgroundJob("resync", self._run_resync, state.watchdog)
 
-    def _refresh_identity_if_untracked(self, context: Context, seen: Iterable[Snapshot]) -> Context:
-        """Find out if a person has said whose the keys are that Vault does not know."""
+    def _refresh_identity_if_untracked(
+        self, context: Context, snapshots: Iterable[Snapshot]
+    ) -> Context:
+        """Return the context, with a re-read identity if any target has untracked keys.
+
+        An untracked key carries this installation's marker, but is in no ledger. An operator's
+        decision about such keys is stored in the installation document, from which the identity is
+        built. The new context also replaces `DaemonState.context`.
+        """
         if not any(
-            each.observed_ledger.ledger and each.observed_ledger.ledger.unexplained for each in seen
+            snapshot.observed_ledger.ledger and snapshot.observed_ledger.ledger.unexplained
+            for snapshot in snapshots
         ):
             return context
         try:
@@ -72,25 +94,33 @@ class AccountWatcher:
             _log.warning("cannot find out whose the unexplained keys are: %s", error)
             return context
         if identity.installation != context.identity.installation:
-            return context  # this process ends soon: its configuration is another one
+            return context  # never switch installations while running; that takes a restart
         self._state.context = replace(context, identity=identity)
         return self._state.context
 
     def _poll_key_listing(self) -> None:
-        """List the account's keys, and look at each target that the listing has news about."""
+        """List the account's keys, and queue the targets that need a reconcile (listing job).
+
+        The listing is skipped if it would exceed `MAX_LISTING_REQUESTS_PER_MINUTE`. It also updates
+        the usage, and tests the management key: writes are blocked when OpenRouter rejects the key,
+        and unblocked when a listing succeeds again.
+        """
         state, context = self._state, self._state.context
         if context is None or not state.may_act():
             return
         if context.rate_limiter.unsynced_writes()[1]:
             sync_write_count(context)
-        refused, began = context.rate_limiter.blocked_reason(), state.clock.monotonic()
-        if began < self._next_listing_at and refused is None:
+        blocked_reason, started_at = context.rate_limiter.blocked_reason(), state.clock.monotonic()
+        # While writes are blocked, list at every poll, to notice soon that the key works again.
+        if started_at < self._next_listing_at and blocked_reason is None:
             return
-        seen = state.registry.snapshots()
-        context = self._refresh_identity_if_untracked(context, seen)
+        snapshots = state.registry.snapshots()
+        context = self._refresh_identity_if_untracked(context, snapshots)
         try:
-            account, news = poll_key_listing(context, seen)
+            listing, changed_targets = poll_key_listing(context, snapshots)
         except ServiceError as error:
+            # The log filter drops a message whose error is marked, so a repeated error is logged
+            # once.
             error.already_logged, self._last_listing_error = (
                 error.detail == self._last_listing_error,
                 error.detail,
@@ -101,56 +131,67 @@ class AccountWatcher:
             else:
                 _log.warning("cannot list the account's keys, trying again: %s", error)
             if isinstance(error, TransientError) and error.pauses_writes:
-                self._rate_limited_at = began
-                self._next_listing_at = began + (error.retry_after or 0.0)
+                self._rate_limited_at = started_at
+                self._next_listing_at = started_at + (error.retry_after or 0.0)
             return
-        if self._last_listing_error and refused is None:
+        if self._last_listing_error and blocked_reason is None:
             _log.warning("the account's keys can be listed again")
         self._last_listing_error = ""
-        state.listing = account if context.fleet.dead_keys.dead_targets() else None
+        # Only reconciles of targets with an invalid served key need the listing later.
+        state.listing = listing if context.fleet.dead_keys.dead_targets() else None
         state.budget_usage, state.budget_usage_at = (
-            update_usage(context, seen, account),
-            account.started_at,
+            update_usage(context, snapshots, listing),
+            listing.started_at,
         )
-        calls = 1 + len(account.workspaces) + len(account.keys) // 100
+        request_count = 1 + len(listing.workspaces) + len(listing.keys) // 100
         if context.rate_limiter.throttled_until() is not None:
-            self._rate_limited_at = began
-        slower = 2 if began - self._rate_limited_at < _RATE_LIMIT_SLOWDOWN_SECONDS else 1
-        self._next_listing_at = began + 60 * calls * slower / MAX_LISTING_REQUESTS_PER_MINUTE
-        if refused is not None:
+            self._rate_limited_at = started_at
+        slowdown = 2 if started_at - self._rate_limited_at < _RATE_LIMIT_SLOWDOWN_SECONDS else 1
+        self._next_listing_at = (
+            started_at + 60 * request_count * slowdown / MAX_LISTING_REQUESTS_PER_MINUTE
+        )
+        if blocked_reason is not None:
             context.rate_limiter.unblock_writes()
             _log.warning("OpenRouter accepts the management key again, so changes continue")
-        if refused is not None or self._resync_retry_pending:
+        # Any target may have missed work in the meantime, and a resync covers all of them.
+        if blocked_reason is not None or self._resync_retry_pending:
             self.resync_job.start()
             return
-        for name in news:
-            self._reconciler.enqueue(name, account)
+        for name in changed_targets:
+            self._reconciler.enqueue(name, listing)
 
     def _run_resync(self) -> None:
-        """Compare account, configuration and ledgers in full."""
+        """Resync all targets, and publish the result in the daemon's state (resync job).
+
+        If the keys cannot be listed, the listing job restarts the resync after its next success. A
+        complete resync also looks up when the management key expires.
+        """
         state, context = self._state, self._state.context
         if context is None or not state.may_act():
             return
         with log_context(job="resync"):
-            self._sync_customers()  # so that a plan's new price holds for each key that is looked at
+            # Sync first, so that every key is reconciled against the current limit of its plan.
+            self._sync_customers()
             try:
-                done = self._resync_all_targets(context)
+                report = self._resync_all_targets(context)
             except Exception as error:
                 state.resync_error = type(error).__name__
                 raise
         self._resync_retry_pending, state.resync_error = (
-            done.listing_error is not None,
-            done.listing_error,
+            report.listing_error is not None,
+            report.listing_error,
         )
-        if done.listing_error is not None:
+        if report.listing_error is not None:
             if not state.stop.is_set():
                 _log.warning("the resync is repeated once the account's keys can be listed")
             return
-        found = {"listed": done.key_count, "foreign": done.foreign_key_count}
+        key_counts = {"listed": report.key_count, "foreign": report.foreign_key_count}
         _log.log(
-            logging.DEBUG if found == self._last_key_counts else logging.INFO, "resync", extra=found
+            logging.DEBUG if key_counts == self._last_key_counts else logging.INFO,
+            "resync",
+            extra=key_counts,
         )
-        self._last_key_counts = found
+        self._last_key_counts = key_counts
         try:
             state.key_expires_at = context.issuer.whoami_management().expires_at
         except ServiceError as error:
@@ -158,27 +199,34 @@ class AccountWatcher:
         state.resynced_at = state.clock.now()
 
     def _resync_all_targets(self, context: Context) -> ResyncReport:
-        table = self._state.registry
+        """Close interrupted audit intents, and run the engine's resync on the worker pool.
+
+        Blocks until the workers have finished. Removed targets that still have keys are then
+        registered, so that their keys are retired on time.
+        """
+        registry = self._state.registry
         try:
-            close_interrupted_intents(context, table.targets())
+            close_interrupted_intents(context, registry.targets())
         except (ServiceError, AuditUnavailableError) as error:
             _log.error("cannot settle the audit trail yet: %s", error)
-        demands = table.pending_requests()
+        requests = registry.pending_requests()
 
-        done = resync(
+        resync_report = resync(
             context,
-            table.targets(),
-            map_targets=partial(self._reconciler.map_targets, demands=demands),
-            previous_failures=table.failures(),
-            get_request=lambda target: demands.get(target.name),
+            registry.targets(),
+            map_targets=partial(self._reconciler.map_targets, requests=requests),
+            previous_failures=registry.failures(),
+            get_request=lambda target: requests.get(target.name),
         )
-        if done.listing_error is None:
+        # Removed targets are found in the listing. Without one, they would all seem to be gone.
+        if resync_report.listing_error is None:
             removed = [
-                (each.snapshot.target, each)
-                for each in done.reports
-                if each.snapshot is not None and not each.snapshot.target.is_configured
+                (report.snapshot.target, report)
+                for report in resync_report.reports
+                if report.snapshot is not None and not report.snapshot.target.is_configured
             ]
-            table.set_removed_targets(target for target, _ in removed)
+            registry.set_removed_targets(target for target, _ in removed)
+            # The registry ignored the workers' reports for targets that it did not have yet.
             for target, report in removed:
                 self._reconciler.record_report(target, report)
-        return done
+        return resync_report

@@ -1,4 +1,4 @@
-"""One pass over everything that is due now, for cron and CI."""
+"""A single run that performs everything that is due (`rotator run --once`), for cron and CI."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from rotator.engine.reconcile import ReconcileReport, reconcile
 from rotator.engine.resync import close_interrupted_intents, resync
 
 _MAX_RECONCILE_ROUNDS = 20
-"""How often a target is looked at again at once. More would be an endless loop."""
+"""Limit on the rounds for targets that are immediately due again, to prevent an endless loop."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunResult:
-    """What came of going over all targets.
+    """The result of `run_once`.
 
     Attributes:
-        reports: by target, the last report, with the changes of all its passes.
-        others: the same for targets that the configuration does not name. Another one may, and then
-            their troubles are for the people who run that.
+        reports: the last report of each configured target, with the actions of all its reconciles.
+        others: the same for targets that are not in this configuration. They are kept apart because
+            another configuration may manage them, and then has to report their problems.
         listing_failed: why the account's keys could not be listed, or None.
-        stopped: whether the process was asked to stop before the end.
+        stopped: whether the process was asked to stop before the run finished.
     """
 
     reports: dict[str, ReconcileReport]
@@ -35,45 +35,62 @@ class RunResult:
 
 
 def run_once(context: Context, targets: tuple[Target, ...], workers: int) -> RunResult:
-    """Bring every target as far as it can be brought now, with one listing of the account.
+    """Resync all targets with one key listing, then reconcile those that are due again.
+
+    The targets are reconciled in a pool of `workers` threads, while the calling thread waits.
 
     Raises:
-        ServiceError: what an earlier process left open in the audit trail cannot be settled.
-        AuditUnavailable: the audit trail cannot be written.
+        ServiceError: audit intents that an earlier process left open could not be closed.
+        AuditUnavailableError: the audit trail cannot be written.
     """
     close_interrupted_intents(context, targets)
     reports: dict[str, ReconcileReport] = {}
-    others: dict[str, ReconcileReport] = {}
+    unconfigured_reports: dict[str, ReconcileReport] = {}
 
-    def for_each(
-        work: Callable[[Target], ReconcileReport], some: Iterable[Target]
+    def map_targets(
+        work: Callable[[Target], ReconcileReport], batch: Iterable[Target]
     ) -> list[ReconcileReport]:
-        def one(target: Target) -> ReconcileReport:
+        """Run `work` on a batch in the pool, starting with targets whose served key is invalid."""
+
+        def run_and_record(target: Target) -> ReconcileReport:
             with log_context(target=target.name):
                 report = work(target)
             if report.plan is not None or report.failure is not None:
-                kept = reports if target.is_configured else others
-                before = kept.get(target.name)
-                changed = (*(before.executed_actions if before else ()), *report.executed_actions)
-                kept[target.name] = replace(report, executed_actions=changed)
+                # No lock is needed: each target appears once in a batch, and batches do not
+                # overlap.
+                destination = reports if target.is_configured else unconfigured_reports
+                previous = destination.get(target.name)
+                actions = (
+                    *(previous.executed_actions if previous else ()),
+                    *report.executed_actions,
+                )
+                destination[target.name] = replace(report, executed_actions=actions)
             return report
 
-        dead = context.fleet.dead_keys.dead_targets()
-        return list(pool.map(one, sorted(some, key=lambda each: each.name not in dead)))
+        dead_targets = context.fleet.dead_keys.dead_targets()
+        return list(
+            pool.map(
+                run_and_record, sorted(batch, key=lambda target: target.name not in dead_targets)
+            )
+        )
 
     with ThreadPoolExecutor(workers) as pool:
         with log_context(job="resync"):
-            whole = resync(context, targets, map_targets=for_each)
+            resync_report = resync(context, targets, map_targets=map_targets)
         for _ in range(_MAX_RECONCILE_ROUNDS):
-            again = [each for each in targets if _is_due_again(context, reports.get(each.name))]
-            if not again or context.is_stopping():
+            due_targets = [
+                target for target in targets if _is_due_again(context, reports.get(target.name))
+            ]
+            if not due_targets or context.is_stopping():
                 break
-            for_each(lambda target: reconcile(context, target), again)
-    return RunResult(reports, others, whole.listing_error, context.is_stopping())
+            map_targets(lambda target: reconcile(context, target), due_targets)
+    return RunResult(
+        reports, unconfigured_reports, resync_report.listing_error, context.is_stopping()
+    )
 
 
 def _is_due_again(context: Context, report: ReconcileReport | None) -> bool:
-    """Tell whether a target is to be looked at again at once."""
+    """Return whether a reconcile succeeded and its wake time has already passed."""
     if report is None or report.failure is not None or report.wake_at is None:
         return False
     return report.wake_at <= context.clock.now()

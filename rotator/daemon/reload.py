@@ -1,4 +1,7 @@
-"""Another configuration for a running daemon: taken as a whole, or not at all."""
+"""Reload of the configuration (SIGHUP), which is applied completely or not at all.
+
+Everything here runs in the main thread.
+"""
 
 from __future__ import annotations
 
@@ -21,17 +24,17 @@ _MAX_ERROR_CHARS = 1000
 
 
 def reload_config(
-    state: DaemonState, load: Callable[[], Config], follow: Callable[[], TargetSetDiff]
+    state: DaemonState, load: Callable[[], Config], apply_targets: Callable[[], TargetSetDiff]
 ) -> bool:
-    """Read the configuration file again, and follow it if it is valid.
+    """Read the configuration file again, and apply it if it is valid and needs no restart.
 
     Args:
-        state: takes the new configuration, or why it was refused.
-        load: reads the file; raises ConfigurationError.
-        follow: takes the targets of the new configuration, and returns how they differ.
+        state: receives the new configuration, or the reason why it was rejected.
+        load: reads the file, and raises `ConfigurationError` if it is invalid.
+        apply_targets: applies the targets of `state.config`, and returns how they have changed.
 
     Returns:
-        Whether another configuration is in force now.
+        Whether a new configuration is in effect. False if the file is unchanged or was rejected.
     """
     old = state.config
     try:
@@ -39,69 +42,78 @@ def reload_config(
     except ConfigurationError as error:
         _reject_reload(state, error.problems)
         return False
-    except Exception as error:  # noqa: BLE001 - the status must not say that all is well
+    except Exception as error:  # noqa: BLE001 - the status must show the failed reload
         _log.error("%s while reading the configuration", type(error).__name__, exc_info=True)
         _reject_reload(state, (f"a defect of rotator: {type(error).__name__}",))
         return False
     if new.sha256 == old.sha256:
-        told = (
+        message = (
             "nothing has changed in %s. Did you change it? In a container, mount its folder: a file"
             " that is mounted alone stays the old one until a restart"
         )
-        _log.warning(told, old.source)
+        _log.warning(message, old.source)
         state.reload_error = None
         return False
-    if fixed := find_non_reloadable_changes(old, new):
-        problems = tuple(f"a change of {name} needs a restart" for name in fixed)
+    if non_reloadable := find_non_reloadable_changes(old, new):
+        problems = tuple(f"a change of {name} needs a restart" for name in non_reloadable)
         _reject_reload(state, problems, new)
         return False
     state.config, state.config_at, state.reload_error = new, state.clock.now(), None
-    changes = follow()
+    diff = apply_targets()
     for warning in new.warnings:
         _log.warning("%s", warning)
-    _log.warning("configuration reloaded: %s", changes)
+    _log.warning("configuration reloaded: %s", diff)
     _audit_reload(state, Result.DONE, new.sha256, None)
     return True
 
 
 def find_non_reloadable_changes(old: Config, new: Config) -> tuple[str, ...]:
-    """Return the settings that differ and cannot change in a running process."""
-    found = ["instance"] if old.instance != new.instance else []
-    found += ["hook"] if old.hooks != new.hooks else []
-    found += ["notify"] if old.notify != new.notify else []
+    """Return the names of the changed settings that only a restart can apply."""
+    changed = ["instance"] if old.instance != new.instance else []
+    changed += ["hook"] if old.hooks != new.hooks else []
+    changed += ["notify"] if old.notify != new.notify else []
     for name in _NON_RELOADABLE_TABLES:
-        before, after = getattr(old, name), getattr(new, name)
-        if before is None or after is None:
-            found += [name] if before is not after else []
+        old_table, new_table = getattr(old, name), getattr(new, name)
+        if old_table is None or new_table is None:
+            changed += [name] if old_table is not new_table else []
         else:
-            settings = type(before).model_fields
-            found += [f"{name}.{s}" for s in settings if getattr(before, s) != getattr(after, s)]
+            settings = type(old_table).model_fields
+            changed += [
+                f"{name}.{setting}"
+                for setting in settings
+                if getattr(old_table, setting) != getattr(new_table, setting)
+            ]
     if old.daemon.workers != new.daemon.workers:
-        found.append("daemon.workers")
-    return tuple(found)
+        changed.append("daemon.workers")
+    return tuple(changed)
 
 
 def _reject_reload(
     state: DaemonState, problems: tuple[str, ...], new: Config | None = None
 ) -> None:
-    """Keep the old configuration and say why, once for each cause."""
-    told = "; ".join(problems).encode(errors="backslashreplace").decode()
-    if len(told) > _MAX_ERROR_CHARS:
-        told = told[: _MAX_ERROR_CHARS - 1] + "\N{HORIZONTAL ELLIPSIS}"
-    if told == state.reload_error:
+    """Record why a reload was rejected. Repeating the last rejection only logs one short line.
+
+    Args:
+        new: the rejected configuration, or None if the file could not be loaded.
+    """
+    summary = "; ".join(problems).encode(errors="backslashreplace").decode()
+    if len(summary) > _MAX_ERROR_CHARS:
+        summary = summary[: _MAX_ERROR_CHARS - 1] + "\N{HORIZONTAL ELLIPSIS}"
+    if summary == state.reload_error:
         _log.error("the configuration file is still not valid, for the same reasons")
         return
-    state.reload_error = told
+    state.reload_error = summary
     for problem in problems:
         _log.error("the configuration stays as it was: %s", problem)
-    _audit_reload(state, Result.FAILED, new.sha256 if new is not None else None, told)
+    _audit_reload(state, Result.FAILED, new.sha256 if new is not None else None, summary)
 
 
 def _audit_reload(
     state: DaemonState, result: Result, sha256: str | None, error: str | None
 ) -> None:
+    """Write the `process.reload` audit event, unless the daemon is still connecting to Vault."""
     if state.context is None:
-        return  # the start will say which configuration is in force
+        return  # the `process.start` event is still to come
     event = ProcessReload(
         phase=Phase.OUTCOME,
         op=f"{new_id()}/reload",
@@ -110,7 +122,6 @@ def _audit_reload(
         config_sha256=sha256,
         error=error,
     )
-    with suppress(
-        AuditUnavailableError
-    ):  # that is logged, and the next change will not be made either
+    # The failure is already logged, and no key is changed while the audit trail is unwritable.
+    with suppress(AuditUnavailableError):
         append_audit_event(state.context, event)

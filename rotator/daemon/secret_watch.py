@@ -1,4 +1,4 @@
-"""Looks at the secrets that applications read as often as at the account, to see what others wrote."""
+"""Polls the secrets that applications read, to detect writes by other processes and operators."""
 
 from __future__ import annotations
 
@@ -23,21 +23,32 @@ from rotator.errors import ServiceError
 _log = logging.getLogger(__name__)
 
 MAX_VAULT_REQUESTS_PER_SECOND = 5
-"""How many secrets Vault is asked for, so that many targets are no burden to it."""
+"""Rate at which secrets are polled, so that many targets do not overload Vault."""
 
 
 def refresh_shared_documents(context: Context, groups: Iterable[Group]) -> None:
-    """Keep Vault from deleting the documents that belong to no single target."""
-    lists = (store.roster_document_name(group, path) for group in groups for path in group.members)
-    others = (
+    """Rewrite installation-wide documents before Vault's `delete_version_after` deletes them.
+
+    These are the installation document, the spending reports, the sent alerts and the rosters.
+    """
+    roster_names = (
+        store.roster_document_name(group, path) for group in groups for path in group.members
+    )
+    other_names = (
         *usage_reports.iter_spend_document_names(context.clock.now()),
         notifications.SENT_ALERTS_DOCUMENT,
     )
-    refresh_expiring_documents(context, (installation.INSTALLATION_DOCUMENT, *others, *lists))
+    refresh_expiring_documents(
+        context, (installation.INSTALLATION_DOCUMENT, *other_names, *roster_names)
+    )
 
 
 class SecretWatchJob(BackgroundJob):
-    """Asks for each secret, and looks at the targets for which it holds something else."""
+    """The job that queues a target when its secret or its ledger was changed from outside.
+
+    A timer starts it every `daemon.watch`. Only the job's thread uses the change detector, so the
+    detector needs no lock.
+    """
 
     def __init__(self, state: DaemonState, reconciler: Reconciler) -> None:
         super().__init__("secrets", self._poll_secrets, state.watchdog)
@@ -46,7 +57,7 @@ class SecretWatchJob(BackgroundJob):
         self._watch = SecretChangeDetector()
 
     def _queue_changed_ledgers(self, context: Context) -> None:
-        """Reconcile the targets whose ledgers a command changed, such as by a hold."""
+        """Queue the targets whose ledgers a command has changed, for example by placing a hold."""
         if self._state.stop.wait(1 / MAX_VAULT_REQUESTS_PER_SECOND):
             return
         try:
@@ -59,26 +70,32 @@ class SecretWatchJob(BackgroundJob):
                 self._reconciler.enqueue(snapshot.target.name)
 
     def _poll_secrets(self) -> None:
-        """Ask for as many secrets as there is time for; the next run goes on with the others."""
+        """Poll secrets for at most one `daemon.watch` interval, and queue the changed targets.
+
+        The secret that was polled longest ago comes first, so the next run continues where this one
+        stopped. Each run also refreshes the shared documents, and checks for changed ledgers.
+        """
         state, context = self._state, self._state.context
         if context is None or not state.may_act():
             return
         refresh_shared_documents(context, state.config.groups)
         self._queue_changed_ledgers(context)
-        by_path: dict[str, list[str]] = defaultdict(list)
+        names_by_path: dict[str, list[str]] = defaultdict(list)
         for target in state.registry.targets():
-            by_path[target.secret.path].append(target.name)
-        until = state.clock.monotonic() + state.config.daemon.watch.total_seconds()
-        for path in self._watch.order_for_polling(by_path.keys()):
-            if state.clock.monotonic() > until or state.stop.wait(
+            names_by_path[target.secret.path].append(target.name)
+        deadline = state.clock.monotonic() + state.config.daemon.watch.total_seconds()
+        for path in self._watch.order_for_polling(names_by_path.keys()):
+            if state.clock.monotonic() > deadline or state.stop.wait(
                 1 / MAX_VAULT_REQUESTS_PER_SECOND
             ):
                 return
-            seen = state.registry.snapshots(by_path[path])
+            snapshots = state.registry.snapshots(names_by_path[path])
             try:
-                news = self._watch.find_changed_targets(context, path, seen) if seen else ()
-            except ServiceError as error:  # the next look at its targets says so to people
+                changed_targets = (
+                    self._watch.find_changed_targets(context, path, snapshots) if snapshots else ()
+                )
+            except ServiceError as error:  # the next reconcile of these targets reports the failure
                 _log.info("cannot see if a secret has changed: %s", error)
                 continue
-            for name in news:
+            for name in changed_targets:
                 self._reconciler.enqueue(name)

@@ -1,4 +1,4 @@
-"""The main thread: it follows signals, and ends a process that hangs."""
+"""The daemon's main thread: handles signals, reports to systemd, and aborts a hung process."""
 
 from __future__ import annotations
 
@@ -20,31 +20,36 @@ ROTATE_SIGNAL = signal.SIGUSR1
 
 _HEALTH_POLL_SECONDS = 1.0
 _SHUTDOWN_POLL_SECONDS = 0.05
-"""Seconds between two looks at the daemon."""
 
 _MAX_UNHEALTHY_POLLS = 30
-"""How many looks in a row must find trouble before the process ends itself. A process that was
-paused needs a moment to catch up."""
+"""Consecutive failed health checks that are tolerated before the process aborts.
+
+A process that was suspended has missed its deadlines, and needs a moment to catch up.
+"""
 
 _FINAL_LOG_WAIT_SECONDS = 1.0
-"""Seconds that the log has for the reason."""
+"""How long an abort waits for its reason to be logged."""
 
 
 class SignalQueue:
-    """Catches signals inside a ``with`` block, which must be in the main thread.
+    """Queues stop, reload and rotate signals inside a ``with`` block in the main thread.
 
-    Those that come before anybody waits are kept. After the block, only a stop still has an
-    effect: nobody could follow the others, and by default they would kill the process.
+    Signals that arrive before `wait` is called are kept. After the block, the stop signals get
+    their previous handlers back. SIGHUP and SIGUSR1 are ignored from then on, because nothing
+    handles them any more, and their default action would kill the process.
     """
 
     def __init__(self) -> None:
+        # `SimpleQueue.put` is reentrant, so a signal handler can call it without a deadlock.
         self._received: queue.SimpleQueue[int] = queue.SimpleQueue()
 
     def __enter__(self) -> Self:
         caught = (*STOP_SIGNALS, RELOAD_SIGNAL, ROTATE_SIGNAL)
         self._previous_handlers = {
-            each: signal.signal(each, lambda number, _: self._received.put(number))
-            for each in caught
+            signal_number: signal.signal(
+                signal_number, lambda number, _: self._received.put(number)
+            )
+            for signal_number in caught
         }
         return self
 
@@ -55,71 +60,85 @@ class SignalQueue:
             signal.signal(number, signal.SIG_IGN)
 
     def wait(self, seconds: float) -> frozenset[int]:
-        """Return the signals that came, or none after some seconds."""
-        found: set[int] = set()
+        """Wait up to `seconds` for a signal, and return all queued signals, or an empty set."""
+        received: set[int] = set()
         try:
-            found.add(self._received.get(timeout=seconds))
+            received.add(self._received.get(timeout=seconds))
             while True:
-                found.add(self._received.get_nowait())
+                received.add(self._received.get_nowait())
         except queue.Empty:
-            return frozenset(found)
+            return frozenset(received)
 
 
 def supervise(daemon: Daemon, signals: SignalQueue) -> None:
-    """Run the daemon until a signal stops it. Must be called in the main thread."""
+    """Run the daemon until SIGTERM or SIGINT, then shut it down. Call this in the main thread.
+
+    The shutdown waits for changes in progress. A second stop signal during that wait, or exceeding
+    `daemon.shutdown_grace`, aborts the process with exit code 1.
+    """
     systemd = SystemdNotifier(os.environ, daemon.state.clock)
     daemon.start()
     _run_until_stop_signal(daemon, signals, systemd)
-    grace = daemon.state.config.daemon.shutdown_grace.total_seconds()
-    late = threading.Timer(grace, _abort_process, (f"still not stopped after {grace:.0f} s",))
-    late.daemon = True
-    late.start()
+    grace_seconds = daemon.state.config.daemon.shutdown_grace.total_seconds()
+    # The deadline has a thread of its own, because the shutdown itself may block.
+    abort_timer = threading.Timer(
+        grace_seconds, _abort_process, (f"still not stopped after {grace_seconds:.0f} s",)
+    )
+    abort_timer.daemon = True
+    abort_timer.start()
     systemd.notify_stopping()
     daemon.stop()
     while daemon.is_changing():
         if signals.wait(_SHUTDOWN_POLL_SECONDS) & frozenset(STOP_SIGNALS):
             _abort_process("asked to stop a second time")
     daemon.close()
-    late.cancel()
+    abort_timer.cancel()
 
 
 def _run_until_stop_signal(daemon: Daemon, signals: SignalQueue, systemd: SystemdNotifier) -> None:
-    """Follow signals until one asks to stop."""
-    every = (
+    """Handle signals, check the daemon's health and update systemd, until a stop signal arrives.
+
+    Aborts the process if the daemon stays unhealthy.
+    """
+    poll_seconds = (
         min(_HEALTH_POLL_SECONDS, systemd.watchdog_seconds / 4)
         if systemd.watchdog_seconds
         else _HEALTH_POLL_SECONDS
     )
-    ready, troubled, pause, heartbeat_at = False, 0, 0.0, None
+    is_ready_sent, unhealthy_polls, timeout, pinged_heartbeat_at = False, 0, 0.0, None
     while True:
-        came, pause = signals.wait(pause), every
-        if stop := came & frozenset(STOP_SIGNALS):
-            _log.warning("%s: finishing the current step", signal.Signals(min(stop)).name)
+        received, timeout = signals.wait(timeout), poll_seconds
+        if stop_signals := received & frozenset(STOP_SIGNALS):
+            _log.warning("%s: finishing the current step", signal.Signals(min(stop_signals)).name)
             return
-        if RELOAD_SIGNAL in came:
+        if RELOAD_SIGNAL in received:
             systemd.notify_reloading()
             daemon.reload()
-            ready = False
-        if ROTATE_SIGNAL in came:
+            is_ready_sent = False
+        if ROTATE_SIGNAL in received:
             daemon.rotate_all()
         daemon.keep_pace()
-        ready = ready or systemd.notify_ready()
+        is_ready_sent = is_ready_sent or systemd.notify_ready()
         systemd.set_status(daemon.state.summary())
-        trouble = daemon.state.unhealthy_reason()
-        troubled = troubled + 1 if trouble else 0
-        if trouble is not None and troubled > _MAX_UNHEALTHY_POLLS:
-            _abort_process(trouble)
-        if trouble is None and daemon.state.heartbeat_at != heartbeat_at:
-            heartbeat_at = daemon.state.heartbeat_at
+        unhealthy_reason = daemon.state.unhealthy_reason()
+        unhealthy_polls = unhealthy_polls + 1 if unhealthy_reason else 0
+        if unhealthy_reason is not None and unhealthy_polls > _MAX_UNHEALTHY_POLLS:
+            _abort_process(unhealthy_reason)
+        # Ping only after a new heartbeat, so that systemd also notices a stuck timer thread.
+        if unhealthy_reason is None and daemon.state.heartbeat_at != pinged_heartbeat_at:
+            pinged_heartbeat_at = daemon.state.heartbeat_at
             systemd.ping_watchdog()
 
 
-def _abort_process(why: str) -> None:
-    """End the process at once, without waiting for threads. The next start settles what was in progress."""
-    # Whatever blocks the log must not keep the process.
-    saying = threading.Thread(
-        target=_log.critical, args=("%s: ending the process", why), daemon=True
+def _abort_process(reason: str) -> None:
+    """Log the reason and exit with code 1, without waiting for other threads.
+
+    This is as safe as a crash: the next process recovers the changes that were in progress.
+    """
+    # Log from another thread, so that a blocked log stream cannot prevent the exit.
+    log_thread = threading.Thread(
+        target=_log.critical, args=("%s: ending the process", reason), daemon=True
     )
-    saying.start()
-    saying.join(_FINAL_LOG_WAIT_SECONDS)
+    log_thread.start()
+    log_thread.join(_FINAL_LOG_WAIT_SECONDS)
     os._exit(1)

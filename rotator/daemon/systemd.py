@@ -1,4 +1,4 @@
-"""Tells systemd how the service is doing: `sd_notify(3)`.
+"""Reports the service's state to systemd, with the `sd_notify(3)` protocol.
 
 Each message is one datagram of ``NAME=value`` lines to the socket that ``$NOTIFY_SOCKET`` names
 (https://www.freedesktop.org/software/systemd/man/latest/sd_notify.html).
@@ -19,14 +19,18 @@ _MAX_STATUS_CHARS = 1000
 
 
 class SystemdNotifier:
-    """Sends messages to systemd, or to nobody if the process was not started by it.
+    """Sends state messages to systemd. Does nothing if `$NOTIFY_SOCKET` names no socket.
+
+    Only the main thread uses it.
 
     Attributes:
-        watchdog_seconds: systemd restarts the process after so many seconds without `alive`; None for never.
+        watchdog_seconds: how long systemd waits for `ping_watchdog` before it restarts the process,
+            or None if the watchdog is not enabled.
     """
 
     def __init__(self, environment: Mapping[str, str], clock: Clock) -> None:
         name = environment.get("NOTIFY_SOCKET", "")
+        # A leading "@" stands for a socket in Linux's abstract namespace.
         self._address = "\0" + name[1:] if name.startswith("@") else name
         if name[:1] not in ("@", "/"):
             self._address = ""
@@ -36,28 +40,29 @@ class SystemdNotifier:
         self.watchdog_seconds = _read_watchdog_seconds(environment) if self._address else None
 
     def notify_ready(self) -> bool:
-        """Say that the daemon runs, or that a reload is done. If it returns False, say it again."""
+        """Report that the daemon has started or reloaded. Return False if this must be retried."""
         return self._send("READY=1")
 
     def notify_reloading(self) -> None:
-        """Say that a reload has begun. `ready` ends it."""
+        """Report that a reload has started. `notify_ready` reports its end."""
         self._send(f"RELOADING=1\nMONOTONIC_USEC={int(self._clock.monotonic() * 1e6)}")
 
     def notify_stopping(self) -> None:
-        """Say that the process is stopping."""
+        """Report that the shutdown has started."""
         self._send("STOPPING=1")
 
     def ping_watchdog(self) -> None:
-        """Say that the process makes progress."""
+        """Reset systemd's watchdog timer."""
         self._send("WATCHDOG=1")
 
     def set_status(self, line: str) -> None:
-        """Show a line in ``systemctl status``."""
+        """Set the line that ``systemctl status`` shows, unless it is unchanged."""
         line = " ".join(line.split())[:_MAX_STATUS_CHARS]
         if line != self._last_status and self._send(f"STATUS={line}"):
             self._last_status = line
 
     def _send(self, text: str) -> bool:
+        """Send one datagram, and return False if that fails. Consecutive failures log only once."""
         if not self._address:
             return True
         try:
@@ -74,8 +79,11 @@ class SystemdNotifier:
 
 
 def _read_watchdog_seconds(environment: Mapping[str, str]) -> float | None:
-    """Return the watchdog's seconds if there is one, and it is meant for this process."""
-    process, microseconds = environment.get("WATCHDOG_PID"), environment.get("WATCHDOG_USEC", "")
-    if process not in (None, str(os.getpid())) or not microseconds.isdecimal():
+    """Return systemd's watchdog timeout, or None if it is unset or meant for another process."""
+    watchdog_pid, microseconds = (
+        environment.get("WATCHDOG_PID"),
+        environment.get("WATCHDOG_USEC", ""),
+    )
+    if watchdog_pid not in (None, str(os.getpid())) or not microseconds.isdecimal():
         return None
     return int(microseconds) / 1e6 or None

@@ -1,1 +1,1 @@
-"""Which target is looked at when, and by which worker."""
+"""Scheduling of reconciles: shared state, timers, the worker pool and health monitoring."""

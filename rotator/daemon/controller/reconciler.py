@@ -1,4 +1,4 @@
-"""Looks at targets in worker threads: at once, or when it is time to."""
+"""Queues targets for the worker pool, and schedules their next reconcile from the reports."""
 
 from __future__ import annotations
 
@@ -22,33 +22,43 @@ from rotator.errors import RotatorError
 _log = logging.getLogger("rotator.daemon.reconciler")
 
 _PROVIDER_ONLY_STATES = frozenset({TargetState.REFUSED, TargetState.OVER_LIMIT})
+"""States that only a request to OpenRouter reveals, because the ledger does not record them."""
 
 
 class Reconciler:
-    """Reconciles targets, and remembers how it went. Safe to use from several threads."""
+    """Runs reconciles on the worker pool, and records their reports in the target registry.
 
-    def __init__(self, state: DaemonState, schedule: TimerScheduler) -> None:
+    Any thread may call the public methods. The private methods run in a worker. The class has no
+    lock, because its mutable state is in the registry and the pool, which have their own.
+    """
+
+    def __init__(self, state: DaemonState, scheduler: TimerScheduler) -> None:
         self._state = state
-        self._scheduler = schedule
+        self._scheduler = scheduler
         self._workers = WorkerPool(state.config.daemon.workers, state.watchdog)
 
     def stop(self) -> None:
-        """Begin nothing new."""
+        """Drop the queued reconciles and accept no more. Running reconciles continue."""
         self._workers.stop()
 
     def enqueue_due(self, *, all_targets: bool = False) -> None:
-        """Look at each target whose time has come, or at all."""
+        """Queue the targets whose wake time has passed, or with `all_targets` regardless of it.
+
+        Targets that have never been reconciled are left to the resync or the customer sync.
+        """
         for name in self._state.registry.due_target_names(
             self._state.clock.now(), all_targets=all_targets
         ):
             self.enqueue(name)
 
-    def enqueue(self, name: str, account: AccountListing | None = None) -> None:
-        """Look at a target as soon as a worker is free, unless that is going to happen anyway.
+    def enqueue(self, name: str, listing: AccountListing | None = None) -> None:
+        """Queue a reconcile of a target, unless an earlier `enqueue` is still waiting or running.
+
+        A target is urgent if it is new or suspended, its served key is invalid, or its last plan
+        was urgent. Nothing is queued before the daemon has connected, or after it was stopped.
 
         Args:
-            name: the target's.
-            account: a listing that has news about it, or None.
+            listing: the key listing that showed a change, for the reconcile to use, or None.
         """
         state = self._state
         if state.context is None or state.stop.is_set():
@@ -57,22 +67,22 @@ class Reconciler:
         if entry is None:
             return
         report = entry.report
-        planned = report.plan if report is not None else None
+        last_plan = report.plan if report is not None else None
         if (
-            account is not None
+            listing is not None
             and report is not None
             and report.executed_actions
-            and account.started_at <= report.finished_at
+            and listing.started_at <= report.finished_at
         ):
-            account = None  # it may show the keys as they were before that change
-        is_new = report is None  # somebody may be waiting for its first key
+            listing = None  # the listing may predate the last reconcile's changes
+        is_new = report is None  # a customer may be waiting for the first key
         self._workers.submit(
             name,
-            lambda: self._reconcile_target(name, account),
+            lambda: self._reconcile_target(name, listing),
             urgent=is_new
             or entry.target.access is AccessState.SUSPENDED
             or name in state.context.fleet.dead_keys.dead_targets()
-            or (planned is not None and planned.urgent),
+            or (last_plan is not None and last_plan.urgent),
             due=entry.wake_at.timestamp() if entry.wake_at is not None else 0.0,
             on_done=partial(state.registry.clear_queued, name),
         )
@@ -81,77 +91,106 @@ class Reconciler:
         self,
         work: Callable[[Target], ReconcileReport],
         targets: Iterable[Target],
-        demands: dict[str, OperatorRequest],
+        requests: dict[str, OperatorRequest],
     ) -> list[ReconcileReport]:
-        """Do some work on many targets, remember each report, and return all of them."""
+        """Run `work` on the targets in the worker pool, and record and return the reports.
+
+        This is the resync's `TargetMapper`. It blocks until all work is done, so a worker must not
+        call it. Targets whose served key is invalid go first.
+
+        Args:
+            requests: the pending rotation requests that `work` takes into account, by target name.
+        """
         state = self._state
         context = state.context
-        dead = context.fleet.dead_keys.dead_targets() if context is not None else frozenset()
+        dead_targets = (
+            context.fleet.dead_keys.dead_targets() if context is not None else frozenset()
+        )
 
-        def one(target: Target) -> ReconcileReport:
-            if target.is_configured and not state.registry.is_current(
-                target
-            ):  # a reload took it away
+        def run_if_current(target: Target) -> ReconcileReport:
+            # A reload or a customer sync may have changed or removed the target while it waited.
+            if target.is_configured and not state.registry.is_current(target):
                 return ReconcileReport(target, state.clock.now(), None, None)
-            return self._run_and_record(target, demands.get(target.name), partial(work, target))
+            return self._run_and_record(target, requests.get(target.name), partial(work, target))
 
-        return self._workers.map(one, targets, dead.__contains__)
+        return self._workers.map(run_if_current, targets, dead_targets.__contains__)
 
     def record_report(
-        self, target: Target, report: ReconcileReport, demand: OperatorRequest | None = None
+        self, target: Target, report: ReconcileReport, request: OperatorRequest | None = None
     ) -> None:
-        """Remember how a look at a target went, and look again in time."""
+        """Record a reconcile's report, and set a timer if the target is due within one heartbeat.
+
+        Args:
+            request: the rotation request with which the reconcile started, or None.
+        """
         state = self._state
         heartbeat = state.config.daemon.heartbeat
-        wake_at = state.registry.record_report(target, report, heartbeat, demand)
+        wake_at = state.registry.record_report(target, report, heartbeat, request)
         if wake_at is None or state.stop.is_set():
             return
-        wait = wake_at - state.clock.now()
-        if wait < heartbeat:  # else a heartbeat finds it
-            self._scheduler.run_after(wait, self.enqueue_due, f"target {target.name}")
+        delay = wake_at - state.clock.now()
+        if delay < heartbeat:  # otherwise a heartbeat queues the target
+            self._scheduler.run_after(delay, self.enqueue_due, f"target {target.name}")
 
-    def _reconcile_target(self, name: str, account: AccountListing | None) -> None:
-        found, context = self._state.registry.get(name), self._state.context
-        if found is None or context is None or self._state.stop.is_set():
+    def _reconcile_target(self, name: str, listing: AccountListing | None) -> None:
+        """Reconcile a queued target and record the report, unless the target has been removed."""
+        # Read the entry now, because the settings or the request may have changed in the queue.
+        entry, context = self._state.registry.get(name), self._state.context
+        if entry is None or context is None or self._state.stop.is_set():
             return
-        target, earlier, demand = found
-        if account is None and name in context.fleet.dead_keys.dead_targets():
-            account = self._state.listing  # else the next look would take the key for a living one
+        target, previous_failure, request = entry
+        if listing is None and name in context.fleet.dead_keys.dead_targets():
+            # Without the listing, this reconcile would assume that the served key still works.
+            listing = self._state.listing
 
         def work() -> ReconcileReport:
             observation = None
-            if account is not None:
-                observation = observe_with_listing(context, target, demand, account)
+            if listing is not None:
+                observation = observe_with_listing(context, target, request, listing)
             elif self._was_rejected(name):
-                observation = observe_with_served_key(context, target, demand)
+                observation = observe_with_served_key(context, target, request)
             return reconcile(
-                context, target, request=demand, observation=observation, previous_failure=earlier
+                context,
+                target,
+                request=request,
+                observation=observation,
+                previous_failure=previous_failure,
             )
 
-        self._run_and_record(target, demand, work)
+        self._run_and_record(target, request, work)
 
     def _was_rejected(self, name: str) -> bool:
-        """Return whether the last pass found a rejection that only OpenRouter shows, not the ledger."""
+        """Return whether the last reconcile found the served key rejected or over its limit.
+
+        The next reconcile must then look the key up, or it would report the target as healthy.
+        """
         report = self._state.registry.report(name)
         rejections = report.status.rejections if report is not None else ()
         return any(finding.state in _PROVIDER_ONLY_STATES for finding in rejections)
 
     def _run_and_record(
-        self, target: Target, demand: OperatorRequest | None, work: Callable[[], ReconcileReport]
+        self, target: Target, request: OperatorRequest | None, work: Callable[[], ReconcileReport]
     ) -> ReconcileReport:
+        """Run `work`, and record and return its report. An exception becomes a failure report."""
         with log_context(target=target.name):
             try:
                 report = work()
-            except Exception as error:  # noqa: BLE001 - one target holds up no other
+            except Exception as error:  # noqa: BLE001 - one target must not block the others
                 _log.error("%s in the work on the target", type(error).__name__, exc_info=True)
                 report = self._internal_error_report(target, error)
-        if report.plan is not None or report.failure is not None:  # else it was only observed
-            self.record_report(target, report, demand)
+        # The resync's first phase only observes. Its empty report must not replace the last one.
+        if report.plan is not None or report.failure is not None:
+            self.record_report(target, report, request)
         return report
 
     def _internal_error_report(self, target: Target, error: Exception) -> ReconcileReport:
+        """Return a failure report for an unexpected exception, so that the target backs off."""
+        # Only rotator's own errors are known to have no secret in their message.
         detail = str(error) if isinstance(error, RotatorError) else type(error).__name__
-        now, earlier = self._state.clock.now(), self._state.registry.failures().get(target.name)
+        now, previous_failure = (
+            self._state.clock.now(),
+            self._state.registry.failures().get(target.name),
+        )
         cause = FailureCause(Reason.DEFECT, f"unexpected: {detail}")
-        failure = build_next_failure(target.name, earlier, cause, now)
+        failure = build_next_failure(target.name, previous_failure, cause, now)
         return ReconcileReport(target, now, None, None, (), failure, failure.next_try)

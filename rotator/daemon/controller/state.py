@@ -1,4 +1,4 @@
-"""What the process knows of itself. The daemon writes it; systemd, the metrics and the page read it."""
+"""The daemon's shared state, which also feeds systemd, notifications, metrics and status page."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _MIN_HEARTBEAT_TIMEOUT_SECONDS = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    """Since when Vault does not answer, and why."""
+    """A period in which Vault is unavailable or rejects the login: its start and its cause."""
 
     since: datetime
     cause: str
@@ -36,29 +36,40 @@ class Outage:
 
 @dataclass(slots=True)
 class DaemonState:
-    """The state of the process. Any thread may read it.
+    """The state that all threads of the daemon share.
+
+    There is no lock. Writers replace an attribute's value instead of modifying it, so any thread
+    may read any attribute, but two reads may see different moments. `registry` and `watchdog` are
+    thread-safe themselves. The writer of each changing attribute is given in parentheses.
 
     Attributes:
-        config: the configuration in force.
+        config: the configuration in effect (main thread).
         holder: this process's name in claims.
-        registry: the targets, and how the last look at each went.
-        watchdog: what each thread is doing.
-        config_at: when the configuration in force was loaded.
-        stop: set once the process was asked to stop.
-        context: the ports, or None until Vault was reached.
-        startup_error: what keeps the process from beginning, or None.
-        outage: since when Vault does not answer, or None. No target is looked at meanwhile.
-        listing: the last listing of the account if it shows dead keys, else None.
-        budget_usage: by target, what it spends, as the last listing showed it.
-        budget_usage_at: when that was.
-        heartbeat_at: the monotonic time of the last heartbeat, or None before the start.
-        resynced_at: when the last complete resync ended, or None.
-        resync_error: why the last resync was not complete, or None.
-        roster_warnings: what a person should see of the secrets that name customers, and by what each is known.
-        reload_error: why a newer configuration was refused, or None.
-        key_expires_at: when the management key expires, or None for never or unknown.
-        credit: what is left of the account's credit, or None if it bought none or nobody knows yet.
-        spend_anomalies: by target, that it spends far more today than before.
+        registry: the targets, and the last report of each.
+        watchdog: what each worker and job is doing.
+        started_at: when the daemon was created.
+        config_at: when `config` was loaded (main thread).
+        stop: set once the process has been asked to stop (main thread).
+        context: the engine's context, or None until Vault has been reached (startup job). It is
+            replaced when the set of targets changes, and when the listing job re-reads the
+            identity. It never becomes None again.
+        startup_error: why the current startup step fails, or None (startup job).
+        outage: the current Vault outage, or None (`VaultOutageDetector`). No new work is scheduled
+            during an outage.
+        listing: the last key listing if any served key is invalid, otherwise None (listing job).
+        budget_usage: each target's spending against its limit, by name (listing job).
+        budget_usage_at: when the listing behind `budget_usage` started (listing job).
+        heartbeat_at: the monotonic time of the last heartbeat, or None before the start (timer
+            thread).
+        resynced_at: when the last complete resync ended, or None (resync job).
+        resync_error: why the last resync was incomplete, or None (resync job).
+        roster_warnings: maps the text of each warning about a customer list to its stable id
+            (`Daemon._apply_target_set`).
+        reload_error: why the last reload was rejected, or None (main thread).
+        key_expires_at: when the management key expires, or None for never or unknown (resync job).
+        credit: the account's remaining credits, or None if they are unknown or none were bought
+            (liveness job).
+        spend_anomalies: a description of unusually high spending, by target name (liveness job).
     """
 
     config: Config
@@ -85,49 +96,57 @@ class DaemonState:
     spend_anomalies: Mapping[str, str] = field(default_factory=dict)
 
     def may_act(self) -> bool:
-        """Tell whether work on targets may begin."""
+        """Return whether the daemon is connected, has no Vault outage, and is not stopping."""
         return self.context is not None and self.outage is None and not self.stop.is_set()
 
     def current_outage(self) -> Outage | None:
-        """Return since when Vault does not answer, also before the process could begin, or None."""
-        waits = self.context is None and isinstance(self.startup_error, ServiceError)
-        if waits and self.waits_for() == "Vault":
+        """Return the Vault outage, or None. Failing to reach Vault at startup counts as one too."""
+        is_connecting = self.context is None and isinstance(self.startup_error, ServiceError)
+        if is_connecting and self.waits_for() == "Vault":
             return Outage(self.started_at, str(self.startup_error))
         return self.outage
 
     def management_key_error(self) -> str | None:
-        """Return why OpenRouter refuses the management key, which stops all changes, or None."""
+        """Return the error if OpenRouter rejects the management key, which blocks all changes."""
         if self.context is not None:
             return self.context.rate_limiter.blocked_reason()
-        refused = (
+        is_rejected = (
             isinstance(self.startup_error, UnauthorizedError)
             and self.startup_error.service == "openrouter"
         )
-        return str(self.startup_error) if refused else None
+        return str(self.startup_error) if is_rejected else None
 
     def paused_until(self) -> datetime | None:
-        """Return until when OpenRouter asked for a pause, or None."""
+        """Return until when writes are paused after an HTTP 429 from OpenRouter, or None."""
         return self.context.rate_limiter.throttled_until() if self.context is not None else None
 
     def overdue_activities(self) -> tuple[ThreadActivity, ...]:
-        """Return what threads are doing that should have finished."""
+        """Return the activities of the threads that have missed their watchdog deadline."""
         now = self.clock.monotonic()
-        return tuple(each for each in self.watchdog.activities() if each.deadline < now)
+        return tuple(activity for activity in self.watchdog.activities() if activity.deadline < now)
 
     def unhealthy_reason(self) -> str | None:
-        """Return why the process should be restarted, or None. Never an outage elsewhere."""
+        """Return why the process should be restarted, or None if it is healthy.
+
+        The reason is a hung thread or a missing heartbeat. An outage of Vault or OpenRouter is not
+        a reason, because a restart would not fix it.
+        """
         now = self.clock.monotonic()
-        for each in self.overdue_activities():
-            doing = f"waited for {each.call}" if each.call else "made no call"
-            return f"{each.thread} ({each.task}) has {doing} for {now - each.since:.0f} s"
-        patience = max(
+        for activity in self.overdue_activities():
+            doing = f"waited for {activity.call}" if activity.call else "made no call"
+            return (
+                f"{activity.thread} ({activity.task}) has {doing} for {now - activity.since:.0f} s"
+            )
+        heartbeat_timeout = max(
             _MIN_HEARTBEAT_TIMEOUT_SECONDS, 4 * self.config.daemon.heartbeat.total_seconds()
         )
-        age = now - self.heartbeat_at if self.heartbeat_at is not None else 0.0
-        return f"no heartbeat for {age:.0f} s" if age > patience else None
+        heartbeat_age = now - self.heartbeat_at if self.heartbeat_at is not None else 0.0
+        return (
+            f"no heartbeat for {heartbeat_age:.0f} s" if heartbeat_age > heartbeat_timeout else None
+        )
 
     def question(self) -> str | None:
-        """Return what only a person can answer before any key is changed, or None."""
+        """Return the question that an operator must answer before the daemon can start, or None."""
         return (
             str(self.startup_error)
             if isinstance(self.startup_error, OperatorActionRequiredError)
@@ -135,24 +154,24 @@ class DaemonState:
         )
 
     def waits_for(self) -> str | None:
-        """Return what the process waits for before it begins, or None."""
+        """Return what blocks all work (Vault, OpenRouter or an operator), for display, or None."""
         if self.context is not None:
             return "Vault" if self.outage is not None else None
         if self.question() is not None:
             return "a person's answer"
-        away = (
+        is_openrouter_error = (
             isinstance(self.startup_error, ServiceError)
             and self.startup_error.service == "openrouter"
         )
-        return "OpenRouter" if away else "Vault"
+        return "OpenRouter" if is_openrouter_error else "Vault"
 
     def summary(self) -> str:
-        """Return how the process is doing, in one line."""
+        """Return a one-line status for ``systemctl status``."""
         if waits_for := self.waits_for():
             return f"waiting for {waits_for}"
         parts = [format_target_count(len(self.registry.targets()))]
-        if waiting := len(self.registry.pending_requests()):
-            parts.append(f"{waiting} waiting to be rotated on request")
+        if pending_count := len(self.registry.pending_requests()):
+            parts.append(f"{pending_count} waiting to be rotated on request")
         if self.management_key_error() is not None:
             parts.append("all changes are stopped: OpenRouter refuses the management key")
         if self.resync_error is not None:

@@ -1,4 +1,4 @@
-"""What the daemon remembers of each target. The set of targets changes with a reload."""
+"""The daemon's in-memory registry of targets, with the last report and wake time of each."""
 
 from __future__ import annotations
 
@@ -19,18 +19,19 @@ from rotator.engine.reconcile import ReconcileReport
 _log = logging.getLogger(__name__)
 
 _REQUEST_PENDING_REASONS = frozenset({Reason.CLAIMED, Reason.BACKING_OFF})
-"""Why a demand waits although there was nothing to do."""
+"""Reasons for which a plan without an action only postpones a requested rotation."""
 
 
 @dataclass(slots=True)
 class RegistryEntry:
-    """What is remembered of one target.
+    """The scheduling state of one target. Only modified under the registry's lock.
 
     Attributes:
-        wake_at: when to look at it again, or None for the next resync.
-        report: how the last look went, or None before the first.
-        queued: whether a look waits for a worker or is under way.
-        request: a rotation that was asked for and is not done yet, or None.
+        wake_at: when the next reconcile is due, or None to wait for a change or the next resync.
+        report: the report of the last reconcile, or None before the first.
+        queued: whether a reconcile from `Reconciler.enqueue` is waiting or running. The resync's
+            tasks do not set this flag.
+        request: a requested rotation (SIGUSR1) that is not finished yet, or None.
     """
 
     target: Target
@@ -42,7 +43,7 @@ class RegistryEntry:
 
 @dataclass(frozen=True, slots=True)
 class TargetSetDiff:
-    """How two sets of targets differ: names, in order."""
+    """The sorted names of added, removed and changed targets. False if there are none."""
 
     added: tuple[str, ...]
     removed: tuple[str, ...]
@@ -59,9 +60,11 @@ class TargetSetDiff:
 
 
 class TargetRegistry:
-    """The targets, and what is remembered of each. Safe to use from several threads.
+    """The targets and their scheduling state, by name.
 
-    It also holds targets that were taken out of the configuration until their old keys are gone.
+    It also contains targets that were removed from the configuration, until their old keys are
+    deleted. Any thread may call any method: `_lock` protects the dictionary and the fields of its
+    entries.
     """
 
     def __init__(self, targets: Iterable[Target]) -> None:
@@ -69,14 +72,18 @@ class TargetRegistry:
         self._entries = {target.name: RegistryEntry(target) for target in targets}
 
     def configure(self, targets: Iterable[Target]) -> TargetSetDiff:
-        """Take another set of configured targets; what is known of those that stay, stays.
+        """Replace the configured targets, and return how they differ from the previous ones.
 
-        If a target moved to another path, what was seen at the old one says nothing about it.
+        A target that remains keeps its entry. If its secret has moved, its report and wake time are
+        dropped, because they describe the old secret. Removed targets are dropped too, until a
+        resync registers them with `set_removed_targets`.
         """
         with self._lock:
-            old = {name: each for name, each in self._entries.items() if each.target.is_configured}
+            old = {
+                name: entry for name, entry in self._entries.items() if entry.target.is_configured
+            }
             new = {target.name: target for target in targets}
-            changed = [n for n in new.keys() & old.keys() if old[n].target != new[n]]
+            changed = [name for name in new.keys() & old.keys() if old[name].target != new[name]]
             self._entries = {}
             for name, target in new.items():
                 entry = old.get(name) or RegistryEntry(target)
@@ -91,36 +98,37 @@ class TargetRegistry:
             )
 
     def targets(self) -> tuple[Target, ...]:
-        """Return all configured targets, also those of groups' members."""
+        """Return all configured targets, including those of customers."""
         with self._lock:
             return tuple(
-                each.target for each in self._entries.values() if each.target.is_configured
+                entry.target for entry in self._entries.values() if entry.target.is_configured
             )
 
     def set_removed_targets(self, targets: Iterable[Target]) -> None:
-        """Note which targets are no longer configured but still have old keys."""
+        """Replace the set of targets that are no longer configured but still have old keys."""
         with self._lock:
-            found = {target.name: RegistryEntry(target) for target in targets}
+            removed = {target.name: RegistryEntry(target) for target in targets}
             kept = {
-                name: each
-                for name, each in self._entries.items()
-                if each.target.is_configured or name in found
+                name: entry
+                for name, entry in self._entries.items()
+                if entry.target.is_configured or name in removed
             }
-            self._entries = found | kept
+            # Existing entries win, because a reload may have configured one of the targets again.
+            self._entries = removed | kept
 
     def is_current(self, target: Target) -> bool:
-        """Tell whether a target is still configured as it was."""
+        """Return whether the target is still registered, with exactly these settings."""
         with self._lock:
             entry = self._entries.get(target.name)
             return entry is not None and entry.target == target
 
     def reports(self) -> dict[str, ReconcileReport]:
-        """Return the last report of each configured target that was looked at."""
+        """Return the last report of each configured target that has one, by name."""
         with self._lock:
             return {
-                name: each.report
-                for name, each in self._entries.items()
-                if each.report is not None and each.target.is_configured
+                name: entry.report
+                for name, entry in self._entries.items()
+                if entry.report is not None and entry.target.is_configured
             }
 
     def report(self, name: str) -> ReconcileReport | None:
@@ -130,35 +138,44 @@ class TargetRegistry:
             return entry.report if entry is not None else None
 
     def snapshots(self, names: Iterable[str] | None = None) -> list[Snapshot]:
-        """Return what the last looks at some configured targets saw, or at all of them."""
+        """Return the last snapshot of the named configured targets, by default of all of them.
+
+        Targets that have no snapshot are skipped.
+        """
         with self._lock:
-            found = (
+            entries = (
                 self._entries.get(name) for name in (self._entries if names is None else names)
             )
-            reports = [each.report for each in found if each and each.target.is_configured]
-        return [each.snapshot for each in reports if each and each.snapshot]
+            reports = [entry.report for entry in entries if entry and entry.target.is_configured]
+        return [report.snapshot for report in reports if report and report.snapshot]
 
     def failures(self) -> dict[str, FailureRecord]:
-        """Return the last failure of each target that has one."""
+        """Return the failure of each configured target whose last report has one, by name."""
         return {
-            name: each.failure for name, each in self.reports().items() if each.failure is not None
+            name: report.failure
+            for name, report in self.reports().items()
+            if report.failure is not None
         }
 
     def due_target_names(self, now: datetime, *, all_targets: bool = False) -> list[str]:
-        """Return the names of the targets that it is time to look at again."""
+        """Return the targets whose wake time has passed, or with `all_targets` regardless of it.
+
+        A target without a report is never due.
+        """
         with self._lock:
             return [
                 name
-                for name, each in self._entries.items()
-                if each.report is not None
-                and (all_targets or (each.wake_at is not None and each.wake_at <= now))
+                for name, entry in self._entries.items()
+                if entry.report is not None
+                and (all_targets or (entry.wake_at is not None and entry.wake_at <= now))
             ]
 
     def mark_queued(self, name: str) -> RegistryEntry | None:
-        """Note that a look at a target waits for a worker.
+        """Atomically test and set a target's `queued` flag, so that it is queued only once.
 
         Returns:
-            The target's entry, or None if one waits already or there is no such target.
+            The live entry, which the caller must not modify. None if the target is already queued,
+                or is not registered.
         """
         with self._lock:
             entry = self._entries.get(name)
@@ -168,14 +185,14 @@ class TargetRegistry:
             return entry
 
     def clear_queued(self, name: str) -> None:
-        """Note that the look at a target is over, or was dropped."""
+        """Allow a target to be queued again, after its reconcile has finished or was dropped."""
         with self._lock:
             entry = self._entries.get(name)
             if entry is not None:
                 entry.queued = False
 
     def get(self, name: str) -> tuple[Target, FailureRecord | None, OperatorRequest | None] | None:
-        """Return a target with its last failure and its demand, or None if it is gone."""
+        """Return a target with its last failure and pending request, or None if it is unknown."""
         with self._lock:
             entry = self._entries.get(name)
             if entry is None:
@@ -186,18 +203,22 @@ class TargetRegistry:
         self,
         target: Target,
         report: ReconcileReport,
-        soonest: timedelta,
-        demand: OperatorRequest | None = None,
+        min_delay: timedelta,
+        request: OperatorRequest | None = None,
     ) -> datetime | None:
-        """Remember how a look went.
+        """Store a reconcile's report, and update the target's wake time and pending request.
+
+        The entry may have changed while the reconcile ran. The report is ignored if the target was
+        removed or its secret has moved. New settings or a new request make the target due again.
 
         Args:
-            target: as it was when the look began.
-            soonest: how long to wait at least if the report asks for another look at once.
-            demand: the demand that the look began with, or None.
+            target: the target as it was when the reconcile started.
+            min_delay: the delay to use if the target is due again immediately, to prevent a busy
+                loop.
+            request: the rotation request with which the reconcile started, or None.
 
         Returns:
-            When to look again, or None.
+            When the next reconcile is due, or None if none is scheduled.
         """
         with self._lock:
             entry = self._entries.get(target.name)
@@ -206,22 +227,31 @@ class TargetRegistry:
             _log_external_rotation(entry.report, report)
             entry.report, entry.wake_at = report, report.wake_at
             if entry.wake_at is not None and entry.wake_at <= report.finished_at:
-                entry.wake_at = report.finished_at + soonest
+                entry.wake_at = report.finished_at + min_delay
             if entry.target != target:
-                entry.wake_at = report.finished_at  # the policy was changed meanwhile
+                entry.wake_at = report.finished_at  # the settings changed during the reconcile
             if entry.request is not None:
-                knew = entry.request is demand
-                if knew and report.snapshot is not None and report.snapshot.request is not None:
-                    entry.request = report.snapshot.request  # now it names the key to be replaced
-                if _is_request_finished(entry.request, report, included_request=knew):
+                # Compare by identity, because a newer request can be equal to a finished one.
+                included_request = entry.request is request
+                if (
+                    included_request
+                    and report.snapshot is not None
+                    and report.snapshot.request is not None
+                ):
+                    # This copy has the baseline, which names the key to replace. Keeping it
+                    # prevents a retry from rotating the target twice.
+                    entry.request = report.snapshot.request
+                if _is_request_finished(entry.request, report, included_request=included_request):
                     entry.request = None
-                elif not knew and report.failure is None:
-                    soon = report.finished_at + soonest  # it came after the look had begun
-                    entry.wake_at = min(entry.wake_at or soon, soon)
+                elif not included_request and report.failure is None:
+                    # The request arrived during the reconcile, so its `enqueue` may have been
+                    # ignored.
+                    retry_at = report.finished_at + min_delay
+                    entry.wake_at = min(entry.wake_at or retry_at, retry_at)
             return entry.wake_at
 
     def request_rotation_of_all(self) -> list[str]:
-        """Ask for a rotation of every target, and return those that did not wait for one yet."""
+        """Add a rotation request to each configured target that has none, and return the names."""
         with self._lock:
             names = []
             for name, entry in self._entries.items():
@@ -231,46 +261,52 @@ class TargetRegistry:
             return names
 
     def pending_requests(self) -> dict[str, OperatorRequest]:
-        """Return the demands that are not fulfilled yet, by target."""
+        """Return the unfinished rotation requests, by target name."""
         with self._lock:
             return {
-                n: each.request for n, each in self._entries.items() if each.request is not None
+                name: entry.request
+                for name, entry in self._entries.items()
+                if entry.request is not None
             }
 
 
-def _log_external_rotation(before: ReconcileReport | None, now: ReconcileReport) -> None:
-    """Log which key is served if it was not this process that published it: the log has each one."""
+def _log_external_rotation(previous: ReconcileReport | None, current: ReconcileReport) -> None:
+    """Log a change of the served key that this reconcile did not make.
+
+    The daemon's log then names every served key, including those that commands have published.
+    """
     served = [
-        each.snapshot.ledger.served
-        for each in (before, now)
-        if each is not None
-        and each.snapshot is not None
-        and each.snapshot.observed_ledger.ledger is not None
+        report.snapshot.ledger.served
+        for report in (previous, current)
+        if report is not None
+        and report.snapshot is not None
+        and report.snapshot.observed_ledger.ledger is not None
     ]
     if (
         len(served) < 2
         or served[1] is None
-        or {RotateKey, RollBackKey}.intersection(now.executed_actions)
+        or {RotateKey, RollBackKey}.intersection(current.executed_actions)
     ):
         return
     if served[0] is None or served[0].hash != served[1].hash:
-        told = "target %s: now serves key %s, by a command or another process"
-        _log.info(told, now.target.name, served[1].hash[:12])
+        message = "target %s: now serves key %s, by a command or another process"
+        _log.info(message, current.target.name, served[1].hash[:12])
 
 
 def _is_request_finished(
-    demand: OperatorRequest, report: ReconcileReport, *, included_request: bool
+    request: OperatorRequest, report: ReconcileReport, *, included_request: bool
 ) -> bool:
-    """Tell whether a demand is fulfilled, or cannot be while things are as they are.
+    """Return whether a requested rotation is done, or is blocked, for example by a hold.
+
+    A request that only waits for a claim or for a retry is not finished.
 
     Args:
-        report: of a look at the target.
-        included_request: whether the look began with the demand.
+        included_request: whether the reconcile that produced the report started with the request.
     """
     ledger = report.snapshot.observed_ledger.ledger if report.snapshot is not None else None
-    if ledger is not None and demand.is_rotation_done(ledger):
+    if ledger is not None and request.is_rotation_done(ledger):
         return True
-    chosen = report.plan
-    if not included_request or chosen is None or chosen.action or report.failure is not None:
+    plan = report.plan
+    if not included_request or plan is None or plan.action or report.failure is not None:
         return False
-    return chosen.reason not in _REQUEST_PENDING_REASONS
+    return plan.reason not in _REQUEST_PENDING_REASONS

@@ -1,4 +1,4 @@
-"""APScheduler, without its traps: it never skips a late run, and a clock that is set does no harm."""
+"""Timers based on APScheduler, set up to run late jobs and to tolerate steps of the wall clock."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from rotator.adapters.clock import SystemClock
 
 
 class _NoCatchUpIntervalTrigger(IntervalTrigger):  # type: ignore[misc]
-    """An interval that begins anew with each run.
+    """An interval trigger that counts from the current time, and never catches up.
 
-    The library's own goes through every run that was missed, which takes all the memory if the
-    clock is set forward by years (https://github.com/agronholm/apscheduler/issues/1066).
+    APScheduler's own trigger enumerates every missed run, which exhausts memory if the clock is
+    set forward by years (https://github.com/agronholm/apscheduler/issues/1066).
     """
 
     def get_next_fire_time(self, previous_fire_time: datetime | None, now: datetime) -> datetime:  # noqa: ARG002
@@ -25,7 +25,11 @@ class _NoCatchUpIntervalTrigger(IntervalTrigger):  # type: ignore[misc]
 
 
 class TimerScheduler:
-    """Runs short functions at intervals, or once after a while."""
+    """Runs functions periodically or after a delay. Any thread may add a timer.
+
+    All functions share one thread, the timer thread, so they must not block. Slow work belongs in a
+    `BackgroundJob` or in the worker pool.
+    """
 
     def __init__(self) -> None:
         self._scheduler = BackgroundScheduler(
@@ -35,19 +39,20 @@ class TimerScheduler:
         )
 
     def start(self) -> None:
-        """Begin to run jobs."""
+        """Start the scheduler's thread. Timers that were added earlier fire from now on."""
         self._scheduler.start()
 
     def stop(self) -> None:
-        """Run no more jobs. Does not wait for those that have begun."""
-        # A shutdown while the thread removes a job that it has just begun kills the thread with
-        # a traceback. While it is paused it begins none, and `get_jobs` waits for the last one.
+        """Stop all timers, without waiting for a function that is running."""
+        # APScheduler's thread dies with a traceback if the shutdown happens while it removes a job
+        # that it has just submitted. `pause` prevents new submissions, and `get_jobs` waits for the
+        # current one, because it takes the same lock.
         self._scheduler.pause()
         self._scheduler.get_jobs()
         self._scheduler.shutdown(wait=False)
 
     def run_every(self, interval: timedelta, work: Callable[[], object], name: str) -> None:
-        """Run something at an interval. It replaces a job of the same name."""
+        """Run `work` at every interval, starting one interval from now. Replaces timer `name`."""
         self._scheduler.add_job(
             work,
             _NoCatchUpIntervalTrigger(seconds=interval.total_seconds(), timezone=UTC),
@@ -56,19 +61,19 @@ class TimerScheduler:
             replace_existing=True,
         )
 
-    def run_after(self, wait: timedelta, work: Callable[[], object], name: str) -> None:
-        """Run something once, after a while. It replaces a job of the same name."""
+    def run_after(self, delay: timedelta, work: Callable[[], object], name: str) -> None:
+        """Run `work` once after a delay. Replaces the timer with the same name."""
         self._scheduler.add_job(
             work,
-            DateTrigger(SystemClock().now() + max(timedelta(), wait), timezone=UTC),
+            DateTrigger(SystemClock().now() + max(timedelta(), delay), timezone=UTC),
             id=name,
             replace_existing=True,
         )
 
     def correct_for_clock_step(self) -> None:
-        """Bring jobs nearer that lie further away than their interval: the clock was set back.
+        """Reschedule periodic timers that are more than one interval away.
 
-        APScheduler waits for a time on the wall clock
+        That happens when the clock is set back, because APScheduler waits for a wall-clock time
         (https://github.com/agronholm/apscheduler/issues/351).
         """
         now = SystemClock().now()

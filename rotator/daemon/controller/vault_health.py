@@ -1,4 +1,4 @@
-"""Knows that Vault is away, so that not each target finds out by itself, again and again."""
+"""Detects Vault outages centrally, so that targets do not each fail, retry and log on their own."""
 
 from __future__ import annotations
 
@@ -14,39 +14,54 @@ _log = logging.getLogger(__name__)
 
 
 class VaultOutageDetector:
-    """Stops the work on all targets while Vault does not answer or refuses the login, and says so once."""
+    """Sets `DaemonState.outage` while Vault is unavailable or rejects the login.
 
-    def __init__(self, state: DaemonState, read: Callable[[], object]) -> None:
-        """Prepare. `read` reads a document that every change needs."""
+    The start and the end of an outage are each logged once. `_lock` is held during the probe in
+    `handle_failure`, so that threads that fail together declare one outage. `check_recovery` needs
+    no lock: only the recovery job calls it, and no other thread writes an outage that is set.
+    """
+
+    def __init__(self, state: DaemonState, read_probe_document: Callable[[], object]) -> None:
+        """Create the detector.
+
+        Args:
+            read_probe_document: reads a document that every change needs. It must use an unwrapped
+                port, or its failure would call `handle_failure` again and deadlock.
+        """
         self._state = state
-        self._read_probe_document = read
+        self._read_probe_document = read_probe_document
         self._lock = threading.Lock()
 
     def handle_failure(self, error: ServiceError) -> None:
-        """Find out whether a call failed because Vault is away. One thread asks for all."""
+        """Probe Vault after a failed call, and declare an outage if the probe fails too.
+
+        Runs in the thread whose call failed. The probe distinguishes an outage from a problem with
+        one path. During an outage, the error is marked so that it is not logged again.
+        """
         if not isinstance(error, TransientError | UnauthorizedError):
             return
         with self._lock:
-            if self._state.outage is None and (why := self._probe_outage_cause()) is not None:
-                self._state.outage = Outage(self._state.clock.now(), why)
-                _log.error("nothing is done until Vault answers again: %s", why)
+            if self._state.outage is None and (cause := self._probe_outage_cause()) is not None:
+                self._state.outage = Outage(self._state.clock.now(), cause)
+                _log.error("nothing is done until Vault answers again: %s", cause)
             error.already_logged = self._state.outage is not None
 
     def check_recovery(self) -> bool:
-        """Tell whether work goes on from now."""
-        away = self._state.outage
-        if away is None or self._probe_outage_cause() is not None:
+        """Probe Vault during an outage. If it responds, end the outage and return True."""
+        outage = self._state.outage
+        if outage is None or self._probe_outage_cause() is not None:
             return False
-        seconds = (self._state.clock.now() - away.since).total_seconds()
+        seconds = (self._state.clock.now() - outage.since).total_seconds()
         _log.warning("Vault answers again, after %s", format_age(seconds))
         self._state.outage = None
         return True
 
     def _probe_outage_cause(self) -> str | None:
+        """Read the probe document, and return the error if it indicates an outage, or else None."""
         try:
             self._read_probe_document()
         except (TransientError, UnauthorizedError) as error:
             return str(error)
         except ServiceError:
-            return None  # it answers
+            return None  # any other error is a response, so Vault is available
         return None

@@ -1,7 +1,7 @@
-"""What each thread is doing, so that one that hangs is noticed.
+"""Tracks what each worker and job is doing, so that a hung thread is detected.
 
-Work on a target may take long, because OpenRouter and Vault may. A single call may not: every
-adapter gives up at a deadline.
+A task has no overall deadline, because it can make many slow calls to OpenRouter and Vault. Each
+single call has one, because every adapter has a timeout, and so does the time between calls.
 """
 
 from __future__ import annotations
@@ -18,8 +18,7 @@ from rotator.ports import Clock
 P = TypeVar("P")
 
 MAX_SECONDS_BETWEEN_CALLS = 300.0
-"""Seconds that a thread may work on a target without a call. It may have to wait for its turn to
-write to OpenRouter."""
+"""How long a worker may go without a call. This includes waiting for the rate limiter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,11 +26,12 @@ class ThreadActivity:
     """What one thread is doing.
 
     Attributes:
-        thread: its name.
-        task: the target or the job that it works on.
-        call: the call that it waits for, such as ``openrouter.create``, or None.
-        since: the monotonic time at which that call began, or the last one ended.
-        deadline: the monotonic time after which the thread counts as hanging.
+        thread: the thread's name.
+        task: the name of the target or job that the thread is working on.
+        call: the call in progress, such as ``openrouter.create``, or None.
+        since: the monotonic time at which the call started. Between calls, the time at which the
+            last call ended or the task started.
+        deadline: the monotonic time after which the thread counts as hung.
     """
 
     thread: str
@@ -42,25 +42,30 @@ class ThreadActivity:
 
 
 class ActivityTracker:
-    """What all threads are doing. Safe to use from several threads."""
+    """The current activity of each busy thread.
+
+    It is thread-safe without a lock: each thread only replaces its own entry, and readers take an
+    atomic copy of the dictionary. A health check therefore never waits for a hung thread.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._activities: dict[int, ThreadActivity] = {}
 
     def activities(self) -> tuple[ThreadActivity, ...]:
-        """Return what each busy thread is doing."""
+        """Return the current activity of each busy thread."""
         return tuple(self._activities.copy().values())
 
     @contextmanager
     def track_task(
         self, name: str, max_seconds_between_calls: float = MAX_SECONDS_BETWEEN_CALLS
     ) -> Iterator[None]:
-        """Note that this thread works on something inside the block.
+        """Register the current thread as busy for the duration of the block. Cannot be nested.
 
         Args:
-            name: what it works on.
-            max_seconds_between_calls: how many seconds it may take between two calls.
+            name: the target or job that the thread works on.
+            max_seconds_between_calls: how long the thread may go without a call before it counts as
+                hung.
         """
         thread, now = threading.current_thread(), self._clock.monotonic()
         self._activities[threading.get_ident()] = ThreadActivity(
@@ -72,51 +77,57 @@ class ActivityTracker:
             del self._activities[threading.get_ident()]
 
     @contextmanager
-    def track_call(self, name: str, longest: float) -> Iterator[None]:
-        """Note that this thread waits for a call inside the block, for some seconds at most."""
-        thread = threading.get_ident()
-        task = self._activities.get(thread)
+    def track_call(self, name: str, max_seconds: float) -> Iterator[None]:
+        """Record that the current thread is in a call, which counts as hung after `max_seconds`.
+
+        Does nothing in a thread that is not inside `track_task`.
+        """
+        thread_id = threading.get_ident()
+        task = self._activities.get(thread_id)
         if task is None:
             yield
             return
         now = self._clock.monotonic()
-        self._activities[thread] = replace(task, call=name, since=now, deadline=now + longest)
+        self._activities[thread_id] = replace(
+            task, call=name, since=now, deadline=now + max_seconds
+        )
         try:
             yield
         finally:
             now = self._clock.monotonic()
-            between = task.deadline - task.since
-            self._activities[thread] = replace(task, since=now, deadline=now + between)
+            max_seconds_between_calls = task.deadline - task.since
+            self._activities[thread_id] = replace(
+                task, since=now, deadline=now + max_seconds_between_calls
+            )
 
 
 def track_port_calls(
     port: P,
     name: str,
-    progress: ActivityTracker,
-    longest: Callable[[str], float],
-    failed: Callable[[ServiceError], None] = lambda _: None,
+    tracker: ActivityTracker,
+    max_seconds_for: Callable[[str], float],
+    on_error: Callable[[ServiceError], None] = lambda _: None,
 ) -> P:
-    """Return a port whose calls are noted.
+    """Return a proxy for a port that reports each method call to the activity tracker.
 
     Args:
-        name: its name in the notes.
-        progress: takes the notes.
-        longest: returns how many seconds a call of some method may take.
-        failed: hears why a call failed.
+        name: the port's name in `ThreadActivity.call`, such as ``vault``.
+        max_seconds_for: returns how long a call may take, given the method's name.
+        on_error: receives each `ServiceError` in the calling thread, before it is re-raised.
     """
 
-    class Watched:
+    class TrackedPort:
         def __getattr__(self, method: str) -> Any:
-            found = getattr(port, method)
+            port_method = getattr(port, method)
 
-            def call(*arguments: Any, **named: Any) -> Any:
-                with progress.track_call(f"{name}.{method}", longest(method)):
+            def call(*args: Any, **kwargs: Any) -> Any:
+                with tracker.track_call(f"{name}.{method}", max_seconds_for(method)):
                     try:
-                        return found(*arguments, **named)
+                        return port_method(*args, **kwargs)
                     except ServiceError as error:
-                        failed(error)
+                        on_error(error)
                         raise
 
             return call
 
-    return cast("P", Watched())
+    return cast("P", TrackedPort())
