@@ -1,7 +1,7 @@
-"""Turns the members of groups into targets, and keeps the rosters up to date.
+"""Caches the customers of all groups, builds their targets, and changes their settings.
 
-One look at a secret's metadata shows if a member changed. All processes share the rosters: who
-comes first writes what was accepted, and the others read it.
+One read of a list's metadata shows whether it has changed. All processes share the rosters: the
+first to see a change writes the accepted settings, and the others read them.
 """
 
 from __future__ import annotations
@@ -43,27 +43,32 @@ _REMOVED_PLAN_MESSAGE = (
 
 
 class CustomerValidationError(RotatorError):
-    """Settings of members cannot be used.
+    """The requested settings of one or more customers are invalid.
 
     Attributes:
-        errors: by member, what is wrong.
+        errors: the error message by customer id, or by path if a whole list is full.
     """
 
-    def __init__(self, mistakes: Mapping[str, str]) -> None:
-        super().__init__("; ".join(f"{name}: {each}" for name, each in mistakes.items()))
-        self.errors = mistakes
+    def __init__(self, errors: Mapping[str, str]) -> None:
+        super().__init__("; ".join(f"{name}: {message}" for name, message in errors.items()))
+        self.errors = errors
 
 
 class CustomerRegistry:
-    """The groups of the configuration, with their members. Safe to use from several threads."""
+    """The configured groups, with the last synced state of each of their customer lists.
+
+    Thread-safe. `_lock` serializes `configure` and the syncs, and is held during their calls to
+    Vault and OpenRouter. In the daemon, jobs take it in `sync`, workers in `refresh_target`, and
+    the main thread in `configure`. Readers take no lock: `_groups` and `_lists` are replaced, never
+    modified, so each read sees a complete value, although two reads may see different ones.
+    """
 
     def __init__(self, groups: Iterable[Group] = (), *, writable: bool = False) -> None:
-        """Know the groups, and no member yet.
+        """Create a registry that has no customers until the first `sync`.
 
         Args:
-            groups: as configured.
-            writable: whether to write down what the secrets change. Otherwise this process only
-                knows what will be accepted.
+            writable: whether a sync writes the rosters. Otherwise it only computes what a writing
+                process would accept.
         """
         self._groups = tuple(groups)
         self._writable = writable
@@ -72,26 +77,31 @@ class CustomerRegistry:
         self._changed = False
 
     def configure(self, groups: Iterable[Group]) -> None:
-        """Take another set of groups. Members of a new one are found by the next look."""
+        """Replace the groups. The lists of new and changed groups are read by the next `sync`."""
         with self._lock:
             self._groups = tuple(groups)
-            named = {(each.name, path): each for each in self._groups for path in each.members}
+            groups_by_key = {
+                (group.name, path): group for group in self._groups for path in group.members
+            }
+            # Version 0 makes the next sync read the list of a changed group again, because a
+            # setting that was invalid may be valid now.
             self._lists = {
-                key: each
-                if each.group == named[key]
-                else replace(each, group=named[key], version=0)
-                for key, each in self._lists.items()
-                if key in named
-            }  # version 0 is read again: a setting that was a mistake may be right now
+                key: customer_list
+                if customer_list.group == groups_by_key[key]
+                else replace(customer_list, group=groups_by_key[key], version=0)
+                for key, customer_list in self._lists.items()
+                if key in groups_by_key
+            }
 
     def sync(self, context: Context) -> bool:
-        """Look for changes of members, and return whether there are any since the last call.
+        """Sync all lists, and return whether any has changed since the last successful call.
 
-        A group that cannot be read stays as it was, and holds up no other.
+        That includes changes that `refresh_target` found. A list that cannot be read keeps its
+        cached state, and the other lists are synced before the error is raised.
 
         Raises:
-            ServiceError: Vault could not be asked, or a roster cannot be used.
-            AuditUnavailable: nothing may change.
+            ServiceError: a request failed, or a roster is unusable.
+            AuditUnavailableError: the audit trail cannot be written.
         """
         with self._lock:
             self._sync_groups(context, self._groups)
@@ -99,95 +109,118 @@ class CustomerRegistry:
             return changed
 
     def _sync_groups(self, context: Context, groups: Iterable[Group]) -> None:
-        failure: ServiceError | None = None
+        """Update the cache for each outdated list of these groups. The caller holds `_lock`.
+
+        Raises:
+            ServiceError: the first error, after all lists have been tried.
+        """
+        first_error: ServiceError | None = None
         for group in groups:
             for path in group.members:
-                before = self._lists.get((group.name, path))
+                cached = self._lists.get((group.name, path))
                 try:
-                    if before is not None and before.is_current(context.secrets.metadata(path)):
+                    if cached is not None and cached.is_current(context.secrets.metadata(path)):
                         continue
                     if self._writable:
-                        is_new = before is None or not before.version
-                        found = sync_customer_list(context, group, path, notify_processes=is_new)
+                        # After a start or a reload, the configuration may change the roster, for
+                        # example with a plan's new limit. Other processes must learn of that.
+                        is_new = cached is None or not cached.version
+                        current = sync_customer_list(context, group, path, notify_processes=is_new)
                     else:
-                        found = read_customer_list(context, group, path)
+                        current = read_customer_list(context, group, path)
                 except ServiceError as error:
-                    failure = failure or error
+                    first_error = first_error or error
                     continue
-                if found != before:
+                if current != cached:
                     if self._writable:
-                        _log_ignored_stops(before, found)
-                    self._lists = {**self._lists, (group.name, path): found}
+                        _log_ignored_stops(cached, current)
+                    # Copy on write, because readers do not take the lock.
+                    self._lists = {**self._lists, (group.name, path): current}
                     self._changed = True
-        if failure is not None:
-            raise failure
+        if first_error is not None:
+            raise first_error
 
     def is_fully_loaded(self) -> bool:
-        """Tell whether the members of every group were read."""
-        named = {(group.name, path) for group in self._groups for path in group.members}
-        return named <= self._lists.keys()
+        """Return whether every configured customer list has been read at least once."""
+        configured = {(group.name, path) for group in self._groups for path in group.members}
+        return configured <= self._lists.keys()
 
     def customer_lists(self) -> tuple[CustomerList, ...]:
-        """Return what was found last, in the order of the configuration."""
-        known = self._lists
+        """Return the cached customer lists, in the order of the configuration."""
+        lists = self._lists
         keys = ((group.name, path) for group in self._groups for path in group.members)
-        return tuple(known[key] for key in keys if key in known)
+        return tuple(lists[key] for key in keys if key in lists)
 
     def warnings(self) -> Mapping[str, str]:
-        """Return what a person should see of the members' secrets, and by what each is known."""
+        """Map the text of each warning about a customer list to the warning's stable id."""
         return {
-            f"{each.group.name}: {note}": f"{each.group.name} {each.path} {note.kind}"
-            for each in self.customer_lists()
-            for note in each.warnings()
+            f"{customer_list.group.name}: {warning}": f"{customer_list.group.name} {customer_list.path} {warning.kind}"
+            for customer_list in self.customer_lists()
+            for warning in customer_list.warnings()
         }
 
     def targets(self) -> Iterator[Target]:
-        """Yield a target for each member. If several groups serve one in the same field, one does."""
+        """Yield a target for each customer of each group.
+
+        If several groups have the same customer and the same field, only the group that has
+        precedence yields a target.
+        """
         for group in self._groups:
             if len(groups_sharing_field(self._groups, group)) == 1:
                 yield from group.build_targets(self.roster(group))
             else:
-                found = (self._build_target(group, name) for name in self.roster(group).customers)
-                yield from (each for each in found if each.is_configured)
+                candidates = (
+                    self._build_target(group, customer_id)
+                    for customer_id in self.roster(group).customers
+                )
+                yield from (target for target in candidates if target.is_configured)
 
     def served_by_siblings(self) -> Mapping[str, str]:
-        """Return by name the members that another group serves in the same field, and its name."""
+        """Map each target whose field another group serves to the target of that group, by name."""
         return {
-            f"{group.name}/{name}": f"{first}/{name}"
+            f"{group.name}/{customer_id}": f"{serving_group}/{customer_id}"
             for group in self._groups
             if len(groups_sharing_field(self._groups, group)) > 1
-            for name in self.roster(group).customers
-            if (first := self._lists_by_precedence(group, name)[0].group.name) != group.name
+            for customer_id in self.roster(group).customers
+            if (serving_group := self._lists_by_precedence(group, customer_id)[0].group.name)
+            != group.name
         }
 
-    def _lists_by_precedence(self, group: Group, name: str) -> list[CustomerList]:
-        """Return where a member is named, of all groups with its field. The first has the field.
+    def _lists_by_precedence(self, group: Group, customer_id: str) -> list[CustomerList]:
+        """Return a customer's list in each group that uses this field, in order of precedence.
 
-        So a customer moves from one group to another by two changes, in any order.
+        The group of the first list serves the field. An active customer precedes a suspended or
+        ended one, and a listed customer precedes a missing one. The order of the configuration
+        breaks ties. A customer can therefore be moved between groups with two writes, in any order.
         """
-        found = (
-            _find_customer_list(self._lists_for_group(each.name), name)
-            for each in groups_sharing_field(self._groups, group)
+        candidates = (
+            _find_customer_list(self._lists_for_group(sibling.name), customer_id)
+            for sibling in groups_sharing_field(self._groups, group)
         )
-        entries = [each for each in found if each is not None]
-        if len(entries) > 1:
-            entries.sort(
-                key=lambda each: (
-                    list(AccessState).index(each.sync_result.roster.customers[name].access),
-                    name in each.sync_result.missing,
+        lists = [customer_list for customer_list in candidates if customer_list is not None]
+        if len(lists) > 1:
+            lists.sort(
+                key=lambda customer_list: (
+                    list(AccessState).index(
+                        customer_list.sync_result.roster.customers[customer_id].access
+                    ),
+                    customer_id in customer_list.sync_result.missing,
                 )
             )
-        return entries
+        return lists
 
-    def _build_target(self, group: Group, name: str) -> Target:
-        """Return the target of a member: not a configured one if another group has its field."""
-        entries = {each.group.name: each for each in self._lists_by_precedence(group, name)}
-        is_served = next(iter(entries)) == group.name
+    def _build_target(self, group: Group, customer_id: str) -> Target:
+        """Return a customer's target, marked as unconfigured if another group serves its field."""
+        lists_by_group = {
+            customer_list.group.name: customer_list
+            for customer_list in self._lists_by_precedence(group, customer_id)
+        }
+        is_served = next(iter(lists_by_group)) == group.name
         target = group.build_target(
-            name, entries.pop(group.name).sync_result.roster.customers[name]
+            customer_id, lists_by_group.pop(group.name).sync_result.roster.customers[customer_id]
         )
-        beside = tuple(f"{each}/{name}" for each in entries)
-        return replace(target, sibling_targets=beside, is_configured=is_served)
+        sibling_targets = tuple(f"{group_name}/{customer_id}" for group_name in lists_by_group)
+        return replace(target, sibling_targets=sibling_targets, is_configured=is_served)
 
     def preview_changes(
         self,
@@ -196,19 +229,25 @@ class CustomerRegistry:
         settings: Mapping[str, Mapping[str, Any]],
         limit_increases: Mapping[str, LimitIncrease | None] | None = None,
     ) -> SyncResult:
-        """Return what members will be with some settings changed, and who will wait for a person.
+        """Validate a change of settings, and return its result without writing anything.
 
-        The roster has those who wait as if they did not. The arguments are those of `change`.
+        The arguments are those of `write_settings`.
+
+        Returns:
+            The roster with all changes applied, including stops that would be deferred, and the ids
+                of those stops in `deferred_stops`.
 
         Raises:
-            WrongSettings: there is a mistake, in these settings or in the others of a member.
-            ServiceError: Vault could not be asked.
+            CustomerValidationError: a requested setting is invalid or would have no effect, one of
+                these customers already has an invalid setting, or a list is full.
+            ServiceError: a request to Vault or OpenRouter failed.
         """
         roster, now = self.roster(group), context.clock.now()
-        # New members all go into the last secret. Refuse too many before evaluating each of them.
+        # New customers all go into the last list. Reject too many before evaluating each of them.
         if len(settings.keys() - roster.customers.keys()) > MAX_SECRET_ENTRIES:
             raise CustomerValidationError({group.members[-1]: LIST_FULL_MESSAGE})
-        first = sync_roster_with_usage(
+        # First validate the requested settings on their own.
+        requested = sync_roster_with_usage(
             context,
             group,
             roster,
@@ -217,28 +256,33 @@ class CustomerRegistry:
             release_deferred=True,
             limit_increases=limit_increases,
         )
-        told = _GROUP_HAS_PLANS_MESSAGE if group.plans else _REMOVED_PLAN_MESSAGE
-        unused = {name: told for name in first.overridden_by_plan if name in settings}
-        for name in settings.keys() & first.roster.customers.keys():
-            if settings[name].keys() & {"limit", "limit_reset"} and group.is_reduced_by_cap(
-                member := first.roster.customers[name]
+        plan_message = _GROUP_HAS_PLANS_MESSAGE if group.plans else _REMOVED_PLAN_MESSAGE
+        ineffective = {
+            customer_id: plan_message
+            for customer_id in requested.overridden_by_plan
+            if customer_id in settings
+        }
+        for customer_id in settings.keys() & requested.roster.customers.keys():
+            if settings[customer_id].keys() & {"limit", "limit_reset"} and group.is_reduced_by_cap(
+                customer := requested.roster.customers[customer_id]
             ):
-                most = format_configured_limit(group.resolve_key_settings(member))
-                unused[name] = (
-                    f"that is more than the group's max_limit allows: at most {most}; {RAISE_MAX_LIMIT_HINT}"
+                max_limit = format_configured_limit(group.resolve_key_settings(customer))
+                ineffective[customer_id] = (
+                    f"that is more than the group's max_limit allows: at most {max_limit}; {RAISE_MAX_LIMIT_HINT}"
                 )
-        if first.errors or unused:
-            raise CustomerValidationError({**unused, **first.errors})
-        mistakes: dict[str, str] = {}
-        waiting: tuple[str, ...] = ()
-        for path, chosen in self._split_by_path(group, settings):
-            read, changed = read_and_merge_settings(context, group, path, chosen)
-            whole = {**reveal_list_fields(read), **changed}
-            known, vault_now = self._roster_for_path(group, path), read.vault_time
-            waiting += sync_roster_with_usage(
-                context, group, known, whole, vault_now
+        if requested.errors or ineffective:
+            raise CustomerValidationError({**ineffective, **requested.errors})
+        # Then validate them together with each customer's other settings in the current list.
+        errors: dict[str, str] = {}
+        deferred_stops: tuple[str, ...] = ()
+        for path, list_settings in self._split_by_path(group, settings):
+            secret, changed = read_and_merge_settings(context, group, path, list_settings)
+            merged_fields = {**reveal_list_fields(secret), **changed}
+            list_roster, vault_now = self._roster_for_path(group, path), secret.vault_time
+            deferred_stops += sync_roster_with_usage(
+                context, group, list_roster, merged_fields, vault_now
             ).deferred_stops
-            after = sync_roster_with_usage(
+            result = sync_roster_with_usage(
                 context,
                 group,
                 roster,
@@ -247,35 +291,41 @@ class CustomerRegistry:
                 release_deferred=True,
                 limit_increases=limit_increases,
             )
-            roster = replace(roster, customers={**roster.customers, **after.roster.customers})
+            roster = replace(roster, customers={**roster.customers, **result.roster.customers})
             if not (
-                all(map(_is_stop, chosen.values()))
-                or self._has_room(group, path, read, changed, limit_increases)
+                all(map(_is_stop, list_settings.values()))
+                or self._has_room(group, path, secret, changed, limit_increases)
             ):
                 raise CustomerValidationError({path: LIST_FULL_MESSAGE})
-            mistakes |= {
-                name: f"{mistake} (in {path})"
-                for name, mistake in after.errors.items()
-                if not _is_stopped_despite_error(roster.customers.get(name), settings[name])
+            errors |= {
+                customer_id: f"{error} (in {path})"
+                for customer_id, error in result.errors.items()
+                if not _is_stopped_despite_error(
+                    roster.customers.get(customer_id), settings[customer_id]
+                )
             }
-        if mistakes:
-            raise CustomerValidationError(mistakes)
-        return SyncResult(roster, deferred_stops=waiting)
+        if errors:
+            raise CustomerValidationError(errors)
+        return SyncResult(roster, deferred_stops=deferred_stops)
 
     def filter_changed_settings(
         self, context: Context, group: Group, settings: Mapping[str, Mapping[str, Any]]
     ) -> Mapping[str, Mapping[str, Any]]:
-        """Return the settings that are not in the members' secrets yet.
+        """Return the settings of those customers whose entry in the list they would change.
 
         Raises:
-            ServiceError: Vault could not be asked.
+            ServiceError: a list cannot be read.
         """
-        news: dict[str, Mapping[str, Any]] = {}
-        for path, chosen in self._split_by_path(group, settings):
-            read, changed = read_and_merge_settings(context, group, path, chosen)
-            fields = reveal_list_fields(read)
-            news |= {name: chosen[name] for name in chosen if changed[name] != fields.get(name)}
-        return news
+        differing: dict[str, Mapping[str, Any]] = {}
+        for path, list_settings in self._split_by_path(group, settings):
+            secret, merged = read_and_merge_settings(context, group, path, list_settings)
+            fields = reveal_list_fields(secret)
+            differing |= {
+                customer_id: list_settings[customer_id]
+                for customer_id in list_settings
+                if merged[customer_id] != fields.get(customer_id)
+            }
+        return differing
 
     def write_settings(
         self,
@@ -286,90 +336,114 @@ class CustomerRegistry:
         *,
         bypass_stop_limit: bool = False,
     ) -> Mapping[str, ServiceError]:
-        """Change members' settings as a sign-up service would; what is left out stays.
+        """Write customers' settings to their lists, as a sign-up service would.
 
-        New members go into the last of the group's secrets. For all others the roster is written first,
-        and then the secret, even if only a raise is new, which it has not: its new version tells every
-        process to read both again.
+        Settings that are not given keep their values.
+
+        New customers go into the group's last list. For existing customers, the roster is written
+        first. The list is written even if only a temporary limit increase changes, which only the
+        roster stores, because the list's new version makes every process read both again.
 
         Args:
-            settings: by member, what to change.
-            limit_increases: by member, a higher limit for a while, or None to end it.
-            bypass_stop_limit: whether a person named them, so that they never wait for being too many.
+            settings: the settings to change, by customer id.
+            limit_increases: a temporary limit increase, or None to end one, by customer id.
+            bypass_stop_limit: do not defer stops that exceed `max_ended`, because an operator has
+                named these customers.
 
         Returns:
-            By member, why their secret could not be changed. That holds up no other secret.
+            The error for each customer whose list could not be written. Other lists are still
+                written.
 
         Raises:
-            WrongSettings: there is a mistake, and nothing was changed.
-            ServiceError: Vault could not be asked.
-            AuditUnavailable: it could not be recorded.
+            CustomerValidationError: as `preview_changes`. Nothing was changed.
+            ServiceError: a request failed during the validation. Nothing was changed.
+            AuditUnavailableError: the audit trail cannot be written.
         """
-        if not all(map(_is_stop_only, settings.values())):  # those need no list without mistakes
+        # A plain suspension or end must work even if the customer has other, invalid settings.
+        if not all(map(_is_stop_only, settings.values())):
             self.preview_changes(context, group, settings, limit_increases)
-        failed: dict[str, ServiceError] = {}
-        for path, chosen in self._split_by_path(group, settings):
-            known = {
-                name: chosen[name]
-                for name in self._roster_for_path(group, path).customers.keys() & chosen.keys()
+        errors: dict[str, ServiceError] = {}
+        for path, list_settings in self._split_by_path(group, settings):
+            existing = {
+                customer_id: list_settings[customer_id]
+                for customer_id in self._roster_for_path(group, path).customers.keys()
+                & list_settings.keys()
             }
-            here = {name: each for name, each in (limit_increases or {}).items() if name in known}
+            list_increases = {
+                customer_id: increase
+                for customer_id, increase in (limit_increases or {}).items()
+                if customer_id in existing
+            }
             try:
-                for each in groups_sharing_list(self._groups, group) if known else ():
-                    who, given = (
-                        known if bypass_stop_limit else (),
-                        here if each.is_primary else None,
+                # Write the rosters before the list. Other processes only poll the list's version,
+                # so in the opposite order they could cache the old roster with the new version.
+                for list_group in groups_sharing_list(self._groups, group) if existing else ():
+                    exempt_ids, increases = (
+                        existing if bypass_stop_limit else (),
+                        list_increases if list_group.is_primary else None,
                     )
                     sync_customer_list(
-                        context, each, path, exempt_ids=who, limit_increases=given, settings=known
+                        context,
+                        list_group,
+                        path,
+                        exempt_ids=exempt_ids,
+                        limit_increases=increases,
+                        settings=existing,
                     )
-                patch_customer_list(context, group, path, chosen)
+                patch_customer_list(context, group, path, list_settings)
             except ServiceError as error:
-                failed |= dict.fromkeys(chosen, error)
-        return failed
+                errors |= dict.fromkeys(list_settings, error)
+        return errors
 
     def release_deferred_stops(
-        self, context: Context, group: Group, name: str | None = None
+        self, context: Context, group: Group, customer_id: str | None = None
     ) -> tuple[str, ...]:
-        """Let members be stopped that wait because they are too many, and return who they are.
+        """Apply the stops that `max_ended` has deferred, and return the ids of those customers.
 
         Args:
-            name: the only one that a person means, or None for all.
+            customer_id: the only customer to stop, or None for all.
 
         Raises:
-            ServiceError: Vault could not be asked.
-            AuditUnavailable: it could not be recorded.
+            ServiceError: a request to Vault or OpenRouter failed.
+            AuditUnavailableError: the audit trail cannot be written.
         """
         released: list[str] = []
-        for each, path in product(groups_sharing_list(self._groups, group), group.members):
-            waiting = sync_customer_list(context, each, path).sync_result.deferred_stops
-            chosen = tuple(member for member in waiting if name in (None, member))
-            if chosen:
+        for list_group, path in product(groups_sharing_list(self._groups, group), group.members):
+            deferred = sync_customer_list(context, list_group, path).sync_result.deferred_stops
+            selected = tuple(
+                deferred_id for deferred_id in deferred if customer_id in (None, deferred_id)
+            )
+            if selected:
                 sync_customer_list(
                     context,
-                    each,
+                    list_group,
                     path,
-                    exempt_ids=chosen,
-                    release_deferred=name is None,
+                    exempt_ids=selected,
+                    release_deferred=customer_id is None,
                     notify_processes=True,
                 )
-            released += chosen
+            released += selected
         return tuple(dict.fromkeys(released))
 
     def refresh_target(self, context: Context, target: Target) -> Target:
-        """Return a target with its settings as they are now.
+        """Sync a customer's lists, and return its target with the current settings.
 
-        Ask before its keys are switched off or on: another process may have heard of it earlier.
+        Call this before suspending or resuming a customer's keys. Another process may already have
+        applied newer settings, which a stale target would undo. A target that is not a known
+        customer's is returned unchanged.
 
         Raises:
-            ServiceError, AuditUnavailable: as `follow`.
+            ServiceError, AuditUnavailableError: as `sync`.
         """
         if (customer := target.customer) is None:
             return target
-        group = next((each for each in self._groups if each.name == customer.group), None)
+        group = next(
+            (candidate for candidate in self._groups if candidate.name == customer.group), None
+        )
         if group is None:
             return target
-        with self._lock:  # what this finds is news to `follow` all the same
+        # Leave `_changed` set, so that the next `sync` still reports what is found here.
+        with self._lock:
             self._sync_groups(context, groups_sharing_field(self._groups, group))
         is_known = (
             _find_customer_list(self._lists_for_group(group.name), customer.customer_id) is not None
@@ -380,45 +454,66 @@ class CustomerRegistry:
         self,
         group: Group,
         path: str,
-        read: SecretVersion,
+        secret: SecretVersion,
         changed: Mapping[str, Any],
-        raises: Mapping[str, LimitIncrease | None] | None,
+        limit_increases: Mapping[str, LimitIncrease | None] | None,
     ) -> bool:
-        """Tell whether Vault will take a members' secret with some changes, and its roster."""
-        before = reveal_list_fields(read)
-        after, roster = {**before, **changed}, self._roster_for_path(group, path)
-        asked = sync_roster(
-            group, roster, changed, read.vault_time, release_deferred=True, limit_increases=raises
+        """Return whether a list and its roster each fit into a secret after the changes."""
+        old_fields = reveal_list_fields(secret)
+        new_fields, roster = {**old_fields, **changed}, self._roster_for_path(group, path)
+        requested = sync_roster(
+            group,
+            roster,
+            changed,
+            secret.vault_time,
+            release_deferred=True,
+            limit_increases=limit_increases,
         )
-        found = fit_to_size_limit(roster, asked)
-        return fits_in_secret(before, after) and LIST_FULL_MESSAGE not in found.errors.values()
+        fitted = fit_to_size_limit(roster, requested)
+        return (
+            fits_in_secret(old_fields, new_fields)
+            and LIST_FULL_MESSAGE not in fitted.errors.values()
+        )
 
     def _roster_for_path(self, group: Group, path: str) -> Roster:
-        known = self._lists.get((group.name, path))
-        return known.sync_result.roster if known is not None else Roster()
+        """Return the cached roster of one list, or an empty roster if it has not been read."""
+        customer_list = self._lists.get((group.name, path))
+        return customer_list.sync_result.roster if customer_list is not None else Roster()
 
     def _split_by_path(
         self, group: Group, settings: Mapping[str, Mapping[str, Any]]
     ) -> Iterator[tuple[str, Mapping[str, Mapping[str, Any]]]]:
-        """Sort settings by the secret that has, or will have, the members."""
-        places = _index_lists_by_customer(self._lists_for_group(group.name))
+        """Group settings by the path of each customer's list. New customers go into the last."""
+        lists_by_customer = _index_lists_by_customer(self._lists_for_group(group.name))
         for path in group.members:
-            chosen = {
-                name: each
-                for name, each in settings.items()
-                if (places[name].path if name in places else group.members[-1]) == path
+            list_settings = {
+                customer_id: customer_settings
+                for customer_id, customer_settings in settings.items()
+                if (
+                    lists_by_customer[customer_id].path
+                    if customer_id in lists_by_customer
+                    else group.members[-1]
+                )
+                == path
             }
-            if chosen:
-                yield path, chosen
+            if list_settings:
+                yield path, list_settings
 
-    def _lists_for_group(self, group: str) -> tuple[CustomerList, ...]:
-        return tuple(each for each in self.customer_lists() if each.group.name == group)
+    def _lists_for_group(self, group_name: str) -> tuple[CustomerList, ...]:
+        return tuple(
+            customer_list
+            for customer_list in self.customer_lists()
+            if customer_list.group.name == group_name
+        )
 
     def roster(self, group: Group) -> Roster:
-        """Return the members of all secrets of a group."""
-        places = _index_lists_by_customer(self._lists_for_group(group.name))
+        """Return one roster with the customers of all of a group's lists."""
+        lists_by_customer = _index_lists_by_customer(self._lists_for_group(group.name))
         return Roster(
-            {name: each.sync_result.roster.customers[name] for name, each in places.items()}
+            {
+                customer_id: customer_list.sync_result.roster.customers[customer_id]
+                for customer_id, customer_list in lists_by_customer.items()
+            }
         )
 
 
@@ -428,29 +523,52 @@ def _log_ignored_stops(before: CustomerList | None, after: CustomerList) -> None
         log.warning("%s: %s", after.group.name, warning)
 
 
-def _index_lists_by_customer(members: tuple[CustomerList, ...]) -> Mapping[str, CustomerList]:
-    """Return by id where the settings of a group's members are."""
-    names = dict.fromkeys(name for each in members for name in each.sync_result.roster.customers)
-    found = ((name, _find_customer_list(members, name)) for name in names)
-    return {name: each for name, each in found if each is not None}
+def _index_lists_by_customer(lists: tuple[CustomerList, ...]) -> Mapping[str, CustomerList]:
+    """Map each customer id to the list whose settings apply to that customer."""
+    customer_ids = dict.fromkeys(
+        customer_id
+        for customer_list in lists
+        for customer_id in customer_list.sync_result.roster.customers
+    )
+    matches = (
+        (customer_id, _find_customer_list(lists, customer_id)) for customer_id in customer_ids
+    )
+    return {
+        customer_id: customer_list
+        for customer_id, customer_list in matches
+        if customer_list is not None
+    }
 
 
-def _find_customer_list(members: tuple[CustomerList, ...], name: str) -> CustomerList | None:
-    """Return the first secret that names a member, or else the first that did."""
-    known = [each for each in members if name in each.sync_result.roster.customers]
-    if len(known) > 1:  # thousands may be missing, so that is looked up only where it matters
-        known.sort(key=lambda each: name in each.sync_result.missing)
-    return known[0] if known else None
+def _find_customer_list(lists: tuple[CustomerList, ...], customer_id: str) -> CustomerList | None:
+    """Return the first list that contains a customer, or else the first that used to, or None."""
+    candidates = [
+        customer_list
+        for customer_list in lists
+        if customer_id in customer_list.sync_result.roster.customers
+    ]
+    if len(candidates) > 1:  # `missing` can have thousands of ids, so only search it if needed
+        candidates.sort(key=lambda customer_list: customer_id in customer_list.sync_result.missing)
+    return candidates[0] if candidates else None
 
 
-def _is_stop(asked: Mapping[str, Any]) -> bool:
-    return str(asked.get("state")).partition(" ")[0] in (AccessState.SUSPENDED, AccessState.ENDED)
+def _is_stop(settings: Mapping[str, Any]) -> bool:
+    """Return whether the settings suspend or end a customer."""
+    return str(settings.get("state")).partition(" ")[0] in (
+        AccessState.SUSPENDED,
+        AccessState.ENDED,
+    )
 
 
-def _is_stop_only(asked: Mapping[str, Any]) -> bool:
-    return _is_stop(asked) and asked.keys() == {"state"}
+def _is_stop_only(settings: Mapping[str, Any]) -> bool:
+    """Return whether the settings suspend or end a customer, and change nothing else."""
+    return _is_stop(settings) and settings.keys() == {"state"}
 
 
-def _is_stopped_despite_error(member: Customer | None, asked: Mapping[str, Any]) -> bool:
-    """Tell whether a member is suspended or ended as asked, although it has a mistake elsewhere."""
-    return member is not None and _is_stop_only(asked) and asked["state"].startswith(member.access)
+def _is_stopped_despite_error(customer: Customer | None, settings: Mapping[str, Any]) -> bool:
+    """Return whether a plain suspension or end has taken effect despite invalid settings."""
+    return (
+        customer is not None
+        and _is_stop_only(settings)
+        and settings["state"].startswith(customer.access)
+    )

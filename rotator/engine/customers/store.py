@@ -1,4 +1,8 @@
-"""Reads and writes what one members' secret says, and what of it was accepted."""
+"""Reads and writes one customer list and its roster, and builds the warnings about them.
+
+Sign-up services and other rotator processes write concurrently, so every write uses check-and-set,
+and starts again from a fresh read after a conflict.
+"""
 
 from __future__ import annotations
 
@@ -44,14 +48,14 @@ from rotator.ports import LedgerRecord, SecretMetadata, SecretVersion
 from rotator.secret import SecretFields
 
 _MAX_WRITE_ATTEMPTS = 20
-"""Many may change a members' secret at the same time, and every other attempt may fail."""
+"""Generous, because many writers may change a list concurrently, and conflicts are then common."""
 
 _MAX_REPLAYED_VERSIONS = 10
-"""So many versions Vault keeps, unless it is told otherwise."""
+"""The number of versions of a secret that Vault keeps by default."""
 
 _MAX_IDS_IN_MESSAGE = 5
 _NEARLY_FULL_CUSTOMER_COUNT = 8000
-"""So many members nearly fill what Vault takes as one secret, 1 MiB."""
+"""This many customers nearly fill one secret, which is limited to 1 MiB."""
 
 
 class SyncOptions(TypedDict, total=False):
@@ -63,12 +67,13 @@ class SyncOptions(TypedDict, total=False):
 
 
 class RosterWarning(NamedTuple):
-    """What a person should see of a members' secret.
+    """A problem with a customer list that an operator should see.
 
     Attributes:
-        kind: by which it is known while its text changes.
-        message: it.
-        next_step: what to type or to change, or "".
+        kind: identifies the warning while its text changes. It is stored with the sent alerts, so
+            changing it sends the notification again.
+        message: describes the problem.
+        next_step: what to run or change, or "".
     """
 
     kind: str
@@ -81,17 +86,19 @@ class RosterWarning(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CustomerList:
-    """What one members' secret says, as far as it was accepted.
+    """One version of a customer list, and the result of syncing it.
 
     Attributes:
-        group: whose members they are.
-        path: of the secret.
-        version: the version that was read, 0 if there never was one.
-        created_time: when Vault wrote that.
-        live: whether it can be read. If not, nothing changes.
-        sync_result: the roster, and what a person should see.
-        next_change_at: when time alone changes something, or None.
-        repaired_fields: what the secret has to hold, because somebody wrote an earlier list; else None.
+        group: the group for which the list was synced. Several groups can share a list.
+        path: the path of the list's secret.
+        version: the version that was read, or 0 if the secret never existed.
+        created_time: when that version was written.
+        live: False if that version is deleted. The customers then keep their settings.
+        sync_result: the roster, with validation errors, missing customers and deferred stops.
+        next_change_at: when the roster next changes without a write, for example because a
+            temporary limit increase ends, or None.
+        repaired_fields: the content to write back if the list was overwritten with a stale copy,
+            otherwise None.
         ignored_stops: by active customer, a field other than `state` that seems to ask for a stop.
     """
 
@@ -105,121 +112,128 @@ class CustomerList:
     repaired_fields: Mapping[str, Any] | None = None
     ignored_stops: Mapping[str, str] = field(default_factory=dict)
 
-    def is_current(self, secret: SecretMetadata) -> bool:
-        """Tell whether another look at the secret would show nothing new."""
-        seen = (self.version, self.created_time, self.live)
-        if self.next_change_at is not None and self.next_change_at <= secret.vault_time:
+    def is_current(self, metadata: SecretMetadata) -> bool:
+        """Return whether this result is still valid, given the list's current metadata."""
+        synced = (self.version, self.created_time, self.live)
+        if self.next_change_at is not None and self.next_change_at <= metadata.vault_time:
             return False
-        # Those that wait for a person are released by a change of the roster, not of the secret.
-        return not self.sync_result.deferred_stops and seen == (
-            secret.version,
-            secret.created_time,
-            secret.live,
+        # Deferred stops are released in the roster, which the list's metadata may not show.
+        return not self.sync_result.deferred_stops and synced == (
+            metadata.version,
+            metadata.created_time,
+            metadata.live,
         )
 
     def warnings(self) -> Iterator[RosterWarning]:
-        """Say what keeps members from following the secret, and what to type."""
-        path, followed = self.path, self.sync_result
-        if followed.deferred_stops:
-            yield deferred_stops_warning(self.group, followed.deferred_stops)
+        """Yield warnings if the list is not applied as written, or is nearly full."""
+        path, result = self.path, self.sync_result
+        if result.deferred_stops:
+            yield deferred_stops_warning(self.group, result.deferred_stops)
         if not self.group.is_primary:
-            return  # the first group that follows this secret says the rest
-        mount, _, rest = path.partition("/")
+            return  # the list's primary group reports the other warnings, once
+        mount, _, secret_path = path.partition("/")
         if self.version and not self.live:
-            told = f"{path} is deleted, so no customer changes; all keys keep working"
-            yield RosterWarning("deleted", told, _format_undelete_command(path, self.version))
-        elif followed.missing:
+            message = f"{path} is deleted, so no customer changes; all keys keep working"
+            yield RosterWarning("deleted", message, _format_undelete_command(path, self.version))
+        elif result.missing:
             yield RosterWarning(
                 "missing",
-                f"{path} lacks {format_names(followed.missing, _MAX_IDS_IN_MESSAGE)}; nothing changes for them",
-                f"`rotator member resume {followed.missing[0]}` puts one back, and "
-                f"`rotator member end {followed.missing[0]}` ends one",
+                f"{path} lacks {format_names(result.missing, _MAX_IDS_IN_MESSAGE)}; nothing changes for them",
+                f"`rotator member resume {result.missing[0]}` puts one back, and "
+                f"`rotator member end {result.missing[0]}` ends one",
             )
-        if (old := followed.roster.stale_write) is not None:
+        if (stale_write := result.roster.stale_write) is not None:
             yield RosterWarning(
-                f"old {old.version}",
-                f"version {old.version} of {path} is an earlier list, and rotator kept the "
-                f"last changes for {format_names(old.customer_ids, _MAX_IDS_IN_MESSAGE)}",
-                f"`vault kv rollback -mount={mount} -version={old.version} {rest}` within two days makes it "
+                f"old {stale_write.version}",
+                f"version {stale_write.version} of {path} is an earlier list, and rotator kept the "
+                f"last changes for {format_names(stale_write.customer_ids, _MAX_IDS_IN_MESSAGE)}",
+                f"`vault kv rollback -mount={mount} -version={stale_write.version} {secret_path}` within two days makes it "
                 "count, but takes back later writes. Or make the same change once more",
             )
-        if (number := len(followed.roster.customers)) > _NEARLY_FULL_CUSTOMER_COUNT:
+        if (customer_count := len(result.roster.customers)) > _NEARLY_FULL_CUSTOMER_COUNT:
             yield RosterWarning(
                 "full",
-                f"{path} has {number} customers, and Vault takes few more",
+                f"{path} has {customer_count} customers, and Vault takes few more",
                 "put new ones into another secret, and name both in the group's `members`",
             )
-        if followed.overridden_by_plan and self.group.plans:
+        if result.overridden_by_plan and self.group.plans:
             yield RosterWarning(
                 "idle",
-                f"{path} has a limit, a period or a policy for {format_names(followed.overridden_by_plan, _MAX_IDS_IN_MESSAGE)}, which does not "
+                f"{path} has a limit, a period or a policy for {format_names(result.overridden_by_plan, _MAX_IDS_IN_MESSAGE)}, which does not "
                 "count because of the group's plans",
-                f"`rotator member set {followed.overridden_by_plan[0]} --plan NAME`",
+                f"`rotator member set {result.overridden_by_plan[0]} --plan NAME`",
             )
-        other = "NAME" if self.group.plans else "default"
-        for plan, names in _customers_by_removed_plan(self.group, followed.roster).items():
+        suggested_plan = "NAME" if self.group.plans else "default"
+        for plan, customer_ids in _customers_by_removed_plan(self.group, result.roster).items():
             yield RosterWarning(
                 f"plan {plan}",
-                f"the plan {plan} is gone from the configuration, so {format_names(names, _MAX_IDS_IN_MESSAGE)} keep what it last "
+                f"the plan {plan} is gone from the configuration, so {format_names(customer_ids, _MAX_IDS_IN_MESSAGE)} keep what it last "
                 "gave",
-                f"add it again, or `rotator member set {names[0]} --plan {other}`",
+                f"add it again, or `rotator member set {customer_ids[0]} --plan {suggested_plan}`",
             )
-        cut = [
-            name
-            for name, each in followed.roster.customers.items()
-            if self.group.is_reduced_by_cap(each)
+        capped = [
+            customer_id
+            for customer_id, customer in result.roster.customers.items()
+            if self.group.is_reduced_by_cap(customer)
         ]
-        if cut:
+        if capped:
             yield RosterWarning(
                 "cut",
-                f"{path} asks for more than `max_limit` for {format_names(cut, _MAX_IDS_IN_MESSAGE)}",
+                f"{path} asks for more than `max_limit` for {format_names(capped, _MAX_IDS_IN_MESSAGE)}",
                 f"`rotator member list --group {self.group.name}` shows what each gets",
             )
-        for name, mistake in list(followed.errors.items())[:_MAX_IDS_IN_MESSAGE]:
-            known = name in followed.roster.customers
-            rest = "its last good settings stay in force" if known else "it gets no key yet"
-            shown = name if is_valid_customer_id(name) else quote_untrusted(name)
-            yield RosterWarning(f"mistake {shown}", f"{shown}: {mistake}; {rest}")
-        if len(followed.errors) > _MAX_IDS_IN_MESSAGE:
-            more = f"{len(followed.errors) - _MAX_IDS_IN_MESSAGE} more customers in {path} have mistakes"
-            yield RosterWarning("mistakes", more)
+        for customer_id, error in list(result.errors.items())[:_MAX_IDS_IN_MESSAGE]:
+            is_known = customer_id in result.roster.customers
+            consequence = (
+                "its last good settings stay in force" if is_known else "it gets no key yet"
+            )
+            display_id = (
+                customer_id if is_valid_customer_id(customer_id) else quote_untrusted(customer_id)
+            )
+            yield RosterWarning(f"mistake {display_id}", f"{display_id}: {error}; {consequence}")
+        if len(result.errors) > _MAX_IDS_IN_MESSAGE:
+            remainder = (
+                f"{len(result.errors) - _MAX_IDS_IN_MESSAGE} more customers in {path} have mistakes"
+            )
+            yield RosterWarning("mistakes", remainder)
 
     def ignored_stop_warnings(self, excluded: Collection[str] = ()) -> Iterator[str]:
-        """Yield a warning for each field that seems to ask for a stop, except for `excluded` customers.
+        """Yield a warning for each field that seems to ask for a stop, except for `excluded` ids.
 
-        These are not `notes`, which change exit codes and raise an alert: the field is the shop's own
-        and may mean something else.
+        These are separate from `warnings`, which change exit codes and raise alerts, because the
+        field belongs to the sign-up service and may mean something else.
         """
         by_field: dict[str, list[str]] = {}
-        for name, field_name in self.ignored_stops.items():
-            if name not in excluded:
-                by_field.setdefault(field_name, []).append(name)
-        for field_name, names in by_field.items():
+        for customer_id, field_name in self.ignored_stops.items():
+            if customer_id not in excluded:
+                by_field.setdefault(field_name, []).append(customer_id)
+        for field_name, customer_ids in by_field.items():
             yield (
-                f"{quote_untrusted(field_name)} in {self.path} seems to stop access for {format_names(names, _MAX_IDS_IN_MESSAGE)}, "
+                f"{quote_untrusted(field_name)} in {self.path} seems to stop access for {format_names(customer_ids, _MAX_IDS_IN_MESSAGE)}, "
                 'but rotator follows only "state", so they stay active. To stop a customer, write '
-                f'"state": "suspended", or run `rotator member suspend {self.group.name}/{names[0]}`'
+                f'"state": "suspended", or run `rotator member suspend {self.group.name}/{customer_ids[0]}`'
             )
 
 
 def _format_undelete_command(path: str, version: int) -> str:
-    mount, _, rest = path.partition("/")
-    return f"`vault kv undelete -mount={mount} -versions={version} {rest}`"
+    mount, _, secret_path = path.partition("/")
+    return f"`vault kv undelete -mount={mount} -versions={version} {secret_path}`"
 
 
 def _customers_by_removed_plan(group: Group, roster: Roster) -> Mapping[str, tuple[str, ...]]:
-    """Return by plan who has one that is gone from the configuration."""
-    found: dict[str, tuple[str, ...]] = {}
-    for name, member in roster.customers.items():
-        if member.plan is not None and member.plan not in group.plans:
-            found[member.plan] = (*found.get(member.plan, ()), name)
-    return found
+    """Map each plan that is no longer configured to the ids of the customers that still have it."""
+    by_plan: dict[str, tuple[str, ...]] = {}
+    for customer_id, customer in roster.customers.items():
+        if customer.plan is not None and customer.plan not in group.plans:
+            by_plan[customer.plan] = (*by_plan.get(customer.plan, ()), customer_id)
+    return by_plan
 
 
-def deferred_stops_warning(group: Group, waiting: tuple[str, ...]) -> RosterWarning:
+def deferred_stops_warning(group: Group, customer_ids: tuple[str, ...]) -> RosterWarning:
+    """Return the warning that these customers' stops wait for an operator to release them."""
     return RosterWarning(
         "waiting",
-        f"{format_names(waiting, _MAX_IDS_IN_MESSAGE)} would be stopped, but that makes too many within 24 hours, so all their "
+        f"{format_names(customer_ids, _MAX_IDS_IN_MESSAGE)} would be stopped, but that makes too many within 24 hours, so all their "
         "keys go on working",
         f"`rotator release {group.name}` stops them",
     )
@@ -231,10 +245,10 @@ def roster_document_name(group: Group, path: str) -> str:
 
 
 def read_customer_list(context: Context, group: Group, path: str) -> CustomerList:
-    """Return the members with what will be accepted next. Changes nothing.
+    """Read a customer list, and compute the roster that a sync would write. Writes nothing.
 
     Raises:
-        ServiceError: Vault could not be asked, or the roster cannot be used.
+        ServiceError: a request failed, or the roster is unusable.
     """
     return _evaluate_customer_list(context, group, path, _read_roster(context, group, path)[1])
 
@@ -250,73 +264,90 @@ def sync_customer_list(
     notify_processes: bool = False,
     settings: Mapping[str, Mapping[str, Any]] | None = None,
 ) -> CustomerList:
-    """Read a members' secret, and write what it changes into the roster.
+    """Read a customer list, write the accepted changes to its roster, and return the result.
 
-    If there never was such a secret, an empty one is made, since Vault can only patch what is
-    there.
+    A list that never existed is created empty, because a sign-up service can only patch an existing
+    secret. A list that was overwritten with a stale copy is repaired first.
 
     Args:
-        path: of the members' secret.
-        exempt_ids: members that a person named: they never wait for being too many.
-        release_deferred: whether a person lets those go that are too many at once.
-        limit_increases: by member, what a person gave for a while, or None to end it.
-        notify_processes: whether more than the secret may have changed the roster, such as a plan's new price.
-            Then the secret is written again as it is, so that every process looks at the roster:
-            the second release knows no plans, and would set each limit back.
-        settings: by member, what the caller is about to change in the secret.
+        path: the path of the list's secret.
+        exempt_ids: customers that an operator has named, whose stops are never deferred.
+        release_deferred: apply all stops, even if they exceed `max_ended`.
+        limit_increases: a temporary limit increase, or None to end one, by customer id.
+        notify_processes: if the roster changes, write the list again unchanged, so that every
+            process re-reads the roster. Use this if something other than the list may change the
+            roster, such as a plan's new limit. Release 2 does not know plans, and would otherwise
+            keep restoring the old limits.
+        settings: changes that the caller is about to write to the list, by customer id. The roster
+            gets them now.
 
     Raises:
-        ServiceError: Vault could not be asked, or the roster cannot be used.
-        AuditUnavailable: nothing may change.
+        ServiceError: a request failed, the roster is unusable, or every attempt had a conflict.
+        AuditUnavailableError: the audit trail cannot be written.
     """
-    old: StaleWrite | None = None
+    stale_write: StaleWrite | None = None
     options = SyncOptions(
         exempt_ids=exempt_ids, release_deferred=release_deferred, limit_increases=limit_increases
     )
     for _ in range(_MAX_WRITE_ATTEMPTS):
-        largest = context.fleet.document_size.max_bytes
-        stored, before = _read_roster(context, group, path)
-        found = _evaluate_customer_list(
-            context, group, path, before, old, settings=settings, **options
+        max_bytes = context.fleet.document_size.max_bytes
+        # Read the roster before the list. If another process syncs a newer list in between, the
+        # check-and-set fails, so that its result is not overwritten with an older one.
+        record, stored_roster = _read_roster(context, group, path)
+        customer_list = _evaluate_customer_list(
+            context, group, path, stored_roster, stale_write, settings=settings, **options
         )
         try:
-            if not found.version:
+            if not customer_list.version:
                 context.secrets.write(path, SecretFields({}), 0)
                 continue
             if (
-                found.repaired_fields is not None
-                and (now_old := found.sync_result.roster.stale_write) is not None
+                customer_list.repaired_fields is not None
+                and (detected := customer_list.sync_result.roster.stale_write) is not None
             ):
                 _repair_customer_list(
-                    context, found, found.repaired_fields, len(now_old.customer_ids)
+                    context,
+                    customer_list,
+                    customer_list.repaired_fields,
+                    len(detected.customer_ids),
                 )
-                old = now_old
+                stale_write = detected  # the next attempt records it in the roster
                 continue
-            if found.sync_result.roster != before or not stored.version:
-                _write_roster(context, group, path, stored, before, found.sync_result.roster)
-                if notify_processes and before.customers and found.live:
+            if customer_list.sync_result.roster != stored_roster or not record.version:
+                _write_roster(
+                    context, group, path, record, stored_roster, customer_list.sync_result.roster
+                )
+                if notify_processes and stored_roster.customers and customer_list.live:
                     patch_customer_list(context, group, path, {})
-        except CheckAndSetConflictError:  # another process was first
+        except CheckAndSetConflictError:  # another writer was first, so read again
             continue
         except TooLargeError:
-            if largest == MAX_SECRET_BYTES_ON_CONSUL:
+            # Vault's Consul backend has a lower size limit. Retry with a roster that fits it.
+            if max_bytes == MAX_SECRET_BYTES_ON_CONSUL:
                 raise
             context.fleet.document_size.lower_to_consul_limit()
             continue
-        return found
+        return customer_list
     raise TransientError("vault", f"follow {path}", "other processes keep changing it")
 
 
 def patch_customer_list(
     context: Context, group: Group, path: str, settings: Mapping[str, Mapping[str, Any]]
 ) -> None:
+    """Merge settings, by customer id, into a list, and retry on conflicts.
+
+    Always writes a new version, even if `settings` is empty.
+
+    Raises:
+        ServiceError: a request failed, the list is deleted, or every attempt had a conflict.
+    """
     for _ in range(_MAX_WRITE_ATTEMPTS):
-        read, changed = read_and_merge_settings(context, group, path, settings)
+        secret, merged = read_and_merge_settings(context, group, path, settings)
         try:
             context.secrets.write(
-                path, SecretFields({**reveal_list_fields(read), **changed}), read.version
+                path, SecretFields({**reveal_list_fields(secret), **merged}), secret.version
             )
-        except CheckAndSetConflictError:  # a sign-up service was first
+        except CheckAndSetConflictError:  # another writer was first, so merge again
             continue
         return
     raise TransientError("vault", f"change {path}", "others keep changing it")
@@ -325,143 +356,196 @@ def patch_customer_list(
 def read_and_merge_settings(
     context: Context, group: Group, path: str, settings: Mapping[str, Mapping[str, Any]]
 ) -> tuple[SecretVersion, Mapping[str, Mapping[str, Any]]]:
-    """Return the members' secret, and all settings of some members with the changes."""
-    read = context.secrets.read(path)
-    if read.version and read.fields is None:
+    """Read a list, and return it with the named customers' entries after applying `settings`.
+
+    Raises:
+        ServiceError: the list cannot be read, or is deleted.
+    """
+    secret = context.secrets.read(path)
+    if secret.version and secret.fields is None:
         raise RejectedError(
             "vault",
             f"change {path}",
-            f"it is deleted\n{_format_undelete_command(path, read.version)}",
+            f"it is deleted\n{_format_undelete_command(path, secret.version)}",
         )
-    fields = reveal_list_fields(read)
-    return read, {
-        name: merge_settings(fields.get(name), each, group.includes_prepaid_plan)
-        for name, each in settings.items()
+    fields = reveal_list_fields(secret)
+    return secret, {
+        customer_id: merge_settings(fields.get(customer_id), changes, group.includes_prepaid_plan)
+        for customer_id, changes in settings.items()
     }
 
 
-def reveal_list_fields(read: SecretVersion) -> Mapping[str, Any]:
-    """Return what a members' secret holds: settings, not secrets."""
-    return read.fields.reveal() if read.fields is not None else {}
+def reveal_list_fields(secret: SecretVersion) -> Mapping[str, Any]:
+    """Return a list's entries, or none if it is deleted. They are settings, so not confidential."""
+    return secret.fields.reveal() if secret.fields is not None else {}
 
 
 def _evaluate_customer_list(
     context: Context,
     group: Group,
     path: str,
-    before: Roster,
-    old: StaleWrite | None = None,
+    stored_roster: Roster,
+    stale_write: StaleWrite | None = None,
     *,
     settings: Mapping[str, Mapping[str, Any]] | None = None,
     **options: Unpack[SyncOptions],
 ) -> CustomerList:
-    """Follow a members' secret. If it is an earlier list, follow what it will be once it is mended."""
-    read, changed = (
+    """Read a customer list, and compute its new roster. Writes nothing.
+
+    If the list was overwritten with a stale copy, the roster is computed from the repaired content,
+    which is returned in `repaired_fields`.
+
+    Args:
+        stale_write: a stale write that the caller has just repaired, to record in the roster.
+        settings: changes to apply on top of the list, by customer id.
+    """
+    secret, merged = (
         read_and_merge_settings(context, group, path, settings)
         if settings
         else (context.secrets.read(path), {})
     )
-    fields, now, fixed = reveal_list_fields(read), read.vault_time, None
-    known = before
-    if known.stale_write is not None and known.stale_write.is_expired(now):
-        known = replace(known, stale_write=None)
-    if unseen := _read_unsynced_versions(context, group, path, before, read):
-        known, mended, names = replay_list_versions(group, known, unseen, now)
-        if mended != fields:
-            who = sorted(names, key=lambda name: (name not in fields, name))
-            old = StaleWrite(read.version, now, tuple(who))
-            last = reveal_list_fields(context.secrets.read(path, read.version - 1))
+    fields, now, repaired_fields = reveal_list_fields(secret), secret.vault_time, None
+    replayed = stored_roster
+    if replayed.stale_write is not None and replayed.stale_write.is_expired(now):
+        replayed = replace(replayed, stale_write=None)
+    if unsynced_versions := _read_unsynced_versions(context, group, path, stored_roster, secret):
+        replayed, corrected, reverted_ids = replay_list_versions(
+            group, replayed, unsynced_versions, now
+        )
+        if corrected != fields:
+            sorted_ids = sorted(
+                reverted_ids, key=lambda customer_id: (customer_id not in fields, customer_id)
+            )
+            stale_write = StaleWrite(secret.version, now, tuple(sorted_ids))
+            previous_fields = reveal_list_fields(context.secrets.read(path, secret.version - 1))
+            # Restore the customers that the stale copy lacks, with their other fields from the
+            # previous version.
             lost = {
-                name: merge_settings(last.get(name), mended[name])
-                for name in mended.keys() - fields
+                customer_id: merge_settings(
+                    previous_fields.get(customer_id), corrected[customer_id]
+                )
+                for customer_id in corrected.keys() - fields
             }
-            fields = fixed = mended | lost
-    fields = {**fields, **changed}
-    followed = sync_roster_with_usage(context, group, before, fields, now, **options)
-    followed = fit_to_size_limit(before, followed, context.fleet.document_size.max_bytes)
-    writes = extend_write_history(known, followed.roster) if group.is_primary else ()
-    if old is None and known.stale_write is not None:
-        wrote = reveal_list_fields(context.secrets.read(path, known.stale_write.version))
-        old = (
-            known.stale_write
-            if differs_from_roster(followed.roster, wrote, known.stale_write.customer_ids)
+            fields = repaired_fields = corrected | lost
+    fields = {**fields, **merged}
+    result = sync_roster_with_usage(context, group, stored_roster, fields, now, **options)
+    result = fit_to_size_limit(stored_roster, result, context.fleet.document_size.max_bytes)
+    write_history = extend_write_history(replayed, result.roster) if group.is_primary else ()
+    # Remember an earlier stale write only while the roster still differs from it.
+    if stale_write is None and replayed.stale_write is not None:
+        stale_fields = reveal_list_fields(context.secrets.read(path, replayed.stale_write.version))
+        stale_write = (
+            replayed.stale_write
+            if differs_from_roster(result.roster, stale_fields, replayed.stale_write.customer_ids)
             else None
         )
     roster = replace(
-        followed.roster, write_history=writes, synced_version=read.version, stale_write=old
+        result.roster,
+        write_history=write_history,
+        synced_version=secret.version,
+        stale_write=stale_write,
     )
-    followed = replace(followed, roster=roster)
-    live, until = read.fields is not None, next_scheduled_change(roster, now)
-    stops = find_ignored_stops(followed, fields) if group.is_primary else {}
+    result = replace(result, roster=roster)
+    live, next_change_at = secret.fields is not None, next_scheduled_change(roster, now)
+    ignored_stops = find_ignored_stops(result, fields) if group.is_primary else {}
     return CustomerList(
-        group, path, read.version, read.created_time, live, followed, until, fixed, stops
+        group,
+        path,
+        secret.version,
+        secret.created_time,
+        live,
+        result,
+        next_change_at,
+        repaired_fields,
+        ignored_stops,
     )
 
 
 def _read_unsynced_versions(
-    context: Context, group: Group, path: str, before: Roster, read: SecretVersion
+    context: Context, group: Group, path: str, roster: Roster, latest: SecretVersion
 ) -> list[Mapping[str, Any]]:
-    """Return the lists that were written since the roster followed one, oldest first.
+    """Return the list's versions since the last sync, oldest first, to search for a stale write.
 
-    Those before two in a row that change nothing do not matter; a single one may be old. If one is gone,
-    or there are too many, there is none: nothing is old for lack of knowledge.
+    The search goes backwards, and stops at two consecutive versions that match the roster. One is
+    not enough, because that version may itself be the stale copy. If a version is unreadable or
+    there are too many, the result is empty, so that no write is reverted on incomplete evidence.
     """
-    lists: list[Mapping[str, Any]] = []
-    is_calm = False
-    if not group.is_primary or not before.write_history:
-        return lists
-    for version in range(read.version, before.synced_version, -1):
-        if len(lists) > _MAX_REPLAYED_VERSIONS:
+    versions: list[Mapping[str, Any]] = []
+    is_unchanged = False
+    if not group.is_primary or not roster.write_history:
+        return versions
+    for version in range(latest.version, roster.synced_version, -1):
+        if len(versions) > _MAX_REPLAYED_VERSIONS:
             return []
         try:
-            each = context.secrets.read(path, version) if lists else read
-        except TooLargeError:  # like a pruned version; otherwise it would block the group for good
+            secret = context.secrets.read(path, version) if versions else latest
+        except TooLargeError:  # treat it as pruned, or it would block the group permanently
             return []
-        if each.fields is None:
+        if secret.fields is None:
             return []
-        lists.insert(0, reveal_list_fields(each))
-        after = sync_roster(group, before, lists[0], read.vault_time).roster
-        was_calm, is_calm = is_calm, extend_write_history(before, after) == before.write_history
-        if was_calm and is_calm:
+        versions.insert(0, reveal_list_fields(secret))
+        synced = sync_roster(group, roster, versions[0], latest.vault_time).roster
+        was_unchanged, is_unchanged = (
+            is_unchanged,
+            extend_write_history(roster, synced) == roster.write_history,
+        )
+        if was_unchanged and is_unchanged:
             break
-    return lists
+    return versions
 
 
 def sync_roster_with_usage(
     context: Context,
     group: Group,
-    before: Roster,
+    roster: Roster,
     fields: Mapping[str, Any],
     now: datetime,
     **options: Unpack[SyncOptions],
 ) -> SyncResult:
-    """Follow a members' secret, with what was spent if that matters, as for a lower limit.
+    """Run `sync_roster`, and repeat it with the customers' spending if the result depends on that.
 
-    The time is Vault's, which all machines share: a wrong clock must end no raise.
+    Spending matters if a limit may be lowered, which can amount to a stop, and if a lifetime limit
+    seems to exceed `max_limit`. Only then is it fetched, because that can take a key listing.
+
+    Args:
+        now: should be Vault's time, which all hosts share, so that a wrong local clock cannot end a
+            temporary limit increase.
     """
-    found = sync_roster(group, before, fields, now, **options)
-    unsure = [
-        name for name, told in found.errors.items() if told.startswith(REMAINING_LIMIT_ERROR_PREFIX)
+    result = sync_roster(group, roster, fields, now, **options)
+    over_max_ids = [
+        customer_id
+        for customer_id, error in result.errors.items()
+        if error.startswith(REMAINING_LIMIT_ERROR_PREFIX)
     ]
-    if not unsure and not may_lower_limits(group, before, found.roster):
-        return found
-    spent: dict[str, SpendingReading] = {}  # also by who came from a group beside this one
-    for target, each in fetch_workspace_spending(context, group.key.workspace_id).items():
+    if not over_max_ids and not may_lower_limits(group, roster, result.roster):
+        return result
+    # Include sibling groups, because a customer may have moved from one of them.
+    spent: dict[str, SpendingReading] = {}
+    for target, reading in fetch_workspace_spending(context, group.key.workspace_id).items():
         customer = parse_customer_ref(target)
         if customer is not None and customer.group in (group.name, *group.sibling_names):
-            name = customer.customer_id
-            spent[name] = each + spent[name] if name in spent else each
-    for name in unsure:  # the books forget who had no key for two months; a ledger does not
+            customer_id = customer.customer_id
+            spent[customer_id] = reading + spent[customer_id] if customer_id in spent else reading
+    # The stored usage drops a customer who has had no key for two months. The ledger does not.
+    for customer_id in over_max_ids:
         ledger = parse_ledger_record(
-            context.ledgers.read(ledger_document_name(f"{group.name}/{name}"))
+            context.ledgers.read(ledger_document_name(f"{group.name}/{customer_id}"))
         ).ledger
-        if ledger is not None and (gone := ledger.deleted_spending) is not None:
-            spent[name] = max(spent.get(name, gone), gone, key=lambda x: x.credits.total or 0.0)
-    return sync_roster(group, before, fields, now, spent=spent, **options)
+        if ledger is not None and (deleted_spending := ledger.deleted_spending) is not None:
+            spent[customer_id] = max(
+                spent.get(customer_id, deleted_spending),
+                deleted_spending,
+                key=lambda candidate: candidate.credits.total or 0.0,
+            )
+    return sync_roster(group, roster, fields, now, spent=spent, **options)
 
 
 def _read_roster(context: Context, group: Group, path: str) -> tuple[LedgerRecord, Roster]:
-    """Return the roster, and what it was read from."""
+    """Return a list's stored roster record and the decoded roster, which is empty if none exists.
+
+    Raises:
+        ServiceError: the roster cannot be read, was deleted, or cannot be decoded.
+    """
     name = roster_document_name(group, path)
     record = context.ledgers.read(name)
     if record.document is None:
@@ -477,47 +561,65 @@ def _read_roster(context: Context, group: Group, path: str) -> tuple[LedgerRecor
 
 
 def _repair_customer_list(
-    context: Context, found: CustomerList, fields: Mapping[str, Any], number: int
+    context: Context, customer_list: CustomerList, fields: Mapping[str, Any], reverted_count: int
 ) -> None:
-    """Write into the secret again what an earlier list would have undone for some members."""
+    """Overwrite a stale copy of a list with the repaired `fields`, and audit the write.
+
+    Raises:
+        CheckAndSetConflictError: the list has changed since it was read.
+    """
     from rotator.events import MembersChange, Phase
 
     event = MembersChange(
         phase=Phase.INTENT,
         op=f"{context.new_id()}/members",
         reason=Reason.OLD_LIST,
-        group=found.group.name,
+        group=customer_list.group.name,
         added=0,
-        changed=number,
+        changed=reverted_count,
         removed=0,
     )
     secret = SecretFields(fields)
-    run_audited(context, event, lambda: context.secrets.write(found.path, secret, found.version))
+    run_audited(
+        context,
+        event,
+        lambda: context.secrets.write(customer_list.path, secret, customer_list.version),
+    )
 
 
 def _write_roster(
     context: Context,
     group: Group,
     path: str,
-    stored: LedgerRecord,
+    record: LedgerRecord,
     before: Roster,
     after: Roster,
 ) -> None:
-    new, old = after.customers, before.customers
+    """Replace the roster `before`, read as `record`, with `after`, and audit the write.
+
+    Fields that a newer release has added to the document are preserved.
+
+    Raises:
+        CheckAndSetConflictError: the roster has changed since it was read.
+    """
+    new_customers, old_customers = after.customers, before.customers
     from rotator.events import MembersChange, Phase
 
     event = MembersChange(
         phase=Phase.INTENT,
         op=f"{context.new_id()}/members",
         group=group.name,
-        added=len(new.keys() - old.keys()),
-        changed=sum(new[name] != old[name] for name in new.keys() & old.keys()),
-        removed=len(old.keys() - new.keys()),
+        added=len(new_customers.keys() - old_customers.keys()),
+        changed=sum(
+            new_customers[name] != old_customers[name]
+            for name in new_customers.keys() & old_customers.keys()
+        ),
+        removed=len(old_customers.keys() - new_customers.keys()),
     )
     name = roster_document_name(group, path)
-    document = encode_roster(after, stored.version + 1, context.fleet.document_size.max_bytes)
-    if stored.document is not None:
+    document = encode_roster(after, record.version + 1, context.fleet.document_size.max_bytes)
+    if record.document is not None:
         document = merge_preserving_unknown_fields(
-            stored.document, encode_roster(before, stored.version), document
+            record.document, encode_roster(before, record.version), document
         )
-    run_audited(context, event, lambda: context.ledgers.write(name, document, stored.version))
+    run_audited(context, event, lambda: context.ledgers.write(name, document, record.version))

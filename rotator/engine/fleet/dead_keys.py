@@ -26,19 +26,22 @@ class DeadKeyTracker:
             self._targets, self._unknown_workspaces = targets, workspaces
 
     def mark_dead(self, target: str) -> None:
+        """Record that a target's served key is invalid."""
         with self._lock:
             self._targets.add(target)
 
     def mark_alive(self, target: str) -> None:
+        """Record that a target's served key is no longer known to be invalid."""
         with self._lock:
             self._targets.discard(target)
 
     def dead_targets(self) -> frozenset[str]:
+        """Return the names of the targets whose served key is invalid."""
         with self._lock:
             return frozenset(self._targets)
 
     def count_excluding(self, target: str) -> int:
-        """Return how many other targets have a dead served key."""
+        """Return how many other targets have an invalid served key."""
         with self._lock:
             return len(self._targets) - (target in self._targets)
 

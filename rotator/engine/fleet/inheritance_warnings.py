@@ -8,7 +8,7 @@ import threading
 class InheritanceWarnings:
     """Keeps the warnings of each target's last rotation, because commands do not show the log.
 
-    It also remembers which lost key settings were reported, since each is reported once per process.
+    It also remembers which lost key settings were reported, to report each once per process.
     """
 
     def __init__(self) -> None:
@@ -26,6 +26,7 @@ class InheritanceWarnings:
             return self._warnings_by_target.pop(target, ())
 
     def has_unreported_settings(self, settings: frozenset[str]) -> bool:
+        """Return whether this process has yet to report the loss of any of these key settings."""
         with self._lock:
             return not settings <= self._reported_settings
 

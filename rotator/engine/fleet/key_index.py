@@ -216,7 +216,7 @@ class KeyIndex:
         return {key_hash: entries for key_hash, entries in peers.items() if entries}
 
     def targets_listing_key(self, key_hash: str) -> frozenset[str]:
-        """Return the targets that have a ledger entry for a key, or an unmanaged reference to it."""
+        """Return the targets that have a ledger entry for a key, or an unmanaged reference."""
         with self._lock:
             unmanaged = self.unmanaged_references(key_hash)
             return frozenset((*self._entries_by_key.get(key_hash, ()), *unmanaged.values()))

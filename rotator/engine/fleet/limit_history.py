@@ -18,6 +18,7 @@ class LimitHistory:
         self._by_key: dict[str, tuple[KeyLimit, tuple[float, ...]]] = {}
 
     def record_write(self, key_hash: str, limit: KeyLimit, now: float) -> None:
+        """Record that this process set a key's limit at the monotonic time `now`."""
         with self._lock:
             if len(self._by_key) > _MAX_KEYS:
                 self._by_key.clear()  # Bounds memory. A conflict is then noticed a little later.
@@ -29,6 +30,7 @@ class LimitHistory:
             return len(self._recent_writes(key_hash, limit, now))
 
     def _recent_writes(self, key_hash: str, limit: KeyLimit, now: float) -> tuple[float, ...]:
+        """Return when the key got this limit in the last day. The caller holds the lock."""
         last_limit, times = self._by_key.get(key_hash, (None, ()))
         if last_limit != limit:
             return ()

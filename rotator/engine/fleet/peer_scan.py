@@ -42,5 +42,6 @@ class PeerScan:
             return self._last_result
 
     def record(self, started_at: float, error: RejectedError | UnauthorizedError | None) -> None:
+        """Store the result of a finished scan."""
         with self._lock:
             self._last_result = PeerScanResult(started_at, error)

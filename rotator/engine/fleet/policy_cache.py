@@ -80,6 +80,7 @@ class PolicyCache:
             )
 
     def get_lookup(self, key_hash: str) -> KeyPolicies | None:
+        """Return the cached lookup of a key's policies, or None."""
         with self._lock:
             return self._lookups.get(key_hash)
 
@@ -87,11 +88,11 @@ class PolicyCache:
         with self._lock:
             self._lookups[key_hash] = lookup
 
-    def update_lookup(self, key_hash: str, own: frozenset[Attachment]) -> None:
+    def update_lookup(self, key_hash: str, own_policies: frozenset[Attachment]) -> None:
         """Replace a key's own policies in its cached lookup, if it has one."""
         with self._lock:
             if (lookup := self._lookups.get(key_hash)) is not None:
-                self._lookups[key_hash] = replace(lookup, own_policies=own)
+                self._lookups[key_hash] = replace(lookup, own_policies=own_policies)
 
     def evict_lookup(self, key_hash: str) -> None:
         with self._lock:

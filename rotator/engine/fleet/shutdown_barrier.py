@@ -22,7 +22,7 @@ class ShutdownBarrier:
         """Keep the barrier from closing inside the block. Blocks may be nested.
 
         Raises:
-            Stopping: the barrier is closed, so the process would not wait for this change.
+            ShutdownRequestedError: the barrier is closed, so the process would not wait for this.
         """
         with self._lock:
             if self._closed:
@@ -41,5 +41,6 @@ class ShutdownBarrier:
             return self._closed
 
     def has_active_changes(self) -> bool:
+        """Return whether any thread is inside `track_change`."""
         with self._lock:
             return self._active_changes > 0

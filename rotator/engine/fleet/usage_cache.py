@@ -22,6 +22,7 @@ class UsageCache:
             return self._latest
 
     def store(self, usage: UsageSnapshot | None) -> None:
+        """Replace the account's cached usage."""
         with self._lock:
             self._latest = usage
 

@@ -37,5 +37,5 @@ def _check_adopted(operation: Operation, report: ReconcileReport) -> Outcome | N
     if plan.findings:
         return finding_outcome(operation, plan.findings[0])
     assert ledger.served is not None  # otherwise the plan has a finding
-    verdict = ResultCode.UNCHANGED if ledger.served.minted_by_us else ResultCode.ADOPTED
-    return confirm_published(operation, report, ledger, ledger.served.hash, verdict)
+    result_code = ResultCode.UNCHANGED if ledger.served.minted_by_us else ResultCode.ADOPTED
+    return confirm_published(operation, report, ledger, ledger.served.hash, result_code)

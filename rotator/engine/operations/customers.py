@@ -69,7 +69,7 @@ def resume_customer(operation: Operation, sibling_targets: Iterable[str] = ()) -
         sibling_targets: the same customer's targets in other groups that use the same field.
 
     Raises:
-        ChangeFailed, Refused, ServiceError: as `edit_ledger`.
+        ActionFailedError, RejectedError, ServiceError: as `edit_ledger`.
     """
     clear_manual_suspension(operation, sibling_targets, resume=True)
     outcome = apply_customer_settings(operation)
@@ -84,7 +84,7 @@ def resume_customer(operation: Operation, sibling_targets: Iterable[str] = ()) -
 def clear_manual_suspension(
     operation: Operation, sibling_targets: Iterable[str], *, resume: bool = False
 ) -> None:
-    """Remove the override that `suspend_customer` wrote, so that the customer's settings decide again.
+    """Remove the override that `suspend_customer` wrote, so that the settings apply again.
 
     Args:
         sibling_targets: the same customer's targets in other groups that use the same field.
@@ -92,7 +92,7 @@ def clear_manual_suspension(
             say "suspended" too: the keys stay disabled, and a locked suspension is left unchanged.
 
     Raises:
-        ChangeFailed, Refused, ServiceError: as `edit_ledger`.
+        ActionFailedError, RejectedError, ServiceError: as `edit_ledger`.
     """
     context = operation.context
     # The target's own ledger comes last, because a lock in a sibling also applies to this target.

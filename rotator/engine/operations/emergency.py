@@ -58,7 +58,11 @@ from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 _REASONS_WITHOUT_ADVICE = frozenset(
     {Reason.SUSPENDED, Reason.ENDED, Reason.OVER_LIMIT, Reason.LEDGER_NEWER}
 )
-"""A deactivated target's keys are disabled without a replacement. For a newer ledger, `rotate` asks."""
+"""Outcomes that need no advice on how to stop a leaked key.
+
+A deactivated target's keys are disabled without a replacement. For a ledger from a newer release,
+`rotate` asks the operator whether to continue.
+"""
 
 _STILL_ENABLED_WARNING = (
     "the leaked key is not disabled yet and may still work. To stop it without waiting for a "
@@ -71,13 +75,13 @@ _INCOMPLETE_CONFIG_WARNING = (
 )
 
 
-def rotate_compromised(operation: Operation, demand: OperatorRequest) -> Outcome:
+def rotate_compromised(operation: Operation, request: OperatorRequest) -> Outcome:
     """Replace the served key and disable all old keys. The caller has audited the request."""
-    outcome = _EmergencyRotation(operation, fail_fast=False).run(demand)
+    outcome = _EmergencyRotation(operation, fail_fast=False).run(request)
     return _add_leak_advice(operation, outcome)
 
 
-def stop_leak(operation: Operation, key: str) -> Outcome:
+def stop_leak(operation: Operation, key_hash: str) -> Outcome:
     """Disable one leaked key, served or old, after replacing it wherever it is served.
 
     Other old keys keep their grace period. A ledger that a newer release wrote is changed too.
@@ -85,8 +89,8 @@ def stop_leak(operation: Operation, key: str) -> Outcome:
     can disable the key without a replacement.
     """
     operation = replace(operation, context=replace(operation.context, allow_newer_ledgers=True))
-    operation.audit("leaked", "", key)
-    return _EmergencyRotation(operation, fail_fast=True).run(_build_single_key_request(key))
+    operation.audit("leaked", "", key_hash)
+    return _EmergencyRotation(operation, fail_fast=True).run(_build_single_key_request(key_hash))
 
 
 def with_wait_budget(context: Context) -> Context:
@@ -133,45 +137,53 @@ class _EmergencyRotation:
         self._related_outcomes: list[Outcome] = []
         self._rotated_ledger: Ledger | None = None
 
-    def run(self, demand: OperatorRequest) -> Outcome:
+    def run(self, request: OperatorRequest) -> Outcome:
         """Reconcile until the leaked keys are disabled, or that is blocked or times out."""
-        outcome = run_until(self._operation, demand, self._check_stopped, reporter=self._reporter)
+        outcome = run_until(self._operation, request, self._check_stopped, reporter=self._reporter)
         outcome = replace(outcome, elsewhere=tuple(self._related_outcomes))
         if outcome.new is not None or self._rotated_ledger is None:
             return outcome
-        return _partial_outcome(outcome, self._rotated_ledger, demand)
+        return _partial_outcome(outcome, self._rotated_ledger, request)
 
     def _check_stopped(self, report: ReconcileReport) -> Outcome | None:
-        """Continue after a reconcile, and return the outcome, or None to reconcile again."""
+        """Flag the leaked keys and finish the emergency, as far as the last reconcile allows.
+
+        Returns:
+            The outcome, or None to reconcile again.
+        """
         operation, context = self._operation, self._operation.context
         if (ledger := ledger_if_rotated(report)) is None:
             if report.ledger is not None and report.ledger.is_suspended_or_ended():
                 return self._check_deactivated(report, report.ledger)
             return check_blocked(operation, report, fail_fast=self._fail_fast)
-        demand = report.request
-        assert demand is not None  # otherwise the ledger would not count as rotated
-        is_stale, leaked = may_serve_leaked_key(report), _keys_to_disable(ledger, demand)
+        request = report.request
+        assert request is not None  # otherwise the ledger would not count as rotated
+        is_stale, leaked = may_serve_leaked_key(report), _keys_to_disable(ledger, request)
         self._rotated_ledger = None if is_stale else ledger
         if unflagged := [key.hash for key in leaked if not (key.compromised or key.never_served)]:
-            # These keys were already retiring, or another process was faster with an ordinary rotation.
+            # These keys were already retiring, or another process's ordinary rotation was first.
             for key_hash in unflagged:
                 edit_ledger(context, operation.target, edits.MarkKeyCompromised(key_hash))
-            return self._check_stopped(reconcile(context, operation.target, request=demand))
+            return self._check_stopped(reconcile(context, operation.target, request=request))
         if is_stale:
             return check_stale_ledger(operation, report, fail_fast=self._fail_fast)
-        return self._check_disabled(report, ledger, demand, leaked)
+        return self._check_disabled(report, ledger, request, leaked)
 
     def _check_disabled(
         self,
         report: ReconcileReport,
         ledger: Ledger,
-        demand: OperatorRequest,
+        request: OperatorRequest,
         leaked: Collection[RetiringKey],
     ) -> Outcome | None:
-        """Perform steps 3 to 5, once the target serves a new key."""
+        """Perform steps 3 to 5 of the module docstring, once the target serves a new key.
+
+        Returns:
+            The outcome, or None if the leaked keys still have to be disabled by another reconcile.
+        """
         operation, context = self._operation, self._operation.context
-        hashes, baseline = tuple(key.hash for key in leaked), baseline_key(demand)
-        old = baseline if demand.single_key else find_replaced_key(ledger, baseline)
+        hashes, baseline = tuple(key.hash for key in leaked), baseline_key(request)
+        old = baseline if request.single_key else find_replaced_key(ledger, baseline)
         all_disabled = all(key.disabled_at is not None for key in leaked)
         read_context = self._follow_up_context if all_disabled else context
         unread = observe_stale_peers(read_context, operation.name, EMERGENCY_WAIT_SECONDS)
@@ -202,7 +214,7 @@ class _EmergencyRotation:
             self._flag_in_peer_ledgers(hashes)
         return outcome
 
-    def _replace_in_other_targets(self, key: str, names: frozenset[str]) -> Outcome | None:
+    def _replace_in_other_targets(self, key_hash: str, names: frozenset[str]) -> Outcome | None:
         """Replace a leaked key in the other targets that serve it.
 
         Each target gets an equal share of the remaining time, so that one failing target does not
@@ -225,7 +237,7 @@ class _EmergencyRotation:
             )
             outcome: Outcome = run_until(
                 other,
-                _build_single_key_request(key),
+                _build_single_key_request(key_hash),
                 partial(check_rotated, other),
                 reporter=WaitReporter(other, failure_warning=_STILL_ENABLED_WARNING),
             )
@@ -241,22 +253,22 @@ class _EmergencyRotation:
             operation.name,
             first_failure.verdict,
             reason=first_failure.reason,
-            detail=f"{key[:12]} still works, because {cause}",
+            detail=f"{key_hash[:12]} still works, because {cause}",
         )
 
     def _flag_in_peer_ledgers(self, hashes: Iterable[str]) -> None:
         """Mark keys as compromised in every other ledger that knows them, as far as possible."""
         operation = self._operation
         scan_peer_ledgers(self._follow_up_context, EMERGENCY_WAIT_SECONDS)
-        for key in hashes:
-            # A failure is tolerable, because a process that reads this target's ledger sees the flag.
+        for key_hash in hashes:
+            # A failure is tolerable, because peers also see the flag in this target's ledger.
             with suppress(RotatorError, ServiceError):
                 edit_peer_ledgers(
-                    operation.context, operation.name, key, edits.MarkKeyCompromised(key)
+                    operation.context, operation.name, key_hash, edits.MarkKeyCompromised(key_hash)
                 )
 
     def _external_use_warnings(self, disabled: Collection[RetiringKey]) -> Iterator[str]:
-        """Yield warnings about applications outside the configuration that may use disabled keys."""
+        """Yield warnings about unconfigured applications that may use disabled keys."""
         target, index = self._operation.target, self._operation.context.fleet.index
         has_unread_peers = (
             scan_peer_ledgers(self._follow_up_context, EMERGENCY_WAIT_SECONDS) is not None
@@ -275,28 +287,30 @@ class _EmergencyRotation:
             yield _INCOMPLETE_CONFIG_WARNING
 
 
-def _build_single_key_request(key: str) -> OperatorRequest:
+def _build_single_key_request(key_hash: str) -> OperatorRequest:
     """Return the request to stop serving one leaked key."""
     return OperatorRequest(
-        compromised=True, single_key=True, baseline=RequestBaseline(served_hash=key)
+        compromised=True, single_key=True, baseline=RequestBaseline(served_hash=key_hash)
     )
 
 
-def _keys_to_disable(ledger: Ledger, demand: OperatorRequest) -> list[RetiringKey]:
+def _keys_to_disable(ledger: Ledger, request: OperatorRequest) -> list[RetiringKey]:
     """Return the leaked key if the request names one, and otherwise all old keys.
 
     Keys that were left behind are excluded, because they are still served at another path.
     """
     removable = [key for key in ledger.retiring if key.removal is not RemovalMode.NEVER]
-    return [key for key in removable if not demand.single_key or key.hash == baseline_key(demand)]
+    return [key for key in removable if not request.single_key or key.hash == baseline_key(request)]
 
 
-def _partial_outcome(outcome: Outcome, ledger: Ledger, demand: OperatorRequest) -> Outcome:
+def _partial_outcome(outcome: Outcome, ledger: Ledger, request: OperatorRequest) -> Outcome:
     """Return the outcome if a new key is served, but leaked keys could not be disabled."""
     served = ledger.served
     assert served is not None  # the ledger records a finished rotation
-    enabled = [key.hash[:12] for key in _keys_to_disable(ledger, demand) if key.disabled_at is None]
-    arguments = f"{outcome.name} {enabled[0]}" if demand.single_key and enabled else outcome.name
+    enabled = [
+        key.hash[:12] for key in _keys_to_disable(ledger, request) if key.disabled_at is None
+    ]
+    arguments = f"{outcome.name} {enabled[0]}" if request.single_key and enabled else outcome.name
     warning = f"{', '.join(enabled)} still works (`rotator retire {arguments}` tries again)"
     detail = f"{warning}: {outcome.detail}"
     return replace(outcome, new=served.hash, version=served.secret_version, detail=detail)

@@ -25,7 +25,7 @@ def place_hold(operation: Operation, why: str, until: datetime | None = None) ->
         until: when the hold expires, or None if it lasts until it is released.
 
     Raises:
-        Refused: the target's ledger is unusable.
+        RejectedError: the target's ledger is unusable.
         ServiceError: a request to Vault failed.
     """
     context, target = operation.context, operation.target
@@ -53,7 +53,7 @@ def release_hold(operation: Operation, *, apply_settings: bool = False) -> Outco
             always done for a customer that is not active.
 
     Raises:
-        Refused: the target's ledger is unusable.
+        RejectedError: the target's ledger is unusable.
         ServiceError: a request to Vault failed.
     """
     context, target = operation.context, operation.target

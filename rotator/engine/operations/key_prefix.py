@@ -18,7 +18,7 @@ def resolve_key_prefix(target: Target, ledger: Ledger, prefix: str, *, served: b
         served: whether the served key may match, in addition to the retiring keys.
 
     Raises:
-        UnknownKey: no key matches, or more than one.
+        UnknownKeyError: no key matches, or more than one.
     """
     candidates = {entry.hash for entry in ledger.retiring}
     if served and ledger.served is not None:

@@ -20,7 +20,7 @@ def observe_with_ledger(context: Context, target: Target) -> Observation:
     """Observe a target, and create its ledger first if it has none.
 
     Raises:
-        Refused: the ledger is unusable, or cannot be created.
+        RejectedError: the ledger is unusable, or cannot be created.
         ServiceError: a request to Vault failed.
     """
     for _ in range(_MAX_ATTEMPTS):
@@ -44,8 +44,8 @@ def edit_ledger(context: Context, target: Target, edit: edits.LedgerEdit) -> Non
     An existing claim is kept: its holder reads the ledger again and continues.
 
     Raises:
-        Refused: the ledger is unusable.
-        ChangeFailed: other processes keep changing the ledger.
+        RejectedError: the ledger is unusable.
+        ActionFailedError: other processes keep changing the ledger.
         ServiceError: a request to Vault failed.
     """
     for attempts_left in reversed(range(_MAX_ATTEMPTS)):
@@ -64,20 +64,20 @@ def edit_ledger(context: Context, target: Target, edit: edits.LedgerEdit) -> Non
 
 def edit_peer_ledgers(
     context: Context,
-    name: str,
-    key: str,
+    excluded_target: str,
+    key_hash: str,
     edit: edits.MarkKeyCompromised | edits.ClearKeyCompromised,
 ) -> None:
-    """Set or clear a key's `compromised` flag in the ledgers of all other targets that know the key.
+    """Set or clear a key's `compromised` flag in every other target's ledger that lists the key.
 
     Args:
-        name: the target to leave out.
+        excluded_target: the name of the target to leave out.
 
     Raises:
-        ChangeFailed, Refused, ServiceError: as `edit_ledger`.
+        ActionFailedError, RejectedError, ServiceError: as `edit_ledger`.
     """
     is_leaked = isinstance(edit, edits.MarkKeyCompromised)
-    for peer in context.fleet.index.peer_entries(name, [key]).get(key, ()):
+    for peer in context.fleet.index.peer_entries(excluded_target, [key_hash]).get(key_hash, ()):
         if peer.key.compromised is not is_leaked:
             edit_ledger(context, peer.target, edit)
             observe_with_ledger(context, peer.target)  # refreshes this process's copy of the entry

@@ -57,7 +57,7 @@ class WaitReporter:
 
 def run_until(
     operation: Operation,
-    demand: OperatorRequest | None,
+    request: OperatorRequest | None,
     check: Callable[[ReconcileReport], T | None],
     *,
     observation: Observation | None = None,
@@ -66,7 +66,7 @@ def run_until(
     """Reconcile the target until `check` returns a result, and return that result.
 
     Args:
-        demand: the request for the planner, or None if the ledger or the settings contain it.
+        request: the request for the planner, or None if the ledger or the settings contain it.
         check: is called after each reconcile, and returns None to wait and reconcile again.
         observation: a current observation for the first reconcile, if the caller has one.
         reporter: replaces the default reporter of waits.
@@ -80,7 +80,7 @@ def run_until(
         report = reconcile(
             context,
             operation.target,
-            request=demand,
+            request=request,
             observation=observation,
             previous_failure=failure,
         )
@@ -89,21 +89,21 @@ def run_until(
             return result
         failure = report.failure
         wait = context.wait_budget.attempt_timeout(_retry_delay(context, report))
-        if demand is not None:
+        if request is not None:
             # Keep the baseline of the first ledger read. With a new baseline, a rotation that has
             # finished in the meantime would not count, and the key would be rotated twice.
-            demand = replace(report.request or demand, preempts_claim=False)
+            request = replace(report.request or request, preempts_claim=False)
         is_claimed = report.plan is not None and report.plan.reason is Reason.CLAIMED
-        if demand is not None and demand.compromised and is_claimed:
+        if request is not None and request.compromised and is_claimed:
             # An emergency waits for another process only until its wait budget is spent.
             budget = context.wait_budget.remaining_seconds
-            demand = replace(demand, preempts_claim=budget <= MIN_RETRY_SECONDS)
+            request = replace(request, preempts_claim=budget <= MIN_RETRY_SECONDS)
             wait = min(budget, MIN_RETRY_SECONDS) if budget > 0 else MIN_RETRY_SECONDS
         if (gave_up := operation.reason_to_give_up(wait)) is not None:
             return Outcome(
                 operation.name,
                 ResultCode.FAILED,
-                baseline_key(demand),
+                baseline_key(request),
                 reason=failure.reason if failure is not None else None,
                 detail=f"{gave_up}: {describe_blocker(report)}",
             )

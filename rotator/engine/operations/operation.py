@@ -53,7 +53,7 @@ class Operation:
         """Record in the audit trail who requested the operation.
 
         Raises:
-            AuditUnavailable: the event could not be written.
+            AuditUnavailableError: the event could not be written.
         """
         audit_command(self.context, command, self.name, self.operator, detail, key)
 

@@ -25,22 +25,22 @@ def confirm_published(
     operation: Operation,
     report: ReconcileReport | None,
     ledger: Ledger,
-    old: str | None,
-    verdict: ResultCode,
+    old_hash: str | None,
+    result_code: ResultCode,
 ) -> Outcome:
     """Check that the secret contains the ledger's served key, and return the outcome.
 
     The secret is read again only if the report does not contain its value.
 
     Args:
-        old: hash of the key that was served before the operation.
-        verdict: the result code if the check passes. Otherwise the outcome is a failure.
+        old_hash: hash of the key that was served before the operation.
+        result_code: the result if the check passes. Otherwise the outcome is a failure.
     """
     context, target, served = operation.context, operation.target, ledger.served
     assert served is not None  # callers only ask about a ledger that has a served key
 
     def unconfirmed(reason: Reason, detail: str) -> Outcome:
-        return Outcome(target.name, ResultCode.FAILED, old, served.hash, None, reason, detail)
+        return Outcome(target.name, ResultCode.FAILED, old_hash, served.hash, None, reason, detail)
 
     observed = report.snapshot.secret if report is not None and report.snapshot else None
     if observed is not None and observed.value is not None:
@@ -62,32 +62,38 @@ def confirm_published(
     if served.unguarded:
         detail = f"{detail} {Reason.UNGUARDED.meaning}".strip()
     detail = " ".join((detail, *context.fleet.inheritance.pop_warnings(target.name))).strip()
-    previous = ledger.find_retiring_key(old or "")
+    previous = ledger.find_retiring_key(old_hash or "")
     has_grace = previous is not None and previous.removal is RemovalMode.AFTER_GRACE
     until = previous.since + target.policy.grace if previous and has_grace else None
-    return Outcome(target.name, verdict, old, served.hash, version, detail=detail, until=until)
+    return Outcome(
+        target.name, result_code, old_hash, served.hash, version, detail=detail, until=until
+    )
 
 
 def failure_outcome(
-    operation: Operation, report: ReconcileReport, old: str | None = None
+    operation: Operation, report: ReconcileReport, old_hash: str | None = None
 ) -> Outcome:
     """Return the outcome of an operation that ends because of the report's failure or finding."""
     reason = report.failure.reason if report.failure is not None else None
     return Outcome(
-        operation.name, ResultCode.FAILED, old, reason=reason, detail=describe_blocker(report)
+        operation.name, ResultCode.FAILED, old_hash, reason=reason, detail=describe_blocker(report)
     )
 
 
-def finding_outcome(operation: Operation, finding: Finding, old: str | None = None) -> Outcome:
+def finding_outcome(operation: Operation, finding: Finding, old_hash: str | None = None) -> Outcome:
     """Return the outcome of an operation that a finding prevents."""
-    verdict = ResultCode.ATTENTION if finding.attention else ResultCode.FAILED
-    return Outcome(operation.name, verdict, old, reason=finding.reason, detail=finding.sentence)
+    result_code = ResultCode.ATTENTION if finding.attention else ResultCode.FAILED
+    return Outcome(
+        operation.name, result_code, old_hash, reason=finding.reason, detail=finding.sentence
+    )
 
 
-def baseline_key(demand: OperatorRequest | None) -> str | None:
+def baseline_key(request: OperatorRequest | None) -> str | None:
     """Return the hash of the key that was served when the operation first read the ledger."""
     return (
-        demand.baseline.served_hash if demand is not None and demand.baseline is not None else None
+        request.baseline.served_hash
+        if request is not None and request.baseline is not None
+        else None
     )
 
 

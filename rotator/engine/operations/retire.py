@@ -22,9 +22,9 @@ def retire_keys(operation: Operation, prefix: str | None) -> Outcome:
         prefix: the start of one retiring key's hash, or None for all retiring keys.
 
     Raises:
-        Refused: the target's ledger is unusable.
+        RejectedError: the target's ledger is unusable.
         ServiceError: a request to Vault or OpenRouter failed.
-        UnknownKey: the prefix matches no retiring key, or more than one.
+        UnknownKeyError: the prefix matches no retiring key, or more than one.
     """
     context, target = operation.context, operation.target
     ledger = observe_with_ledger(context, target).snapshot.ledger

@@ -38,13 +38,13 @@ _NON_RETRYABLE_ROLLBACK = NON_RETRYABLE | {
 
 
 def roll_back_key(operation: Operation, prefix: str | None) -> Outcome:
-    """Publish an old key again, and return once Vault serves it.
+    """Publish an old key again, and return once the secret contains it.
 
     Args:
         prefix: the start of the key's hash, or None for the key that was served most recently.
 
     Raises:
-        UnknownKey: the prefix matches no key, or more than one.
+        UnknownKeyError: the prefix matches no key, or more than one.
     """
     context, target = operation.context, operation.target
     # The planner rejects a key that another target uses, so it has to know the other targets.
@@ -55,26 +55,26 @@ def roll_back_key(operation: Operation, prefix: str | None) -> Outcome:
     )
     if isinstance(snapshot, Outcome):
         return snapshot
-    old = baseline_key(snapshot.request)
+    old_hash = baseline_key(snapshot.request)
     key = _select_key(operation, snapshot, prefix)
     if isinstance(key, Outcome):
         return key
     operation.audit("rollback", key, key)
     if finding := find_key_rollback_blocker(snapshot, key):
-        return finding_outcome(operation, finding, old)
+        return finding_outcome(operation, finding, old_hash)
     if prefix is not None and key in snapshot.peer_entries and is_compromised(snapshot, key):
         # Flag the key in this ledger before the peers' flags are cleared, so that the key counts as
         # leaked until it is served again.
         edit_ledger(context, target, edits.MarkKeyCompromised(key))
         edit_peer_ledgers(context, target.name, key, edits.ClearKeyCompromised(key))
-    demand = OperatorRequest(rollback=RollbackSelection(key, is_auto_selected=prefix is None))
-    check = partial(_check_rolled_back, operation, key, old, snapshot.ledger.failure)
-    outcome: Outcome = run_until(operation, demand, check)
-    return replace(outcome, old=old)
+    request = OperatorRequest(rollback=RollbackSelection(key, is_auto_selected=prefix is None))
+    check = partial(_check_rolled_back, operation, key, old_hash, snapshot.ledger.failure)
+    outcome: Outcome = run_until(operation, request, check)
+    return replace(outcome, old=old_hash)
 
 
 def _check_idle(operation: Operation, report: ReconcileReport) -> Snapshot | Outcome | None:
-    """Return the snapshot once no change is in progress, or the outcome if rollback is impossible."""
+    """Return the snapshot once no change is in progress, or an outcome if rollback is blocked."""
     plan, snapshot = report.plan, report.snapshot
     if plan is None or snapshot is None or plan.action is not None:
         return None
@@ -87,27 +87,29 @@ def _check_idle(operation: Operation, report: ReconcileReport) -> Snapshot | Out
 
 def _select_key(operation: Operation, snapshot: Snapshot, prefix: str | None) -> str | Outcome:
     """Return the hash of the key to roll back to, or the outcome if there is nothing to publish."""
-    ledger, old = snapshot.ledger, baseline_key(snapshot.request)
+    ledger, old_hash = snapshot.ledger, baseline_key(snapshot.request)
     served = ledger.served.hash if ledger.served is not None else None
     if prefix is not None:
         key = resolve_key_prefix(operation.target, ledger, prefix)
         if key == served:
-            return confirm_published(operation, None, ledger, old, ResultCode.UNCHANGED)
+            return confirm_published(operation, None, ledger, old_hash, ResultCode.UNCHANGED)
         return key
-    if served != old:
+    if served != old_hash:
         # "The previous key" is no longer the key that the operator meant.
         detail = "The served key has changed since the command began: see `rotator status`."
         return Outcome(
-            operation.name, ResultCode.ATTENTION, old, reason=Reason.VALUE_MOVED, detail=detail
+            operation.name, ResultCode.ATTENTION, old_hash, reason=Reason.VALUE_MOVED, detail=detail
         )
     choice = choose_rollback_key(snapshot)
-    return finding_outcome(operation, choice, old) if isinstance(choice, Finding) else choice.hash
+    return (
+        finding_outcome(operation, choice, old_hash) if isinstance(choice, Finding) else choice.hash
+    )
 
 
 def _check_rolled_back(
     operation: Operation,
-    key: str,
-    old: str | None,
+    key_hash: str,
+    old_hash: str | None,
     earlier_failure: FailureRecord | None,
     report: ReconcileReport,
 ) -> Outcome | None:
@@ -117,17 +119,17 @@ def _check_rolled_back(
         earlier_failure: the failure that the ledger recorded before the rollback, which is ignored.
     """
     ledger, plan = report.ledger, report.plan
-    if ledger is not None and ledger.served is not None and ledger.served.hash == key:
+    if ledger is not None and ledger.served is not None and ledger.served.hash == key_hash:
         if not ledger.served.compromised:
-            return confirm_published(operation, report, ledger, old, ResultCode.ROLLED_BACK)
+            return confirm_published(operation, report, ledger, old_hash, ResultCode.ROLLED_BACK)
         reconcile(operation.context, operation.target)  # replaces the key, as a daemon would
         hint = f"`rotator status {operation.name}` says what is served now"
-        detail = f"{key[:12]} is called leaked, and does not stay: {hint}."
+        detail = f"{key_hash[:12]} is called leaked, and does not stay: {hint}."
         return Outcome(operation.name, ResultCode.FAILED, reason=Reason.COMPROMISED, detail=detail)
     if plan is not None and plan.action is None and plan.findings:
         finding = plan.findings[0]
         return None if finding.reason is Reason.CLAIMED else finding_outcome(operation, finding)
     failure = report.failure if report.failure != earlier_failure else None
     if failure is not None and failure.reason in _NON_RETRYABLE_ROLLBACK:
-        return failure_outcome(operation, report, old)
+        return failure_outcome(operation, report, old_hash)
     return None

@@ -23,9 +23,9 @@ from rotator.errors import ServiceError
 
 
 def rotate_key(
-    operation: Operation, demand: OperatorRequest, *, allow_newer_ledgers: bool = False
+    operation: Operation, request: OperatorRequest, *, allow_newer_ledgers: bool = False
 ) -> Outcome:
-    """Audit the request, replace the served key, and return once Vault serves the new key.
+    """Audit the request, replace the served key, and return once the new key is published.
 
     If the request says that keys have leaked, all old keys are disabled too: see `emergency`.
 
@@ -36,23 +36,23 @@ def rotate_key(
         operation, context=replace(operation.context, allow_newer_ledgers=allow_newer_ledgers)
     )
     flags = {
-        "--compromised": demand.compromised,
-        "--overwrite-foreign": demand.overwrite_foreign,
+        "--compromised": request.compromised,
+        "--overwrite-foreign": request.overwrite_foreign,
     }
     operation.audit("rotate", " ".join(flag for flag, is_given in flags.items() if is_given))
-    if demand.compromised:
-        return rotate_compromised(operation, demand)
-    return replace_served_key(operation, demand)
+    if request.compromised:
+        return rotate_compromised(operation, request)
+    return replace_served_key(operation, request)
 
 
-def replace_served_key(operation: Operation, demand: OperatorRequest) -> Outcome:
+def replace_served_key(operation: Operation, request: OperatorRequest) -> Outcome:
     """Perform an ordinary rotation, in which the old key keeps its grace period."""
-    observation = _observe_with_sharing_targets(operation, demand)
-    return run_until(operation, demand, partial(check_rotated, operation), observation=observation)
+    observation = _observe_with_sharing_targets(operation, request)
+    return run_until(operation, request, partial(check_rotated, operation), observation=observation)
 
 
 def _observe_with_sharing_targets(
-    operation: Operation, demand: OperatorRequest
+    operation: Operation, request: OperatorRequest
 ) -> Observation | None:
     """Observe the target and, if its key was adopted, the other targets that serve the same key.
 
@@ -63,7 +63,7 @@ def _observe_with_sharing_targets(
     """
     context = operation.context
     with suppress(ServiceError):
-        observation = observe(context, operation.target, request=demand)
+        observation = observe(context, operation.target, request=request)
         served = observation.snapshot.served
         if served is None or served.minted_by_us:
             return observation

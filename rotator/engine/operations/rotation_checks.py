@@ -38,8 +38,8 @@ def check_rotated(operation: Operation, report: ReconcileReport) -> Outcome | No
         return check_blocked(operation, report)
     if may_serve_leaked_key(report):
         return check_stale_ledger(operation, report)
-    old = baseline_key(report.request)
-    outcome = confirm_published(operation, report, ledger, old, ResultCode.ROTATED)
+    old_hash = baseline_key(report.request)
+    outcome = confirm_published(operation, report, ledger, old_hash, ResultCode.ROTATED)
     terms = ledger.served.terms if ledger.served is not None else None
     others = operation.context.fleet.index.other_targets_serving(outcome.old or "", operation.name)
     if not others or terms is None or terms.limit is None or outcome.detail:
@@ -58,9 +58,9 @@ def check_blocked(
     Args:
         fail_fast: also give up after a retryable failure, once the wait budget is spent.
     """
-    failure, plan, demand = report.failure, report.plan, report.request
-    old = baseline_key(demand)
-    is_emergency = demand is not None and demand.compromised
+    failure, plan, request = report.failure, report.plan, report.request
+    old_hash = baseline_key(request)
+    is_emergency = request is not None and request.compromised
     if is_emergency and plan is not None and plan.reason is Reason.CLAIMED:
         recorded_failure = report.ledger.failure if report.ledger is not None else None
         if failure == recorded_failure:
@@ -70,7 +70,7 @@ def check_blocked(
             fail_fast and operation.context.wait_budget.remaining_seconds < MIN_RETRY_SECONDS
         )
         is_final = is_out_of_time or failure.reason in NON_RETRYABLE
-        return failure_outcome(operation, report, old) if is_final else None
+        return failure_outcome(operation, report, old_hash) if is_final else None
     if plan is None or plan.reason in (Reason.CLAIMED, Reason.BACKING_OFF):
         return None
     for finding in plan.findings:
@@ -78,11 +78,15 @@ def check_blocked(
             continue  # concerns a former path of the target, and does not prevent a rotation
         if finding.attention or finding.reason in SKIP_REASONS:
             is_skipped = finding.reason in SKIP_REASONS and (
-                demand is None or not demand.names_target
+                request is None or not request.names_target
             )
-            verdict = ResultCode.HELD if is_skipped else ResultCode.ATTENTION
+            result_code = ResultCode.HELD if is_skipped else ResultCode.ATTENTION
             return Outcome(
-                operation.name, verdict, old, reason=finding.reason, detail=finding.sentence
+                operation.name,
+                result_code,
+                old_hash,
+                reason=finding.reason,
+                detail=finding.sentence,
             )
     return None
 
@@ -90,7 +94,11 @@ def check_blocked(
 def check_stale_ledger(
     operation: Operation, report: ReconcileReport, *, fail_fast: bool = False
 ) -> Outcome | None:
-    """Return None so that another reconcile records what Vault serves, unless that is blocked."""
+    """Decide how to continue if the secret may contain another key than the ledger records.
+
+    Returns:
+        None, so that another reconcile updates the ledger, or the outcome if that is blocked.
+    """
     # A reconcile that changed something ended early, because the stale ledger looked rotated.
     return (
         None if report.executed_actions else check_blocked(operation, report, fail_fast=fail_fast)
@@ -99,11 +107,11 @@ def check_stale_ledger(
 
 def ledger_if_rotated(report: ReconcileReport) -> Ledger | None:
     """Return the report's ledger if it records the requested rotation as done."""
-    ledger, demand = report.ledger, report.request
-    return ledger if demand and ledger and demand.is_rotation_done(ledger) else None
+    ledger, request = report.ledger, report.request
+    return ledger if request and ledger and request.is_rotation_done(ledger) else None
 
 
 def may_serve_leaked_key(report: ReconcileReport) -> bool:
-    """Return whether a named leaked key may be in the secret, although the ledger records another."""
-    snapshot, demand = report.snapshot, report.request
-    return bool(snapshot and demand and demand.single_key and is_ledger_stale(snapshot))
+    """Return whether the secret may contain the named leaked key, unknown to the ledger."""
+    snapshot, request = report.snapshot, report.request
+    return bool(snapshot and request and request.single_key and is_ledger_stale(snapshot))

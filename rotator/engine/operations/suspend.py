@@ -55,8 +55,8 @@ def suspend_customer(operation: Operation, *, listed: bool = True, lock: bool = 
     """Suspend a customer, and return once all its keys are disabled.
 
     The suspension is written to the ledger first, so that no process issues another key, and any
-    process can finish the work. If Vault or another process delays that, the keys are found by their
-    names and disabled first.
+    process can finish the work. If Vault or another process delays that, the keys are found by
+    their names and disabled first.
 
     Args:
         listed: whether the customer is known to be on a customer list. If no list could be read,
@@ -64,7 +64,7 @@ def suspend_customer(operation: Operation, *, listed: bool = True, lock: bool = 
         lock: keep the customer suspended until `resume_customer`, whatever its settings say.
 
     Raises:
-        AuditUnavailable: the audit trail could not be written.
+        AuditUnavailableError: the audit trail could not be written.
     """
     fallback = _DisableByNameFallback(operation)
     suspension = Deactivation(
@@ -97,7 +97,7 @@ def _suspend_through_ledger(
     """Record the suspension in the ledger, and reconcile until the keys are disabled.
 
     Raises:
-        ChangeFailed, Refused, ServiceError: as `edit_ledger`.
+        ActionFailedError, RejectedError, ServiceError: as `edit_ledger`.
     """
     context, target = operation.context, operation.target
 
@@ -124,14 +124,14 @@ def _suspend_through_ledger(
 
 def _unrecorded_outcome(operation: Operation, cause: str, *, keys_disabled: bool) -> Outcome:
     """Return the outcome of a suspension that could not be written to the ledger."""
-    verdict, detail = ResultCode.FAILED, _keys_may_work_message(cause)
+    result_code, detail = ResultCode.FAILED, _keys_may_work_message(cause)
     if keys_disabled:
-        verdict = ResultCode.ATTENTION
+        result_code = ResultCode.ATTENTION
         detail = (
             f"its keys are off, but that is not recorded, so it may get a new one: {cause}. "
             "Repeat the command once that is mended"
         )
-    return Outcome(operation.name, verdict, reason=Reason.UNAVAILABLE, detail=detail)
+    return Outcome(operation.name, result_code, reason=Reason.UNAVAILABLE, detail=detail)
 
 
 def _keys_may_work_message(cause: str) -> str:

@@ -15,7 +15,7 @@ MAX_WRITES_PER_MINUTE = 60
 _RETRY_DELAYS_SECONDS = (1.0, 4.0)
 _MAX_RETRY_DELAY_SECONDS = 60.0
 _STOP_POLL_SECONDS = 0.25
-"""Seconds between two looks at whether the process was asked to stop."""
+"""Interval at which a sleep checks whether the process was asked to stop."""
 
 ProbeCall = Callable[[], ProbeResponse]
 
@@ -47,12 +47,16 @@ class ProbeCallRunner:
 
         Raises:
             InconclusiveError: no attempt had a conclusive response.
-            Stopping: the process was asked to stop.
+            ShutdownRequestedError: the process was asked to stop.
         """
         return self.retry(lambda: self.send(call))
 
     def retry(self, attempt: ProbeCall, *, idempotent: bool = True) -> ProbeResponse:
-        """Repeat an attempt until its response is conclusive; raises as `read`."""
+        """Repeat an attempt until its response is conclusive. Raises the same errors as `read`.
+
+        Args:
+            idempotent: if False, only repeat an attempt that certainly had no effect.
+        """
         response = attempt()
         for pause in _RETRY_DELAYS_SECONDS:
             delay = max(pause, response.retry_after or 0.0)
@@ -66,7 +70,7 @@ class ProbeCallRunner:
         return response
 
     def send(self, call: ProbeCall) -> ProbeResponse:
-        """Send a call once."""
+        """Send a call once, and count it. Raises `ShutdownRequestedError` after an interrupt."""
         self.sleep(0)
         response = call()
         self.total += 1
@@ -91,7 +95,7 @@ class ProbeCallRunner:
         return self.send(call)
 
     def polls(self, seconds: float, interval: float = 1.0) -> Iterator[float]:
-        """Yield the elapsed time: 0 immediately, then at each interval until `seconds` have passed."""
+        """Yield the elapsed time: 0 immediately, then at each interval, for `seconds` in total."""
         started, elapsed = self.clock.monotonic(), 0.0
         yield elapsed
         while elapsed < seconds:

@@ -79,6 +79,7 @@ def check_key_creation(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def _check_permission_probe(probed: ProbeResponse, *, may_create: bool) -> AssumptionResult:
+    """Check that an update of an unknown key gets 403 exactly if keys may not be created."""
     denied = probed.status == HTTPStatus.FORBIDDEN and probed.documented_error
     detail = (
         f"the management key {'may' if may_create else 'may not'} create keys, "
@@ -89,6 +90,7 @@ def _check_permission_probe(probed: ProbeResponse, *, may_create: bool) -> Assum
 
 
 def _check_first_use(run: SelftestRun, key: ThrowawayKey) -> Iterator[AssumptionResult]:
+    """Check that a new key is readable, listed and accepted by ``GET /key`` without delay."""
     lookup, lookup_lag = wait_until_accepted(run, key)
     run.primary_accepted = lookup.ok
     lags = {"readable": key.read_lag, "accepted": lookup_lag if lookup.ok else 0.0}
@@ -97,7 +99,7 @@ def _check_first_use(run: SelftestRun, key: ThrowawayKey) -> Iterator[Assumption
         if key.hash in hashes:
             lags["listed"] = elapsed
             break
-    delays = [f"{what} after {lag:.0f} s" for what, lag in lags.items() if lag]
+    delays = [f"{milestone} after {lag:.0f} s" for milestone, lag in lags.items() if lag]
     if delays:
         yield SelftestCheck.NEW_KEY_VISIBLE.failed(f"the new key was only {', '.join(delays)}")
     elif key.hash not in hashes and len(hashes) >= PAGE_SIZE:
@@ -224,6 +226,7 @@ def check_zero_limit(run: SelftestRun) -> Iterator[AssumptionResult]:
 
 
 def _check_zero_budget(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
+    """Check that a limit of 0 is stored, and that ``GET /key`` shows it as exhausted."""
     check = SelftestCheck.ZERO_LIMIT
     if (limit := parse_non_negative_number(key.created.get("limit"))) != 0:
         return check.failed(f"a limit of 0 came back as {_format_limit_value(limit)}")
@@ -246,11 +249,12 @@ def _check_zero_budget(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
 
 
 def _check_paid_request_blocked(run: SelftestRun, key: ThrowawayKey) -> AssumptionResult:
+    """Check that a key with a limit of 0 cannot call a paid model, if one was given."""
     check, model = SelftestCheck.ZERO_LIMIT_BLOCKS, run.options.paid_model
     if model is None:
         return check.skipped("needs a model call: add --paid-model MODEL")
     run.calls.sleep(0)
-    # Sent once and past `calls`: a retry could cost again, and a model's 429 is not the account's.
+    # Sent once, bypassing `calls`: a retry costs again, and a model's 429 is not the account's.
     response = run.probe.complete(key.secret, model)
     if response.ok and "choices" in (response.body or {}):
         return check.failed("a key with a limit of 0 got a completion")
@@ -260,7 +264,7 @@ def _check_paid_request_blocked(run: SelftestRun, key: ThrowawayKey) -> Assumpti
 
 
 def _is_key_limit_error(response: ProbeResponse) -> bool:
-    """Return whether the key's own limit blocked a request, not a guardrail or a lack of credits."""
+    """Return whether the key's own limit blocked a request, not a guardrail or the credits."""
     if not response.documented_error or response.status not in {402, 403}:
         return False
     metadata = (response.body or {})["error"].get("metadata")
@@ -315,11 +319,13 @@ def _find_creators(run: SelftestRun) -> dict[str, str]:
 
 
 def _extract_settings(fields: JsonObject) -> dict[str, object]:
+    """Return a key's settings in a form that can be compared, with the expiry parsed."""
     settings = {name: fields.get(name) for name in _SETTING_FIELDS}
     return settings | {"expires_at": _parse_timestamp(fields.get("expires_at"))}
 
 
 def _parse_timestamp(value: object) -> datetime | None:
+    """Parse an ISO 8601 value to whole seconds, by default in UTC. Return None if it is invalid."""
     if isinstance(value, str):
         with suppress(ValueError):
             instant = datetime.fromisoformat(value)

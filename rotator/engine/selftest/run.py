@@ -118,6 +118,10 @@ def run_selftest(
 
 
 def _run_steps(run: SelftestRun, record: Callable[[AssumptionResult], None]) -> None:
+    """Run the steps in order, and record the remaining checks of an aborted step as skipped.
+
+    After `_MAX_STEP_ERRORS` errors, only the rate limit check still runs, because it makes no call.
+    """
     errors = 0
     for step, checks in _CHECKS_BY_STEP.items():
         if errors >= _MAX_STEP_ERRORS and step is not account_checks.check_rate_limits:
@@ -133,7 +137,7 @@ def _run_steps(run: SelftestRun, record: Callable[[AssumptionResult], None]) -> 
 
 
 def _list_existing_keys(probe: Probe, calls: ProbeCallRunner) -> tuple[JsonObject, ...]:
-    """List the keys. Without a listing, a key whose creation response is lost could not be found."""
+    """List the keys, or raise. The cleanup needs listings to find a key whose hash was lost."""
     operation = "list keys"
     try:
         response = calls.read(probe.list_keys)

@@ -22,7 +22,7 @@ class SelftestRun:
 
     Attributes:
         existing_keys: the first page of the listing before any test key was created.
-        management_key: what ``GET /key`` said about it; empty if the call failed.
+        management_key: its fields in the response to ``GET /key``; empty if the call failed.
         primary: the first test key. Without it, no further key is created.
         primary_accepted: whether ``GET /key`` accepted the first test key.
         spare: an enabled test key whose check is finished.
@@ -41,7 +41,7 @@ class SelftestRun:
     deleted: ThrowawayKey | None = None
 
     def require_primary(self) -> ThrowawayKey:
-        """Return the first test key, or skip the check."""
+        """Return the first test key, or raise `NotApplicableError` to skip the check."""
         if self.primary is None:
             raise NotApplicableError("needs a test key, and the first one was not usable")
         return self.primary

@@ -84,7 +84,7 @@ class ThrowawayKeys:
     """Creates, changes and deletes the keys of one run, and no others."""
 
     def __init__(self, probe: Probe, calls: ProbeCallRunner, run_id: str) -> None:
-        """Create nothing yet."""
+        """Start without keys. `run_id` becomes part of every key's name."""
         self.created = 0
         self._probe = probe
         self._calls = calls
@@ -99,7 +99,7 @@ class ThrowawayKeys:
             template: its name is appended to the run's prefix.
 
         Raises:
-            RejectedError, InconclusiveError, Stopping: no usable key was created.
+            KeyCreationRejectedError, InconclusiveError, ShutdownRequestedError: no usable key.
         """
         assert template.limit is not None
         assert template.limit <= MAX_LIMIT_DOLLARS
@@ -107,13 +107,15 @@ class ThrowawayKeys:
         serial = f"{self._create_request_count:02d}"
         name = f"{name_prefix(self._run_id)}-{serial}-{template.name}"
         expires_at = (self._calls.clock.now() + KEY_LIFETIME).replace(microsecond=0)
-        new = replace(template, name=name.ljust(pad_name_to, "x"), expires_at=expires_at)
-        pending = _PendingKey(serial, new.name, expires_at, "the response to its creation was lost")
+        spec = replace(template, name=name.ljust(pad_name_to, "x"), expires_at=expires_at)
+        pending = _PendingKey(
+            serial, spec.name, expires_at, "the response to its creation was lost"
+        )
 
         def send() -> ProbeResponse:
             # Recorded first: whatever happens from here on, the cleanup looks for the key.
             self._pending.append(pending)
-            response = self._probe.create_key(new)
+            response = self._probe.create_key(spec)
             if response.had_no_effect:
                 self._pending.remove(pending)
             elif is_url_safe_hash(key_hash := response.data.get("hash")) and self._is_own_key(
@@ -129,7 +131,7 @@ class ThrowawayKeys:
         if pending.hash is None or response.secret is None:
             raise InconclusiveError("the response to a create lacks the key or its hash")
         stored, lag = self._wait_until_visible(pending)
-        return ThrowawayKey(pending.hash, response.secret, new, response.data, stored, lag)
+        return ThrowawayKey(pending.hash, response.secret, spec, response.data, stored, lag)
 
     def update(self, key: ThrowawayKey, changes: JsonObject) -> ProbeResponse:
         """Change a test key."""
@@ -165,14 +167,16 @@ class ThrowawayKeys:
         )
 
     def _is_own_key(self, created: ProbeResponse) -> bool:
-        """Return whether a create response is about this run's key. Any other key must never be deleted."""
+        """Return whether a create response is about this run's key, which may be deleted."""
         has_hash = created.secret is not None and created.secret.sha256() == created.data["hash"]
         return has_hash or self._run_id in str(created.data.get("name"))
 
     def _write(self, call: ProbeCall, creates: int = 0) -> ProbeResponse:
+        """Send a write if the budget can still delete all keys, including `creates` new ones."""
         return self._calls.send_write(call, reserve=len(self._pending) + creates)
 
     def _wait_until_visible(self, pending: _PendingKey) -> tuple[JsonObject, float]:
+        """Poll until a new key can be read, and return its fields and the delay in seconds."""
         assert pending.hash is not None
         for elapsed in self._calls.polls(VISIBILITY_TIMEOUT_SECONDS):
             response = self._calls.read(partial(self._probe.get_key, pending.hash))
@@ -184,6 +188,7 @@ class ThrowawayKeys:
         )
 
     def _delete_all(self, keys: list[_PendingKey]) -> None:
+        """Try once to delete each key, and stop tracking those that are confirmed gone."""
         for pending in keys:
             assert pending.hash is not None
             try:
@@ -198,7 +203,7 @@ class ThrowawayKeys:
                 pending.reason = f"the delete failed: {response.summary}"
 
     def _find_lost_keys(self) -> list[_PendingKey]:
-        """Search the listing for the keys whose hash is unknown, and return those that were found."""
+        """Search the listing for keys whose hash is unknown, and return those that are found."""
         lost = [pending for pending in self._pending if pending.hash is None]
         offset = 0
         with suppress(InconclusiveError):

@@ -61,9 +61,8 @@ class _PropagatingChange:
             return self.check.failed(f"GET /key returned {response.summary}, not 200 or 401")
         state = "accepted" if response.ok else "rejected"
         if response.ok == enabling:
-            if (
-                elapsed > allowed + _MAX_POLL_GAP_SECONDS
-            ):  # after retries, or a very slow write pace
+            # Retries or a very slow write rate can delay the lookup so much that it proves nothing.
+            if elapsed > allowed + _MAX_POLL_GAP_SECONDS:
                 return self.check.skipped(f"looked too late: the key was {state} {timing}")
             return self.check.passed(f"the key was {state} {timing}")
         if elapsed > allowed + _TOLERANCE_SECONDS:
@@ -114,13 +113,21 @@ def _start_propagation_timer(
     check: SelftestCheck,
     key: ThrowawayKey,
     response: ProbeResponse,
-    default: float | None = None,
+    default_seconds: float | None = None,
 ) -> _PropagatingChange:
+    """Start to time the change that `response` confirms.
+
+    Args:
+        default_seconds: the propagation time to assume if the response announces none.
+
+    Raises:
+        InconclusiveError: the change failed.
+    """
     if not response.ok:
         raise InconclusiveError(f"a test key could not be changed: {response.summary}")
     announced = parse_non_negative_number((response.body or {}).get("propagation_seconds"))
     now = run.calls.clock.monotonic()
-    return _PropagatingChange(check, key, now, default if announced is None else announced)
+    return _PropagatingChange(check, key, now, default_seconds if announced is None else announced)
 
 
 def _poll_changes(
@@ -183,7 +190,7 @@ def _use_until_recorded(
     for elapsed in run.calls.polls(_LAST_USED_TIMEOUT_SECONDS, interval=10.0):
         if next_call <= elapsed < _LAST_USED_TIMEOUT_SECONDS:
             next_call += _MODEL_CALL_INTERVAL_SECONDS
-            # Past `calls`, because a busy model's 429 is not a rate limit of the account.
+            # Bypass `calls`, because a busy model's 429 is not a rate limit of the account.
             response = run.probe.complete(key.secret, model)
             if not response.ok or "choices" not in (response.body or {}):
                 raise InconclusiveError(f"the model call failed: {response.summary}")
