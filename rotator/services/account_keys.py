@@ -12,7 +12,9 @@ from rotator.ports import KeyIssuer
 def list_account_keys(
     issuer: KeyIssuer, warn: Callable[[str], None]
 ) -> list[tuple[IssuedKey, str]]:
-    """Return each key with the name of its workspace, and warn about workspaces that are left out.
+    """Return each key with the name of its workspace, and warn about workspaces that are skipped.
+
+    If the management key may not list workspaces, only its default workspace is listed.
 
     Raises:
         ServiceError: the keys could not be listed.

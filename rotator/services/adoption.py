@@ -25,7 +25,7 @@ def adopt_target(config: Config, request: AdoptionRequest, caller: Caller) -> Op
     """Start to manage the key that a target serves, without replacing it.
 
     Raises:
-        InvalidRequestError, ServiceError, AuditUnavailable: as `run_operations`.
+        InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
     """
     return run_operations(
         config,
@@ -39,17 +39,16 @@ def adopt_target(config: Config, request: AdoptionRequest, caller: Caller) -> Op
 
 
 def adopt_instance_keys(config: Config, caller: Caller) -> str:
-    """Make this installation the owner of all keys of the instance, and return the installation's id.
+    """Make this installation the owner of all keys of the instance, and return its id.
 
     This is for a restored or moved Vault, whose ledgers do not know the account's newer keys.
 
     Raises:
-        ServiceError, AuditUnavailable: the decision could not be recorded.
+        ServiceError, AuditUnavailableError: the decision could not be recorded.
     """
     with open_runtime(config, "adopt", caller) as runtime:
-        context = runtime.context(
-            asks=False
-        )  # the ownership check would reject this very situation
+        # Skip the ownership check, which would fail in exactly the situation that this resolves.
+        context = runtime.context(asks=False)
         runtime.audit_start(context)
         audit_command(context, "adopt", None, current_operator(), "--all")
         return adopt_all_keys(context, runtime.installation_config()).id

@@ -26,15 +26,15 @@ _SHORT_VAULT_TIMEOUT = timedelta(seconds=2)
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """What every service needs from the code that calls it.
+    """The callbacks that every service needs from the code that calls it.
 
     Attributes:
         warn: receives warnings and progress messages for the operator.
         should_stop: returns whether the operator has asked the service to stop.
         open_audit_stream: takes the configuration and the command's name, and opens the stream for
             audit events if no audit file is configured. A stream of None means standard output.
-        on_audit_fallback: called when an emergency cannot write the audit file, and starts to
-            write audit events to standard error instead.
+        on_audit_fallback: called when an emergency command cannot write the audit file, and starts
+            to write audit events to standard error instead.
     """
 
     warn: Callable[[str], None]
@@ -49,15 +49,17 @@ class Caller:
 def open_runtime(
     config: Config, mode: str, caller: Caller, *, emergency: bool = False
 ) -> Iterator[Runtime]:
-    """Connect for the duration of the block. If the start was audited, audit the stop too.
+    """Open a runtime for the duration of the block. If the start was audited, audit the stop too.
+
+    An invalid or cancelled request counts as an orderly stop. Any other exception does not.
 
     Args:
-        mode: the command's name.
-        emergency: whether the command stops keys, and so waits only briefly for Vault and for the
-            audit file.
+        mode: the command's name, which decides whether the runtime is read-only.
+        emergency: whether the command disables keys urgently, and therefore waits only briefly for
+            Vault and for the audit file.
 
     Raises:
-        ConfigurationError, AuditUnavailable: as `rotator.wiring.create_runtime`.
+        ConfigurationError, AuditUnavailableError: as `rotator.wiring.create_runtime`.
     """
     needs_stream = config.audit.path is None and mode not in READ_ONLY_COMMANDS
     with (
@@ -81,7 +83,7 @@ def open_runtime(
 
 
 def _audit_stop(runtime: Runtime, caller: Caller) -> None:
-    """Audit an orderly stop. A failure is only a warning, because all changes are audited already."""
+    """Audit an orderly stop. A failure is only a warning, because all changes are audited."""
     try:
         for context in tuple(runtime.started_contexts):
             runtime.audit_stop(context)
@@ -92,7 +94,10 @@ def _audit_stop(runtime: Runtime, caller: Caller) -> None:
 
 
 def open_emergency_context(runtime: Runtime, caller: Caller) -> tuple[Context, bool]:
-    """Return the engine's context, and whether Vault responds. An emergency continues without it."""
+    """Return the engine's context and whether Vault responds. If Vault does not, only warn.
+
+    Ledgers that a newer release wrote do not block an emergency command either.
+    """
     try:
         return replace(runtime.context(), allow_newer_ledgers=True), True
     except ServiceError as error:
@@ -103,21 +108,22 @@ def open_emergency_context(runtime: Runtime, caller: Caller) -> tuple[Context, b
 
 
 def with_short_vault_timeout(config: Config) -> Config:
-    """Return the configuration for a command that does without a Vault that does not answer soon."""
+    """Return the configuration with a short Vault timeout, for commands that work without Vault."""
     timeout = min(config.vault.timeout, _SHORT_VAULT_TIMEOUT)
     return replace(config, vault=config.vault.model_copy(update={"timeout": timeout}))
 
 
 def map_in_threads(threads: int, function: Callable[[A], T], items: Iterable[A]) -> list[T]:
-    """Run a function on several things in threads, and return the results in the same order."""
+    """Call a function on each item in a thread pool, and return the results in the items' order."""
     with ThreadPoolExecutor(threads) as pool:
         return list(pool.map(function, items))
 
 
 def current_operator() -> str:
-    """Return who gives the command, as ``account@host``.
+    """Return the operator who runs the command, as ``account@host``.
 
-    This goes into the audit trail, so it does not come from ``LOGNAME``, which anybody can set.
+    The value goes into the audit trail, so it comes from the user id and not from ``LOGNAME``,
+    which any user can set.
     """
     try:
         account = pwd.getpwuid(os.getuid()).pw_name

@@ -1,4 +1,4 @@
-"""Steps that are shared by the workflows that change customers: update, suspension and CSV import."""
+"""Steps shared by the workflows that change customers: update, suspension and CSV import."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ class CustomerSelection:
     """The customers that a request names.
 
     Attributes:
-        groups: the groups that share the customers' list, the primary group first. A customer has
+        groups: the groups that share the customer list, the primary group first. A customer has
             one target in each of these groups.
-        ids: without a group prefix and without duplicates.
+        ids: the customer ids, without a group prefix and without duplicates.
     """
 
     groups: tuple[Group, ...]
@@ -50,7 +50,7 @@ class CustomerSelection:
         return self.groups[0]
 
     def key_locations(self) -> dict[str, SecretRef]:
-        """Return, by target name, the Vault field that serves each key of these customers."""
+        """Return, by target name, the secret and field that serve each key of these customers."""
         return {
             f"{group.name}/{customer}": SecretRef(
                 group.secret.replace(CUSTOMER_PLACEHOLDER, customer), group.field
@@ -69,7 +69,9 @@ def select_customers(
         InvalidRequestError: the group is unknown or ambiguous, or is not a primary group.
     """
     groups = resolve_linked_groups(config, group_name, names)
-    return CustomerSelection(groups, tuple(dict.fromkeys(_strip_group(groups, n) for n in names)))
+    return CustomerSelection(
+        groups, tuple(dict.fromkeys(_strip_group(groups, name) for name in names))
+    )
 
 
 def _strip_group(groups: Collection[Group], name: str) -> str:
@@ -174,7 +176,7 @@ class MassStop:
     """A change that stops more customers than the group's ``max_ended``, and needs a confirmation.
 
     Attributes:
-        stopped: ids of the customers who could no longer spend anything.
+        stopped: the ids of the customers who could no longer spend anything.
         total: the number of customers in the group.
     """
 
@@ -200,9 +202,13 @@ def check_mass_stop(
     settings: SettingsByCustomer,
     limit_increases: Mapping[str, LimitIncrease | None],
 ) -> None:
-    """Interrupt an attempt of `run_with_confirmation` if it would stop more than ``max_ended``.
+    """Require a confirmation if the settings would stop more customers than ``max_ended``.
 
-    Only this request counts: customers who were stopped earlier today do not.
+    Only this request counts: customers who were stopped earlier today do not. Call this inside
+    `run_with_confirmation`, and before the first write, because the attempt is repeated.
+
+    Raises:
+        _UnconfirmedMassStopError: too many customers would be stopped.
     """
     baseline = Roster(
         {customer: replace(state, stopped_at=None) for customer, state in roster.customers.items()}
@@ -259,9 +265,9 @@ def save_settings(
     """Write settings to the customer list, and audit who changed them.
 
     Args:
-        groups: those that share the list, the primary group first.
+        groups: the groups that share the customer list, the primary group first.
         limit_increases: by customer, a temporary limit increase, or None to end the current one.
-        reason: the operator's, for the audit trail.
+        reason: the operator's reason, for the audit trail.
         bypass_stop_limit: whether stops take effect even if they exceed ``max_ended``.
 
     Returns:

@@ -25,10 +25,10 @@ from rotator.services.selection import resolve_group
 
 @dataclass(frozen=True, slots=True)
 class CustomerListingRequest:
-    """Which customers to list.
+    """The customers to list.
 
     Attributes:
-        group_name: None if the configuration has only one primary group.
+        group_name: the group, which may be None if the configuration has only one primary group.
         min_spent_percent: list only customers who have spent at least this share of their limit.
     """
 
@@ -41,11 +41,12 @@ class ListedCustomer:
     """One customer of a listing.
 
     Attributes:
-        settings: from the roster, but suspended if the ledger records an operator's suspension.
+        settings: the settings in the roster. The state is "suspended" if the ledger records an
+            operator's suspension, whatever the roster says.
         usage: spending against the limit, or None if it was not looked up.
         served_by: the target of another group, if that group serves the customer's key.
-        may_differ_from_list: whether the customer list in Vault may have other settings, because of
-            a validation error, a deferred stop, or a suspension that is recorded in the ledger.
+        may_differ_from_list: whether the customer list may have other settings, because of a
+            validation error, a deferred stop, or a suspension that is recorded in the ledger.
     """
 
     id: str
@@ -61,7 +62,7 @@ class CustomerListing:
     """The customers of a group.
 
     Attributes:
-        customers: those that match the request, sorted by id.
+        customers: the customers that match the request, sorted by id.
         invalid_ids: customers whose settings in the customer list have a validation error.
         outdated_limit_ids: customers whose key does not have the configured limit yet.
     """
@@ -74,13 +75,14 @@ class CustomerListing:
 
     @property
     def is_too_large_for_usage(self) -> bool:
+        """Whether there are too many customers to look up the spending of each."""
         return len(self.customers) > MAX_CUSTOMER_LOOKUPS
 
 
 def list_customers(
     config: Config, request: CustomerListingRequest, caller: Caller
 ) -> CustomerListing:
-    """Read a group's customers and, unless they are too many, the spending of each.
+    """Read a group's customers and, unless there are too many, the spending of each.
 
     Raises:
         InvalidRequestError: the group is unknown, or has too many customers to filter by spending.
@@ -99,16 +101,16 @@ def list_customers(
                 "too many customers to ask what each has spent: "
                 f"`rotator spend {group.name} --over {min_percent}` shows them"
             )
-        syncs = [
-            source.sync_result
-            for source in runtime.customers.customer_lists()
-            if source.group == group
+        sync_results = [
+            customer_list.sync_result
+            for customer_list in runtime.customers.customer_lists()
+            if customer_list.group == group
         ]
         now = context.clock.now()
         snapshots = observe_customers(context, served_here, caller)
 
-    deferred = {customer for sync in syncs for customer in sync.deferred_stops}
-    invalid = {customer for sync in syncs for customer in sync.errors}
+    deferred = {customer for sync_result in sync_results for customer in sync_result.deferred_stops}
+    invalid = {customer for sync_result in sync_results for customer in sync_result.errors}
     customers = []
     for customer in sorted(roster.customers):
         settings, snapshot = roster.customers[customer], snapshots.get(customer)

@@ -61,12 +61,13 @@ class CustomerUpdateRequest:
     """A request to give some customers the same settings.
 
     Attributes:
-        settings: as the customer list has them. A setting that is left out keeps its value.
+        settings: the new values, in the format of the customer list. A setting that is left out
+            keeps its value.
         add: whether the customers are new. Otherwise all of them must exist.
         starts: the day on which the settings take effect, or None for now.
         until: the day on which a plan or a higher limit ends, or None. Excludes `starts`.
         keep_scheduled_end: whether resumed customers still end on the day that is scheduled.
-        reason: the operator's, for the audit trail.
+        reason: the operator's reason, for the audit trail.
         timeout: how long to try each target, or None for the default.
         confirmed: whether the operator has agreed in advance to stop more than ``max_ended``.
     """
@@ -92,7 +93,7 @@ class CustomerUpdateRequest:
 
     @property
     def is_scheduled(self) -> bool:
-        """Whether a setting is written with a schedule, as in ``pro until 2027-02-01 then free``."""
+        """Whether a setting is written as a schedule, as in ``pro until 2027-02-01 then free``."""
         return self.starts is not None or (self.until is not None and not self.is_limit_increase)
 
 
@@ -101,8 +102,8 @@ class CustomerChange:
     """The change to one customer's settings.
 
     Attributes:
-        settings: what is written to the customer list.
-        before: None for a new customer.
+        settings: the values that are written to the customer list.
+        before: the previous settings, or None for a new customer.
         at: when the change was computed.
         error: why the change could not be saved, or None.
     """
@@ -117,10 +118,10 @@ class CustomerChange:
 
 @dataclass(frozen=True, slots=True)
 class CustomerOutcome:
-    """How an update ended for one of a customer's targets.
+    """The outcome of an update for one of a customer's targets.
 
     Attributes:
-        key_location: the Vault field that serves the target's key.
+        key_location: the secret and field that serve the target's key.
         is_primary: whether the target is in the primary group. Other groups use only the state.
     """
 
@@ -132,7 +133,7 @@ class CustomerOutcome:
 
 @dataclass(frozen=True, slots=True)
 class CustomerUpdateResult:
-    """How an update ended.
+    """The result of an update.
 
     Attributes:
         changes: one for each customer.
@@ -161,8 +162,8 @@ def update_customers(
     Raises:
         InvalidRequestError: an id or a setting is invalid. Nothing was changed.
         CancelledError: the operator declined. Nothing was changed.
-        ServiceError, AuditUnavailable: the customer list could not be read, or new customers could
-            not be written to it.
+        ServiceError, AuditUnavailableError: the customer list could not be read, or new customers
+            could not be written to it.
     """
     attempt = partial(_attempt_update, config, request, caller, on_outcome)
     return run_with_confirmation(attempt, confirm, confirmed=request.confirmed)
@@ -176,6 +177,7 @@ def _attempt_update(
     *,
     confirmed: bool,
 ) -> CustomerUpdateResult:
+    """Save the settings and reconcile the targets: one attempt of `run_with_confirmation`."""
     with open_runtime(config, "member", caller) as runtime:
         context = runtime.context()
         runtime.audit_start(context)
@@ -196,6 +198,7 @@ def _attempt_update(
         ]
         for outcome in skipped:
             on_outcome(outcome)
+        # The targets are loaded after the write, because they are built from the new settings.
         context, targets = runtime.load_targets(context, caller.warn)
         names = [name for name in locations if name not in served_by]
         results = operate_on_targets(
@@ -220,7 +223,7 @@ def _reconcile_target(
     changes: Mapping[str, CustomerChange],
     operation: Operation,
 ) -> Outcome:
-    """Make one target's keys match the saved settings. If they were not saved, raise that error."""
+    """Make one target's keys match the saved settings. If saving them failed, raise that error."""
     if (error := changes[require_customer_ref(operation.name).customer_id].error) is not None:
         raise error
     if request.is_resume:
@@ -229,6 +232,7 @@ def _reconcile_target(
 
 
 def _served_by_sibling(name: str, sibling: str) -> Outcome:
+    """Return the outcome for a target that is skipped because a sibling group serves its key."""
     detail = f"this is saved, but the customer's key is served as {sibling}, and stays as it is"
     return Outcome(name, ResultCode.UNCHANGED, detail=detail)
 
@@ -241,7 +245,7 @@ def _save_changes(
     *,
     confirmed: bool,
 ) -> dict[str, CustomerChange]:
-    """Validate the request for all customers, and then write it. Return the changes by customer."""
+    """Validate the request for all customers, then write it. Return the changes by customer."""
     customers, group = request.customers, request.customers.primary_group
     runtime.customers.sync(context)
     roster, now = runtime.customers.roster(group), context.clock.now()
@@ -282,7 +286,7 @@ def _save_changes(
 def _locate_keys(
     runtime: Runtime, context: Context, request: CustomerUpdateRequest
 ) -> tuple[dict[str, SecretRef], Mapping[str, str]]:
-    """Return the key location of each target to report on, and the targets that others serve.
+    """Return the key location of each target to report on, and the targets served by siblings.
 
     The second value maps a target name to the sibling group's target that serves its key.
     """
@@ -300,6 +304,7 @@ def _locate_keys(
 def _settings_to_write(
     request: CustomerUpdateRequest, roster: Roster, now: datetime
 ) -> SettingsByCustomer:
+    """Return the values to write to the customer list, with any dates encoded as schedules."""
     ids = request.customers.ids
     if request.is_limit_increase:
         return {customer: {} for customer in ids}
@@ -337,10 +342,10 @@ def _limit_increases(
 
 
 def _schedule(request: CustomerUpdateRequest, customer: Customer, now: datetime) -> dict[str, Any]:
-    """Merge a setting that starts or ends on a day into the customer's current schedule.
+    """Merge a setting that starts or ends on a given day into the customer's current schedule.
 
     Raises:
-        InvalidRequestError: the setting is to end on a day on which it would apply anyway.
+        InvalidRequestError: the setting is to end on a day after which it would apply anyway.
     """
     settings, schedules = request.settings, customer.schedules
     values = {

@@ -1,4 +1,4 @@
-"""Assembles the daemon, its notifications and its HTTP server, and runs them until a stop signal."""
+"""Assembles the daemon, its notifications and its HTTP server, and runs them until a signal."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ConfigLoader:
-    """How the daemon gets its configuration.
+    """The callbacks through which the daemon loads and reloads its configuration.
 
     Attributes:
         load_at_start: reads the configuration and sets up logging.
@@ -40,7 +40,7 @@ def run_daemon(loader: ConfigLoader, caller: Caller) -> None:
     """Run the daemon until SIGTERM or SIGINT. Must be called in the main thread.
 
     Raises:
-        ConfigurationError, AuditUnavailable: as `open_runtime`.
+        ConfigurationError, AuditUnavailableError: as `open_runtime`.
     """
     stop = threading.Event()
     # Catch signals before anything else, because an uncaught SIGHUP or SIGUSR1 ends the process.

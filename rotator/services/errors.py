@@ -1,10 +1,10 @@
-"""The two ways in which a service ends early without a failure."""
+"""The errors that end a service early although nothing has failed."""
 
 from __future__ import annotations
 
 
 class InvalidRequestError(Exception):
-    """The request cannot be carried out as it is, for example because it names an unknown target."""
+    """The request is invalid, for example because it names an unknown target."""
 
 
 class CancelledError(Exception):

@@ -13,23 +13,24 @@ from rotator.engine.customers.store import CustomerList
 from rotator.engine.observation.key_listing import AccountListing
 
 MAX_CUSTOMER_LOOKUPS = 200
-"""So many are looked at one by one. Of more, a listing of the account must do."""
+"""The most customers that are looked up individually. For more, only the key listing is used."""
 
 _FIRST_KEY_WAIT = timedelta(minutes=10)
-"""For so long a customer may wait for its first key without anything being wrong."""
+"""How long a new customer may wait for a first key before that counts as a problem."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupSummary:
-    """One members' secret.
+    """A summary of one customer list of a group.
 
     Attributes:
-        name: the group's.
-        counts: how many members are in each state.
-        pending_first_keys: how many members wait for their first key, and for how many more minutes.
-        without_key: ids of active members that should have a working key by now, but have none.
-        served_by: by id, the target that serves a member whom another group has in the same field.
-        notes: what a person should see.
+        name: the group's name.
+        counts: the number of customers in each state.
+        pending_first_keys: the number of customers who are waiting for their first key, and an
+            estimate of the remaining minutes.
+        without_key: the ids of active customers who should have a working key by now, but do not.
+        served_by: by customer id, the target of a sibling group that serves the customer's key.
+        notes: problems that need the operator's attention.
         warnings: printed like `notes`, but without effect on the exit code.
     """
 
@@ -46,55 +47,63 @@ class GroupSummary:
         return not (self.without_key or self.notes)
 
 
-def find_targets_with_working_key(account: AccountListing, now: datetime) -> frozenset[str]:
-    """Return the targets that have a key that works, served or not, as a listing shows it."""
+def find_targets_with_working_key(listing: AccountListing, now: datetime) -> frozenset[str]:
+    """Return the targets that have a working key in the key listing, whether served or not."""
     return frozenset(
         target
-        for target, hashes in account.keys_by_target.items()
-        if any(find_invalid_reason(account.keys[each], now) is None for each in hashes)
+        for target, hashes in listing.keys_by_target.items()
+        if any(find_invalid_reason(listing.keys[key_hash], now) is None for key_hash in hashes)
     )
 
 
 def summarize_group(
-    found: CustomerList,
-    working: Collection[str] | None,
+    customer_list: CustomerList,
+    targets_with_key: Collection[str] | None,
     now: datetime,
     writes_per_minute: int,
     served_by: Mapping[str, str],
     suspended: Collection[str],
 ) -> GroupSummary:
-    """Sum up a group.
+    """Count the customers of one customer list by state, and find those who lack a working key.
 
     Args:
-        working: the targets that have a key, or None if that is not known.
-        writes_per_minute: how many keys rotator makes in a minute at most.
-        served_by: by member, the target of another group that serves it.
-        suspended: the targets that are known to be, also if only a person said so and not the list.
+        targets_with_key: the targets that have a working key, or None if that is unknown.
+        writes_per_minute: the rate limit, which determines how long first keys may take.
+        served_by: by target name, the target of a sibling group that serves the key.
+        suspended: the targets that are known to be suspended, including suspensions that only the
+            ledger records.
     """
-    members, name = found.sync_result.roster.customers, found.group.name
-    others = {
-        each: served_by[f"{name}/{each}"] for each in members if f"{name}/{each}" in served_by
+    customers, group = customer_list.sync_result.roster.customers, customer_list.group.name
+    served_by_sibling = {
+        customer: served_by[f"{group}/{customer}"]
+        for customer in customers
+        if f"{group}/{customer}" in served_by
     }
-    without: tuple[str, ...] = ()
-    if working is not None:
-        without = tuple(
-            each
-            for each, member in members.items()
-            if member.access is AccessState.ACTIVE
-            and f"{name}/{each}" not in working
-            and each not in others
+    without_key: tuple[str, ...] = ()
+    if targets_with_key is not None:
+        without_key = tuple(
+            customer
+            for customer, settings in customers.items()
+            if settings.access is AccessState.ACTIVE
+            and f"{group}/{customer}" not in targets_with_key
+            and customer not in served_by_sibling
         )
-    minutes = -(-len(without) // writes_per_minute)
-    late = tuple(
-        each
-        for each in without
-        if now - members[each].since > _FIRST_KEY_WAIT + timedelta(minutes=minutes)
+    queue_minutes = -(-len(without_key) // writes_per_minute)
+    overdue = tuple(
+        customer
+        for customer in without_key
+        if now - customers[customer].since > _FIRST_KEY_WAIT + timedelta(minutes=queue_minutes)
     )
-    coming = len(without) - len(late), minutes
+    pending = len(without_key) - len(overdue), queue_minutes
     counts = Counter(
-        AccessState.SUSPENDED if f"{name}/{each}" in suspended else member.access
-        for each, member in members.items()
+        AccessState.SUSPENDED if f"{group}/{customer}" in suspended else settings.access
+        for customer, settings in customers.items()
     )
-    stopped = {member for member in found.ignored_stops if f"{name}/{member}" in suspended}
-    notes, warnings = tuple(map(str, found.warnings())), tuple(found.ignored_stop_warnings(stopped))
-    return GroupSummary(name, counts, coming, late, others, notes, warnings)
+    stopped = {
+        customer for customer in customer_list.ignored_stops if f"{group}/{customer}" in suspended
+    }
+    notes, warnings = (
+        tuple(map(str, customer_list.warnings())),
+        tuple(customer_list.ignored_stop_warnings(stopped)),
+    )
+    return GroupSummary(group, counts, pending, overdue, served_by_sibling, notes, warnings)

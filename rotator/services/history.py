@@ -1,4 +1,4 @@
-"""Reads the history of targets from the audit trail and, where that has gaps, from the ledgers."""
+"""Reads the history of targets from the audit trail, and fills its gaps from the ledgers."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _MAX_LEDGERS = 200
 _RECENT_PERIOD = timedelta(days=90)
 _MAX_RECENT_ENTRIES = 5
 _MAX_RECENT_BYTES = 8 * 1024 * 1024
-"""About as much of the audit trail as can be read in a tenth of a second."""
+"""Roughly the amount of the audit trail that can be read in a tenth of a second."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ class HistoryResult:
     """The history of the requested targets, and what may be missing from it.
 
     Attributes:
-        entries: the oldest first.
+        entries: the history, oldest entry first.
         gap: what the audit trail lacks, or None if it is complete.
         vault_error: the error that stopped the reading of ledgers, or None.
         inconclusive: whether neither source was available, or nothing was found while part of the
@@ -83,10 +83,10 @@ class HistoryResult:
 
 
 def read_history(config: Config, request: HistoryRequest, caller: Caller) -> HistoryResult:
-    """Return what happened to the requested targets. Waits only briefly for Vault.
+    """Return the history of the requested targets. Waits only briefly for Vault.
 
     Raises:
-        InvalidRequestError: a name is neither in the audit trail nor that of a target or a customer.
+        InvalidRequestError: a name is not in the audit trail, and is not a target or a customer.
     """
     with open_runtime(with_short_vault_timeout(config), "status", caller) as runtime:
         return _collect_history(runtime, request.names, request.since)
@@ -174,37 +174,43 @@ def _collect_history(runtime: Runtime, names: Collection[str], since: datetime) 
     return HistoryResult(entries, gap, vault_error, inconclusive)
 
 
-def _validate_names(services: Runtime, names: Collection[str]) -> None:
-    """Refuse names that neither the trail nor the configuration has. Of customers, Vault knows."""
-    validate_target_names(services.config, names)
-    own = {each.name for each in services.config.targets}
-    if not own.issuperset(names):
-        _, targets = services.load_targets(services.context())
-        resolve_targets(services.config, targets, names, describe_invalid_customers(services))
+def _validate_names(runtime: Runtime, names: Collection[str]) -> None:
+    """Raise `InvalidRequestError` for an unknown name. Customer lists are read only if needed."""
+    validate_target_names(runtime.config, names)
+    configured = {target.name for target in runtime.config.targets}
+    if not configured.issuperset(names):
+        _, targets = runtime.load_targets(runtime.context())
+        resolve_targets(runtime.config, targets, names, describe_invalid_customers(runtime))
 
 
 def _read_ledgers(
-    services: Runtime, targets: Iterable[str], *, all_versions: bool
+    runtime: Runtime, targets: Iterable[str], *, all_versions: bool
 ) -> tuple[dict[str, list[Ledger]], ServiceError | None]:
-    """Return ledgers by target, the oldest version first, and the error that ended the reading."""
+    """Return the ledger versions by target, oldest first, and the error that stopped the reading.
+
+    Versions that cannot be decoded are skipped.
+
+    Args:
+        all_versions: whether to read every stored version, instead of only the latest.
+    """
     error: ServiceError | None = None
 
-    def read(target: str) -> list[Ledger]:
+    def read_versions(target: str) -> list[Ledger]:
         nonlocal error
-        found: list[Ledger] = []
-        if error is not None:
-            return found
+        ledgers: list[Ledger] = []
+        if error is not None:  # After one failure, do not wait for a timeout on every other target.
+            return ledgers
         try:
             for record in islice(
-                iter_ledger_versions(services.ledgers, target), None if all_versions else 1
+                iter_ledger_versions(runtime.ledgers, target), None if all_versions else 1
             ):
                 assert record.document is not None
                 with suppress(LedgerDecodeError):
-                    found.append(decode_ledger(record.document, lenient=True))
-        except ServiceError as failed:
-            error = failed
-        return found[::-1]
+                    ledgers.append(decode_ledger(record.document, lenient=True))
+        except ServiceError as read_error:
+            error = read_error
+        return ledgers[::-1]
 
     names = sorted(targets)
-    versions = map_in_threads(services.config.daemon.workers, read, names)
+    versions = map_in_threads(runtime.config.daemon.workers, read_versions, names)
     return dict(zip(names, versions, strict=True)), error

@@ -59,7 +59,7 @@ class GroupReleaseResult:
     """The result of releasing a group.
 
     Attributes:
-        released: the customers whose changes were waiting for an operator's approval.
+        released: the customers whose deferred stops were approved.
         retried: the customers whose past failures were cleared.
         failures: the outcomes of the targets that could not be retried.
     """
@@ -73,7 +73,7 @@ def hold_target(config: Config, request: HoldRequest, caller: Caller) -> Operati
     """Put a target on hold, and return once no change to it is in progress.
 
     Raises:
-        InvalidRequestError, ServiceError, AuditUnavailable: as `run_operations`.
+        InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
     """
     return run_operations(
         config,
@@ -87,14 +87,14 @@ def hold_target(config: Config, request: HoldRequest, caller: Caller) -> Operati
 
 
 def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> OperationResults:
-    """End a target's hold and clear its failures. For a customer, also approve a waiting change.
+    """End a target's hold and clear its failures. For a customer, also approve a deferred stop.
 
     Raises:
-        InvalidRequestError, ServiceError, AuditUnavailable: as `run_operations`.
+        InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
     """
     approved: list[str] = []
 
-    def approve_waiting_change(runtime: Runtime, context: Context) -> None:
+    def approve_deferred_stop(runtime: Runtime, context: Context) -> None:
         if (customer := parse_customer_ref(request.name)) is None:
             return
         for group in config.groups:
@@ -112,7 +112,7 @@ def release_target(config: Config, request: ReleaseRequest, caller: Caller) -> O
         lambda operation: release_hold(operation, apply_settings=bool(approved)),
         timeout=request.timeout,
         notify_daemons=True,
-        prepare=approve_waiting_change,
+        prepare=approve_deferred_stop,
     )
 
 
@@ -122,18 +122,18 @@ def release_group(
     caller: Caller,
     on_released: Callable[[tuple[str, ...]], None],
 ) -> GroupReleaseResult:
-    """Approve all waiting changes of a group, and retry its failed customers. Holds are kept.
+    """Approve all deferred stops of a group, and retry its failed customers. Holds are kept.
 
     Args:
-        on_released: receives the customers whose changes were approved, if any, before the retries.
+        on_released: receives the customers whose stops were approved, if any, before the retries.
 
     Raises:
-        ServiceError, AuditUnavailable: as `run_operations`.
+        ServiceError, AuditUnavailableError: as `run_operations`.
     """
     group = request.group
     released: tuple[str, ...] = ()
 
-    def approve_waiting_changes(runtime: Runtime, context: Context) -> None:
+    def approve_deferred_stops(runtime: Runtime, context: Context) -> None:
         nonlocal released
         audit_command(context, "release", group.name, current_operator())
         if released := runtime.customers.release_deferred_stops(context, group):
@@ -152,7 +152,7 @@ def release_group(
         retry_if_failed,
         timeout=request.timeout,
         notify_daemons=True,
-        prepare=approve_waiting_changes,
+        prepare=approve_deferred_stops,
     ).outcomes
     retried = (outcome for outcome in outcomes if outcome.verdict is ResultCode.DONE)
     return GroupReleaseResult(

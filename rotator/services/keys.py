@@ -1,4 +1,4 @@
-"""Lists the keys of an account, and disables or enables a key that no target knows."""
+"""Lists the keys of an account, and disables or enables a key that belongs to no target."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _MAX_TARGETS_IN_MESSAGE = 3
 
 
 class KeyInUseError(RotatorError):
-    """A target knows the key, or may know it, so the key must be changed through that target."""
+    """The key belongs or may belong to a target, so it must be changed through that target."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +107,7 @@ def change_key_state(
     caller: Caller,
     confirm: Callable[[KeyListEntry], bool],
 ) -> KeyStateResult:
-    """Disable or enable a key that no target serves or remembers.
+    """Disable or enable a key that is neither the served key nor an old key of any target.
 
     Args:
         confirm: called before a key is disabled. Enabling a key needs no confirmation.
@@ -115,8 +115,8 @@ def change_key_state(
     Raises:
         InvalidRequestError: the prefix matches no key, or several.
         CancelledError: `confirm` returned False.
-        KeyInUseError: a target knows the key, or could not be read.
-        ServiceError, AuditUnavailable: a request failed, or the change could not be audited.
+        KeyInUseError: the key belongs to a target, or a target could not be read.
+        ServiceError, AuditUnavailableError: a request failed, or the change could not be audited.
     """
     mode = "keys disable" if request.disabled else "keys enable"
     with open_runtime(config, mode, caller) as runtime:
@@ -139,7 +139,7 @@ def _find_all_owners(runtime: Runtime) -> KeyOwners:
 
 
 def _try_find_owners(runtime: Runtime, caller: Caller) -> KeyOwners | None:
-    """Return the owners, or None with a warning: the listing is useful without them."""
+    """Return the keys' owners, or warn and return None: the listing is useful without them."""
     try:
         owners = _find_all_owners(runtime)
     except ServiceError as error:
@@ -156,6 +156,7 @@ def _try_find_owners(runtime: Runtime, caller: Caller) -> KeyOwners | None:
 def _list_entries(
     issuer: KeyIssuer, owners: KeyOwners | None, caller: Caller
 ) -> list[KeyListEntry]:
+    """Return an entry for each key of the account, by this month's spending, highest first."""
     now = current_time()
     entries = [
         KeyListEntry(key, workspace, owners.find_owner(key) if owners is not None else None, now)
@@ -165,6 +166,7 @@ def _list_entries(
 
 
 def _select_entry(entries: Iterable[KeyListEntry], prefix: str) -> KeyListEntry:
+    """Return the only entry whose hash begins with the prefix, or raise `InvalidRequestError`."""
     matches = [entry for entry in entries if entry.key.hash.startswith(prefix.lower())]
     if len(matches) == 1:
         return matches[0]
@@ -175,7 +177,7 @@ def _select_entry(entries: Iterable[KeyListEntry], prefix: str) -> KeyListEntry:
 
 
 def _ensure_unused(owners: KeyOwners, key: IssuedKey, *, disabling: bool) -> None:
-    """Raise `KeyInUseError` if a target serves or remembers the key, or if that is unknown."""
+    """Raise `KeyInUseError` if the key belongs to a target, or if that cannot be ruled out."""
     owner, short_hash = owners.find_owner(key), key.hash[:12]
     if owner.role is KeyRole.SERVED:
         next_step = (

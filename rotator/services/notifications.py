@@ -16,7 +16,7 @@ class NotificationTestResult:
     """The result of a test that reached at least one destination.
 
     Attributes:
-        destinations: how many destinations are configured.
+        destinations: the number of configured destinations.
         failures: which destinations were not reached and why, or "" if all were.
     """
 
@@ -34,6 +34,6 @@ def send_test_notification(config: Config, caller: Caller) -> NotificationTestRe
     if config.notify is None:
         raise InvalidRequestError(f"{config.source} has no [notify]: see docs/configuration.md")
     with open_runtime(config, "status", caller) as runtime:
-        assert runtime.notifier is not None  # there is a [notify]
+        assert runtime.notifier is not None  # because [notify] is configured
         failures = runtime.notifier.send(f"rotator {config.instance}", _TEST_MESSAGE)
     return NotificationTestResult(len(config.notify.to), failures)

@@ -32,7 +32,7 @@ def roll_back_target(config: Config, request: OldKeyRequest, caller: Caller) -> 
     """Serve an old key again: by default, the key that was served most recently.
 
     Raises:
-        InvalidRequestError, ServiceError, AuditUnavailable: as `run_operations`.
+        InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
     """
     operate = partial(roll_back_key, prefix=request.key_prefix)
     return run_operations(
@@ -41,10 +41,10 @@ def roll_back_target(config: Config, request: OldKeyRequest, caller: Caller) -> 
 
 
 def retire_old_keys(config: Config, request: OldKeyRequest, caller: Caller) -> OperationResults:
-    """Disable one old key immediately: by default, all of them.
+    """Disable the selected old key immediately, or all old keys if none is selected.
 
     Raises:
-        InvalidRequestError, ServiceError, AuditUnavailable: as `run_operations`.
+        InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
     """
     operate = partial(retire_keys, prefix=request.key_prefix)
     return run_operations(

@@ -58,17 +58,17 @@ def run_operations(
 
     Args:
         command: the command's name, for the audit trail.
-        names: the targets' names, or None for all targets. They are read again after `prepare`.
+        names: the targets' names, or None for all targets. Iterated before and after `prepare`.
         timeout: how long to try each target, or None for the default.
         emergency: as for `open_runtime`.
-        notify_daemons: set for an operation that changes only ledgers, because a daemon watches only
-            the secrets and the key listing.
+        notify_daemons: whether to record the change for running daemons. An operation that changes
+            only ledgers needs this, because a daemon watches only the secrets and the key listing.
         prepare: called once after connecting, before the customers' targets are loaded.
         confirm: called once with the targets before any is changed. It raises an error to cancel.
         on_outcome: receives each outcome as soon as it is known, in a worker thread.
 
     Raises:
-        ServiceError, AuditUnavailable: the connection or the audit trail could not be opened.
+        ServiceError, AuditUnavailableError: the connection or the audit trail could not be opened.
         InvalidRequestError: a target does not exist, or does not have the key that was named.
     """
     validate_target_names(config, names or ())
@@ -98,10 +98,17 @@ def operate_on_targets(
     timeout: timedelta | None,
     on_outcome: Callable[[Outcome], None],
 ) -> OperationResults:
-    """Like `run_operations`, for a service that has already connected and resolved its targets."""
+    """Call `operate` for each target in a thread pool, in a context that is already connected.
+
+    A failed request or audit write becomes a failed outcome for that target. The arguments are
+    those of `run_operations`.
+
+    Raises:
+        InvalidRequestError: a target does not have the key that was named.
+    """
     seconds = operation_timeout(config, timeout)
 
-    def run_one(target: Target) -> Outcome:
+    def run_operation(target: Target) -> Outcome:
         operation = Operation.start(
             context, target, operator=current_operator(), timeout=seconds, on_progress=caller.warn
         )
@@ -114,7 +121,7 @@ def operate_on_targets(
         return outcome
 
     try:
-        outcomes = map_in_threads(config.daemon.workers, run_one, targets)
+        outcomes = map_in_threads(config.daemon.workers, run_operation, targets)
     except UnknownKeyError as error:
         raise InvalidRequestError(str(error)) from None
     outcomes = [_add_propagation_delay(context, outcome) for outcome in outcomes]
@@ -143,12 +150,16 @@ def describe_propagation(seconds: float) -> str:
 
 
 def _add_propagation_delay(context: Context, outcome: Outcome) -> Outcome:
+    """Return the outcome with the time for which OpenRouter may still accept its disabled keys."""
     seconds = context.propagation.remaining_seconds(context.clock.monotonic(), outcome.keys)
     return replace(outcome, propagation_seconds=math.ceil(seconds))
 
 
 def _notify_daemons(context: Context, caller: Caller, outcomes: Iterable[Outcome]) -> None:
-    """Let running daemons show the change. A failed operation may have changed the ledger too."""
+    """Record which ledgers may have changed, so that running daemons read them again.
+
+    Failed operations are included, because they may have changed the ledger too.
+    """
     names = [outcome.name for outcome in outcomes if outcome.verdict is not ResultCode.UNCHANGED]
     try:
         record_ledger_changes(context, names)

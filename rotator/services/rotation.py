@@ -24,7 +24,7 @@ from rotator.services.operation_runner import OperationResults, run_operations
 
 @dataclass(frozen=True, slots=True)
 class RotationRequest:
-    """Which targets to rotate, and how.
+    """The targets to rotate, and the options of the rotation.
 
     Attributes:
         names: the targets, or None for all targets that are not on hold.
@@ -43,7 +43,7 @@ class RotationRequest:
 
 @dataclass(frozen=True, slots=True)
 class TextOverwrite:
-    """A field whose whole text the new key would replace, because it does not contain exactly one key.
+    """A field that does not contain exactly one key, so the new key would replace its whole text.
 
     Attributes:
         version: the secret's current version, from which the text can be recovered.
@@ -69,7 +69,7 @@ class RotationResult:
 
     @property
     def blocked(self) -> tuple[Outcome, ...]:
-        """The first outcomes of the targets that a newer release's ledger has blocked."""
+        """The first outcomes of the targets that are blocked by a ledger from a newer release."""
         return tuple(filter(_is_blocked, self.first.outcomes))
 
     @property
@@ -79,7 +79,7 @@ class RotationResult:
 
     @property
     def targets_with_newer_ledgers(self) -> list[str]:
-        """The targets that have those ledgers. They may only share a key with a requested target."""
+        """The targets whose ledgers block the request, including those that only share a key."""
         related = (other for outcome in self.blocked for other in outcome.elsewhere or (outcome,))
         return sorted({outcome.name for outcome in related if _is_blocked(outcome)})
 
@@ -101,15 +101,15 @@ def rotate_targets(
     confirm: Callable[[TextOverwrite], bool],
     on_outcome: Callable[[Outcome], None],
 ) -> RotationResult:
-    """Replace the keys of the requested targets, and return once Vault serves the new keys.
+    """Replace the keys of the requested targets, and return once the new keys are published.
 
     Args:
-        confirm: is asked about each text that would be overwritten, before any target is changed.
+        confirm: called for each text that would be overwritten, before any target is changed.
         on_outcome: receives each requested target's outcome as soon as it is known.
 
     Raises:
         CancelledError: `confirm` returned False.
-        InvalidRequestError, ServiceError, AuditUnavailable: as `run_operations`.
+        InvalidRequestError, ServiceError, AuditUnavailableError: as `run_operations`.
     """
     return RotationResult(_rotate(config, request, caller, confirm, on_outcome, request.names, {}))
 
@@ -123,7 +123,7 @@ def retry_blocked_targets(
     *,
     result: RotationResult,
 ) -> RotationResult:
-    """Repeat a request for the targets that newer ledgers have blocked, and ignore that obstacle.
+    """Repeat a rotation for the targets that newer ledgers have blocked, and allow those ledgers.
 
     This is a separate call so that no connection stays open while the operator decides.
 
@@ -152,14 +152,22 @@ def _rotate(
     names: tuple[str, ...] | None,
     baselines: Mapping[str, RequestBaseline],
 ) -> OperationResults:
-    def rotate_one(operation: Operation) -> Outcome:
-        demand = OperatorRequest(
+    """Rotate the named targets, or all targets if `names` is None.
+
+    Args:
+        baselines: by target, the served key at the time of an earlier attempt at this request.
+    """
+
+    def rotate_target(operation: Operation) -> Outcome:
+        operator_request = OperatorRequest(
             names_target=request.names is not None,
             compromised=request.compromised,
             overwrite_foreign=request.overwrite_foreign,
             baseline=baselines.get(operation.name),
         )
-        return rotate_key(operation, demand, allow_newer_ledgers=request.allow_newer_ledgers)
+        return rotate_key(
+            operation, operator_request, allow_newer_ledgers=request.allow_newer_ledgers
+        )
 
     confirm_texts = partial(_confirm_text_overwrites, confirm)
     return run_operations(
@@ -167,7 +175,7 @@ def _rotate(
         caller,
         "rotate",
         names,
-        rotate_one,
+        rotate_target,
         timeout=request.timeout,
         emergency=request.compromised,
         confirm=confirm_texts if request.overwrite_foreign else lambda *_: None,
@@ -178,7 +186,7 @@ def _rotate(
 def _confirm_text_overwrites(
     confirm: Callable[[TextOverwrite], bool], context: Context, targets: Iterable[Target]
 ) -> None:
-    """Ask about each field whose whole text would be replaced.
+    """Ask the operator to confirm each field whose whole text would be replaced.
 
     Raises:
         CancelledError: the operator declined.

@@ -1,4 +1,4 @@
-"""Forecasts the scheduled rotations of each day, and compares them with the daily write quota."""
+"""Forecasts each day's scheduled rotations, and compares them with the daily write quota."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class RotationForecast:
 
     Attributes:
         rotations_by_day: the number of rotations on each day that has any, in chronological order.
-        days_over_quota: the days on which they need more writes than scheduled rotations may use.
+        days_over_quota: the days on which scheduled rotations exceed their share of the quota.
     """
 
     rotations_by_day: Mapping[date, int]
@@ -56,14 +56,14 @@ def forecast_rotations(config: Config, horizon: timedelta, caller: Caller) -> Ro
 def iter_rotation_days(
     target: Target, next_due: datetime | None, now: datetime, end: datetime
 ) -> Iterator[date]:
-    """Yield the day of each scheduled rotation.
+    """Yield the day of each scheduled rotation of a target, until `end` or until its access ends.
 
     Args:
-        next_due: when the next one is due; None for a customer, whose time comes from its name.
-        end: no later ones.
+        next_due: when the next rotation is due, or None for a customer. Customers are not
+            observed, so the first rotation is estimated from the policy and the target's name.
     """
 
-    def after(due_from: datetime) -> datetime:
+    def next_rotation_after(due_from: datetime) -> datetime:
         due = compute_scheduled_rotation(
             target.policy,
             target.name,
@@ -75,7 +75,11 @@ def iter_rotation_days(
         return due.at
 
     end = min(end, target.key.ends or end)
-    at = max(next_due, now) if next_due is not None else after(now - target.policy.min_age)
-    while at < end:
-        yield at.date()
-        at = after(at)
+    rotation_at = (
+        max(next_due, now)
+        if next_due is not None
+        else next_rotation_after(now - target.policy.min_age)
+    )
+    while rotation_at < end:
+        yield rotation_at.date()
+        rotation_at = next_rotation_after(rotation_at)

@@ -15,20 +15,23 @@ from rotator.services.errors import InvalidRequestError
 from rotator.wiring import Runtime
 
 _MAX_LISTED_TARGETS = 10
-"""At most this many names of targets fit into a message."""
+"""The most target names that an error message lists."""
 
 _ADD_OPTION_BY_SETTING = {
     "limit": " --limit USD",
     "limit_reset": " --limit USD/month",
     "policy": " --policy NAME",
 }
-"""Of `member add`, by what they set in a group without plans."""
+"""The option of `member add` that overwrites each setting, in a group without plans."""
 
 
 def validate_target_names(config: Config, names: Iterable[str]) -> None:
-    """Refuse names that the configuration lacks, before anything is connected.
+    """Reject names that are not in the configuration, before any connection is opened.
 
-    If a customer's group exists, only Vault can tell if the customer does.
+    For a customer's target, only the group is checked, because the customer list is not read yet.
+
+    Raises:
+        InvalidRequestError: a name is unknown.
     """
     groups = {group.name for group in config.groups}
     outside_groups = [
@@ -44,36 +47,44 @@ def config_entry_name(target_name: str) -> str:
     return customer.group if (customer := parse_customer_ref(target_name)) else target_name
 
 
-def describe_invalid_customers(services: Runtime) -> dict[str, str]:
-    """Return by target why customers have none: nothing of their settings could be accepted yet."""
+def describe_invalid_customers(runtime: Runtime) -> dict[str, str]:
+    """Return, by target name, an error for each customer whose settings have never been valid.
+
+    Such a customer is in the customer list but not in the roster, and therefore has no target.
+    """
     return {
-        f"{each.group.name}/{name}": (
-            f"{each.group.name}/{name} gets no key, because its settings in {each.path} have a mistake: "
-            f"{mistake}. Correct it there{_suggest_add_command(each.group, name, mistake)}"
+        f"{customer_list.group.name}/{customer}": (
+            f"{customer_list.group.name}/{customer} gets no key, because its settings in {customer_list.path} have a mistake: "
+            f"{error}. Correct it there{_suggest_add_command(customer_list.group, customer, error)}"
         )
-        for each in services.customers.customer_lists()
-        for name, mistake in each.sync_result.errors.items()
-        if name not in each.sync_result.roster.customers
+        for customer_list in runtime.customers.customer_lists()
+        for customer, error in customer_list.sync_result.errors.items()
+        if customer not in customer_list.sync_result.roster.customers
     }
 
 
-def _suggest_add_command(group: Group, name: str, validation_error: str) -> str:
-    """Return the command that replaces the setting with the mistake, if there is one."""
-    about = re.search(rf'(?:^|")({"|".join(SETTING_NAMES)})\b', validation_error)
+def _suggest_add_command(group: Group, customer: str, validation_error: str) -> str:
+    """Return a clause with the `member add` command that overwrites the invalid setting, or ""."""
+    setting_match = re.search(rf'(?:^|")({"|".join(SETTING_NAMES)})\b', validation_error)
     options = (
         dict.fromkeys(SETTING_PARSERS, " --plan NAME") if group.plans else _ADD_OPTION_BY_SETTING
     )
-    option = {"state": "", **options}.get(about[1]) if about else None
+    option = {"state": "", **options}.get(setting_match[1]) if setting_match else None
     return (
-        f", or type `rotator member add {shlex.quote(name)}{option}`" if option is not None else ""
+        f", or type `rotator member add {shlex.quote(customer)}{option}`"
+        if option is not None
+        else ""
     )
 
 
-def describe_unserved_customers(services: Runtime) -> dict[str, str]:
-    """Return by name why customers have no key there: for a mistake, or since they have it elsewhere."""
-    return describe_invalid_customers(services) | {
-        name: f"the customer's key is served as {other}: name that"
-        for name, other in services.customers.served_by_siblings().items()
+def describe_unserved_customers(runtime: Runtime) -> dict[str, str]:
+    """Return, by target name, why a customer in a customer list has no target of that name.
+
+    Either the customer's settings are invalid, or a sibling group serves the customer's key.
+    """
+    return describe_invalid_customers(runtime) | {
+        name: f"the customer's key is served as {sibling}: name that"
+        for name, sibling in runtime.customers.served_by_siblings().items()
     }
 
 
@@ -83,68 +94,78 @@ def resolve_targets(
     names: Iterable[str],
     unserved_reasons: Mapping[str, str] | None = None,
 ) -> tuple[Target, ...]:
-    """Return the targets with these names.
+    """Return the targets with the given names, in that order and without duplicates.
 
     Args:
-        targets: all that there are.
-        names: what a person typed.
-        unserved_reasons: what `describe_unserved_customers` returns, if Vault was asked.
+        targets: all known targets.
+        names: the names that the operator entered.
+        unserved_reasons: the result of `describe_unserved_customers`, if the lists were read.
 
     Raises:
-        InvalidRequestError: there is no such target.
+        InvalidRequestError: a name is unknown. The message suggests what the operator meant.
     """
     known = {target.name: target for target in targets}
-    found: dict[str, Target] = {}
+    resolved: dict[str, Target] = {}
     for name in names:
         if unserved_reasons and name in unserved_reasons:
             raise InvalidRequestError(unserved_reasons[name])
         if name not in known:
-            hint = similar = format_suggestion(name, known)
-            if not similar and known:
-                few = ", ".join(known) if len(known) <= _MAX_LISTED_TARGETS else ""
-                hint = f"it has {few}" if few else f"`rotator status` lists all {len(known)}"
-            if config.groups and not similar and parse_customer_ref(name) is None:
-                group = config.groups[0].name
-                hint = f"a customer is called {group}/{name}; `rotator member list` lists them"
-            if any(each.name == name for each in config.groups):
+            hint = suggestion = format_suggestion(name, known)
+            if not suggestion and known:
+                listed = ", ".join(known) if len(known) <= _MAX_LISTED_TARGETS else ""
+                hint = f"it has {listed}" if listed else f"`rotator status` lists all {len(known)}"
+            if config.groups and not suggestion and parse_customer_ref(name) is None:
+                first_group = config.groups[0].name
+                hint = (
+                    f"a customer is called {first_group}/{name}; `rotator member list` lists them"
+                )
+            if any(group.name == name for group in config.groups):
                 hint = f"it is a group: `rotator member list --group {name}` lists its customers"
             if config.ignored:
                 hint = "it may be one that was left out: correct the mistakes above"
-            told = f"{config.source} has no target {name!r}; {hint}"
-            raise InvalidRequestError(told.rstrip("; "))
-        found[name] = known[name]
-    return tuple(found.values())
+            message = f"{config.source} has no target {name!r}; {hint}"
+            raise InvalidRequestError(message.rstrip("; "))
+        resolved[name] = known[name]
+    return tuple(resolved.values())
 
 
 def resolve_group(config: Config, name: str | None) -> Group:
+    """Return the group with this name or, without a name, the only primary group.
+
+    Raises:
+        InvalidRequestError: the group does not exist, or there are several primary groups.
+    """
     groups = {group.name: group for group in config.groups}
     if not groups:
         raise InvalidRequestError(f"{config.source} has no [[group]]: see docs/customers.md")
-    first = [group.name for group in groups.values() if group.is_primary]
-    if name is None and len(first) > 1:
-        raise InvalidRequestError(f"name one with --group: {', '.join(first)}")
+    primary_names = [group.name for group in groups.values() if group.is_primary]
+    if name is None and len(primary_names) > 1:
+        raise InvalidRequestError(f"name one with --group: {', '.join(primary_names)}")
     if name is not None and name not in groups:
         raise InvalidRequestError(f"there is no group {name!r}: there is {', '.join(groups)}")
-    return groups[name or first[0]]
+    return groups[name or primary_names[0]]
 
 
 def resolve_linked_groups(
     config: Config, name: str | None, customers: Iterable[str] = ()
 ) -> tuple[Group, ...]:
-    """Return the groups whose customers a command changes, first the one whose settings they have.
+    """Return the groups that share the selected group's customer list, the primary group first.
 
-    The customers' names may say it, as in ``team/ann``.
+    Without `name`, the group is inferred from target names in `customers`, such as ``team/ann``.
+
+    Raises:
+        InvalidRequestError: the group is unknown or ambiguous, or is not a primary group.
     """
     named_groups = {ref.group for ref in map(parse_customer_ref, customers) if ref is not None}
-    said = {
+    inferred = {
         groups_sharing_list(config.groups, group)[0].name
         for group in config.groups
         if group.name in named_groups
     }
-    if name is None and len(said) == 1:
-        (name,) = said
-    found = groups_sharing_list(config.groups, group := resolve_group(config, name))
+    if name is None and len(inferred) == 1:
+        (name,) = inferred
+    linked = groups_sharing_list(config.groups, group := resolve_group(config, name))
     if not group.is_primary:
-        told = f"{group.name} follows the customers of {found[0].name}, so this changes both"
-        raise InvalidRequestError(f"{told}: leave out --group, or name {found[0].name}")
-    return found
+        cause = f"{group.name} follows the customers of {linked[0].name}, so this changes both"
+        raise InvalidRequestError(f"{cause}: leave out --group, or name {linked[0].name}")
+    return linked

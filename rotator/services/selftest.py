@@ -23,7 +23,7 @@ from rotator.wiring.selftest import load_openrouter_access
 
 @dataclass(frozen=True, slots=True)
 class SelftestRequest:
-    """What to test.
+    """The scope of a self-test.
 
     Attributes:
         workspace_id: where to create the test keys, or None for the default workspace.
@@ -36,10 +36,10 @@ class SelftestRequest:
 
 @dataclass(frozen=True, slots=True)
 class SelftestPreview:
-    """What the self-test is about to do in the account, for the operator to confirm.
+    """The changes that the self-test will make in the account, for the operator to confirm.
 
     Attributes:
-        key_name_prefix: how the name of each test key begins.
+        key_name_prefix: the prefix of each test key's name.
         max_key_limit: the highest spending limit of a test key, in US dollars.
         max_writes: the most requests that create, change or delete a key.
     """
@@ -74,8 +74,9 @@ def run_account_selftest(
     """Run the checks once the operator has confirmed, and delete the test keys afterwards.
 
     Args:
-        catch_interrupts: opens a block that catches interrupts, and yields a function that says if
-            one arrived. It opens after `confirm`, so that Ctrl-C at the prompt ends the command.
+        catch_interrupts: opens a block that catches interrupts, and yields a function that returns
+            whether one arrived. The block opens after `confirm`, so that Ctrl-C at the prompt ends
+            the command.
 
     Raises:
         CancelledError: the operator declined, and nothing was sent to OpenRouter.
@@ -93,7 +94,7 @@ def run_account_selftest(
             SelftestPreview(settings.base_url, name_prefix(run_id), MAX_LIMIT_DOLLARS, MAX_WRITES)
         ):
             raise CancelledError
-        with catch_interrupts() as stopping:
-            calls = ProbeCallRunner(clock, stopping, writes_per_minute)
+        with catch_interrupts() as should_stop:
+            calls = ProbeCallRunner(clock, should_stop, writes_per_minute)
             report = run_selftest(probe, calls, run_id, request.options, observer)
     return SelftestResult(report, settings.base_url)

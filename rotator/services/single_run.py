@@ -29,7 +29,7 @@ from rotator.wiring import Runtime
 
 @dataclass(frozen=True, slots=True)
 class ReconciledTarget:
-    """What the run did for one target.
+    """The result of the run for one target.
 
     Attributes:
         status: the target's status afterwards.
@@ -76,19 +76,20 @@ class RunNotStarted:
 
 
 def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunNotStarted:
-    """Do everything that is due now. A failure of one target is part of the result.
+    """Reconcile every target once. A failure of one target is part of the result.
 
     Raises:
-        Undecided: an operator must say whose the account's keys are. A notification says so too.
-        ConfigurationError, AuditUnavailable, ServiceError: the run as a whole failed.
+        OperatorActionRequiredError: an operator must decide which installation owns the account's
+            keys. A notification is sent as well.
+        ConfigurationError, AuditUnavailableError, ServiceError: the run as a whole failed.
     """
     with open_runtime(config, "run --once", caller) as runtime:
         try:
             context = runtime.context()
-        except OperatorActionRequiredError as undecided:
+        except OperatorActionRequiredError as error:
             if runtime.notifier is not None:
                 notify_operator_action_required(
-                    runtime.notifier, runtime.context(asks=False), str(undecided)
+                    runtime.notifier, runtime.context(asks=False), str(error)
                 )
             raise
         except TransientError as error:
@@ -96,16 +97,19 @@ def reconcile_all_once(config: Config, caller: Caller) -> SingleRunResult | RunN
         try:
             runtime.audit_start(context)
         except AuditUnavailableError:
+            # The liveness record needs no audit event, so `status` can still report this failure.
             write_liveness(context, rules_digest=config.rules, is_daemon=False)
             raise
         return _reconcile_and_notify(runtime, context, caller)
 
 
 def _reconcile_and_notify(runtime: Runtime, context: Context, caller: Caller) -> SingleRunResult:
+    """Reconcile all targets, poll credits and spending, notify, and write the liveness record."""
     config = runtime.config
     context, targets = runtime.load_targets(context, caller.warn)
     roster_warnings = runtime.customers.warnings()
     run = run_once(context, targets, config.daemon.workers)
+    # These polls only feed alerts, so a failure must not hide the result of the run.
     credit, anomalies = None, dict[str, str]()
     with suppress(ServiceError):
         credit = poll_credit(context)

@@ -1,4 +1,4 @@
-"""Adds up what targets, customers or groups spent in a week or a month, across all their keys."""
+"""Adds up the spending of targets, customers or groups in a week or month, across their keys."""
 
 from __future__ import annotations
 
@@ -55,17 +55,18 @@ class SpendRequest:
 
 @dataclass(frozen=True, slots=True)
 class SpendRow:
-    """What one target, customer or group spent.
+    """The spending of one target, customer or group.
 
     Attributes:
-        name: of the target or group. A customer's is that of the first target.
-        spent: in the whole period.
-        today: and of that today; None if the period is over.
-        this_week: and since Monday, which may be longer than the month.
-        allowance: what its customer may see of its limit; None if it has none, or the period is over.
-            Of several, the one of which most is spent.
-        is_lower_bound: whether it may have been more: a key was gone before all that it spent was seen.
-        key_owner: the target for which its key counts, if it shares that one's; else None.
+        name: the target's or group's name. A customer is named after the primary group's target.
+        spent: the spending in the whole period.
+        today: the spending today, or None if the period is over.
+        this_week: the spending since Monday, which may be in the previous month.
+        allowance: the spending against the limit, or None if there is no limit or the period is
+            over. A merged row has the allowance that is closest to its limit.
+        is_lower_bound: whether the true amount may be higher, because a key was deleted before its
+            final usage was read.
+        key_owner: if the target shares its key, the target to which the spending is attributed.
     """
 
     name: str
@@ -78,16 +79,23 @@ class SpendRow:
 
     @property
     def limit_share(self) -> float | None:
+        """The fraction of the limit that is spent, or None if there is no limit or it is zero."""
         return self.allowance.spent_fraction if self.allowance is not None else None
 
     def __add__(self, other: SpendRow) -> SpendRow:
-        limits = [each for each in (self.allowance, other.allowance) if each is not None]
+        allowances = [
+            allowance for allowance in (self.allowance, other.allowance) if allowance is not None
+        ]
         return replace(
             self,
             spent=self.spent + other.spent,
             today=None if self.today is None else self.today + (other.today or 0.0),
             this_week=None if self.this_week is None else self.this_week + (other.this_week or 0.0),
-            allowance=max(limits, key=lambda x: (x.spent_fraction or 0.0, x.limit), default=None),
+            allowance=max(
+                allowances,
+                key=lambda allowance: (allowance.spent_fraction or 0.0, allowance.limit),
+                default=None,
+            ),
             is_lower_bound=self.is_lower_bound or other.is_lower_bound,
             key_owner=None,
         )
@@ -95,14 +103,14 @@ class SpendRow:
 
 @dataclass(frozen=True, slots=True)
 class SpendReport:
-    """What was spent in one week or month.
+    """The spending in one week or month.
 
     Attributes:
-        period: its name, such as ``2026-12`` or ``2026-W51``.
-        start: its first instant.
-        end: the first instant after it; None if it is not over.
-        missing: by name, why a target is not among them.
-        other_keys: what the account's other keys spent.
+        period: the period's name, such as ``2026-12`` or ``2026-W51``.
+        start: the start of the period.
+        end: the exclusive end of the period, or None if the period is not over.
+        missing: by target name, why a target has no row.
+        other_keys: the spending of the account's keys that belong to no target.
     """
 
     period: str
@@ -156,7 +164,7 @@ def query_spend(config: Config, request: SpendRequest, caller: Caller) -> SpendR
 
 
 def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]:
-    """Filter the rows by their share of the limit, merge them by group if requested, and sort them."""
+    """Filter the rows by their share of the limit, merge them by group if requested, and sort."""
     if (percent := request.min_limit_percent) is not None:
         rows = [
             row for row in rows if row.limit_share is not None and 100 * row.limit_share >= percent
@@ -172,39 +180,41 @@ def _arrange_rows(rows: list[SpendRow], request: SpendRequest) -> list[SpendRow]
 
 
 def _compute_current_month(
-    services: Runtime,
+    runtime: Runtime,
     now: datetime,
     is_requested: Callable[[str], bool],
     warn: Callable[[str], None],
 ) -> SpendReport:
-    """Add up what the keys of targets spent in the current month."""
-    keys = fetch_keys_by_hash(services.issuer, warn)
-    context, targets = services.load_targets(services.context())
-    books, missing = collect_current_usage(
+    """Compute the current month's report from a new key listing and the stored usage."""
+    keys = fetch_keys_by_hash(runtime.issuer, warn)
+    context, targets = runtime.load_targets(runtime.context())
+    usage, missing = collect_current_usage(
         context,
         targets,
         keys,
         now,
-        threads=services.config.daemon.workers,
+        threads=runtime.config.daemon.workers,
         is_requested=is_requested,
     )
-    began = get_limit_period_start("monthly", now)
-    at_least = books.find_undercounted_targets(began)
+    month_start = get_limit_period_start("monthly", now)
+    undercounted = usage.find_undercounted_targets(month_start)
     rows = [
         SpendRow(
             name,
-            _monthly_amount(each),
-            each.credits.daily or 0.0,
-            each.credits.weekly or 0.0,
-            books.allowances.get(name),
-            name in at_least,
-            books.attributed_to.get(name),
+            _monthly_amount(spending),
+            spending.credits.daily or 0.0,
+            spending.credits.weekly or 0.0,
+            usage.allowances.get(name),
+            name in undercounted,
+            usage.attributed_to.get(name),
         )
-        for name, each in books.targets.items()
+        for name, spending in usage.targets.items()
         if name != UNMANAGED_KEYS_TARGET
     ]
-    others = _monthly_amount(books.get_target_spending(UNMANAGED_KEYS_TARGET))
-    return SpendReport(format_period_name("monthly", now), began, None, rows, missing, others)
+    unmanaged = _monthly_amount(usage.get_target_spending(UNMANAGED_KEYS_TARGET))
+    return SpendReport(
+        format_period_name("monthly", now), month_start, None, rows, missing, unmanaged
+    )
 
 
 def _monthly_amount(spending: SpendingReading) -> SpendAmount:
@@ -212,27 +222,31 @@ def _monthly_amount(spending: SpendingReading) -> SpendAmount:
 
 
 def _read_closed_period(
-    services: Runtime, name: str, is_requested: Callable[[str], bool]
+    runtime: Runtime, period: str, is_requested: Callable[[str], bool]
 ) -> SpendReport:
-    """Read what was written down when a week or month was over."""
-    found = read_period_usage(services.ledgers, name)
-    if found is None:
+    """Read the report that was stored at the end of a week or month.
+
+    Raises:
+        NoSpendReportError: no report is stored for the period.
+    """
+    usage = read_period_usage(runtime.ledgers, period)
+    if usage is None:
         raise NoSpendReportError(
-            f"there are no figures for {name}: rotator did not run when it ended, or it is not over"
+            f"there are no figures for {period}: rotator did not run when it ended, or it is not over"
         )
     rows = [
-        SpendRow(target, amount, is_lower_bound=target in found.undercounted_targets)
-        for target, amount in found.targets.items()
+        SpendRow(target, amount, is_lower_bound=target in usage.undercounted_targets)
+        for target, amount in usage.targets.items()
         if is_requested(target)
     ]
     return SpendReport(
-        name, found.started_at, found.ended_at, rows, other_keys=found.unmanaged_keys
+        period, usage.started_at, usage.ended_at, rows, other_keys=usage.unmanaged_keys
     )
 
 
 def _merge_rows_by_name(rows: Iterable[SpendRow]) -> list[SpendRow]:
-    """Return one row for each name."""
-    found: dict[str, SpendRow] = {}
+    """Add up the rows that have the same name."""
+    merged: dict[str, SpendRow] = {}
     for row in rows:
-        found[row.name] = found[row.name] + row if row.name in found else row
-    return list(found.values())
+        merged[row.name] = merged[row.name] + row if row.name in merged else row
+    return list(merged.values())

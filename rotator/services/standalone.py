@@ -24,4 +24,5 @@ class StandaloneAccess:
     source: SecretSource
 
     def open_issuer(self) -> closing[OpenRouterIssuer]:
+        """Return a context manager for an OpenRouter client that uses this management key."""
         return closing(create_standalone_issuer(self.management_key, self.base_url))

@@ -16,8 +16,7 @@ from rotator.core.model.actions import NeedKeyLookup, NeedSecretValue, Plan, Upd
 from rotator.core.model.liveness import LastRun
 from rotator.core.model.snapshot import Snapshot
 from rotator.core.planner.drift import has_secret_drifted
-from rotator.core.planner.plan import plan_target as plan_for
-from rotator.core.planner.plan import preview_ledger_update
+from rotator.core.planner.plan import plan_target, preview_ledger_update
 from rotator.core.planner.status import TargetStatus, build_target_status
 from rotator.core.reasons import Reason, TargetState
 from rotator.core.rules.attachment_inheritance import compute_next_key_attachments
@@ -61,12 +60,12 @@ from rotator.wiring import Runtime
 _ROUTINE_STATES = frozenset(
     {TargetState.OK, TargetState.NEW, TargetState.SUSPENDED, TargetState.ENDED}
 )
-"""Customers in these states are only counted."""
+"""Customers in these states are only counted, and get no row of their own."""
 _LOST_GROUP_HINT = "if its table was lost, `rotator --config new.toml init` writes it"
 _STATE_SORT_ORDER = {state: index for index, state in enumerate(TargetState)}
 
 MAX_POLICY_LOOKUPS = 200
-"""With more targets, guardrail policies are looked up only for named targets: each takes calls."""
+"""With more targets, guardrail policies are read only for named targets, to limit the requests."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,19 +86,20 @@ class StatusRequest:
 
 @dataclass(frozen=True, slots=True)
 class StatusRow:
-    """One target as it was observed, or why it could not be.
+    """The observed status of one target, or the error that prevented the observation.
 
     Attributes:
-        view: how it is.
-        plan: what is done about it next.
-        error: why it could not be observed, or None.
-        is_new: whether rotator has not seen it yet.
-        has_secret: whether its secret has a version that can be read.
-        secret_deletion_time: when Vault deletes the secret's version by itself, or None.
-        was_foreign: whether an earlier version of rotator took the field's key for somebody else's value.
-        next_attachments: what its next key is attached to from the start, if that was asked for.
-        has_working_key: whether its field holds a working key, whatever the ledger says. None if it was not read,
-            or if no key of the account explains its value.
+        view: the target's status.
+        plan: the next step that a reconcile would take.
+        error: why the target could not be observed, or None.
+        is_new: whether the target has no readable ledger, as before its first reconcile.
+        next_attachments: the attachments that the next key will get. Only set in a preview.
+        has_working_key: whether the field contains a working key, regardless of the ledger. None
+            if the value was not read, or matches no key of the account.
+        secret_deletion_time: when Vault will automatically delete the secret's version, or None.
+        was_foreign: whether an earlier release recorded the field's value as foreign, although it
+            contains a key that this release manages.
+        has_secret: whether the secret has a readable version.
     """
 
     view: TargetStatus
@@ -123,23 +123,26 @@ class StatusRow:
 
 @dataclass(frozen=True, slots=True)
 class StatusReport:
-    """All targets, the most serious state first.
+    """The status of the requested targets and of the account.
 
     Attributes:
-        now: when they were looked at.
-        openrouter_error: why OpenRouter could not be asked which keys work, or None.
-        is_incomplete: the configuration has mistakes, so targets may be missing.
-        listing: the listing that was made, or None.
-        groups: customers, who have no rows of their own unless they are named.
-        missing_group_warning: which customers have a key that works, but no group, and what to do, or None.
-        customer_settings: the settings of those that are named, by target.
-        question: what only a person can answer before any key is changed, or None.
-        quota_warning: that few of the day's key changes are left, or None.
-        last_run: the last sign of life, and what it means, or None.
-        credit: what is left of the account's credit, or None if it bought none or could not be asked.
-        attachment_error: why it is not known what keys are attached to, or None.
-        spend_anomalies: by target, that it spends far more than before.
-        customers_at_limit: customers without a row whose keys have nothing left to spend.
+        rows: one for each target, the most serious state first.
+        now: when the targets were observed.
+        openrouter_error: why the keys could not be looked up at OpenRouter, or None.
+        is_incomplete: whether targets may be missing, because the configuration has errors.
+        listing: the key listing, or None if none was fetched.
+        groups: summaries of the customers, most of whom have no row of their own.
+        missing_group_warning: a warning about customers who have a working key but no configured
+            group, or None.
+        customer_settings: by target name, the settings of the customers that the request names.
+        question: a decision that an operator must make before any key is changed, or None.
+        quota_warning: a warning that the daily write quota is nearly used up, or None.
+        last_run: the liveness record and its description, as `read_last_run` returns them.
+        credit: the account's credit balance, or None if the account has never bought credits or
+            the lookup failed.
+        attachment_error: why the keys' attachments are unknown, or None.
+        spend_anomalies: by target name, a message about unusually high spending.
+        customers_at_limit: customers who have no row and have reached their spending limit.
     """
 
     rows: list[StatusRow]
@@ -159,11 +162,13 @@ class StatusReport:
     customers_at_limit: tuple[str, ...] = ()
 
     def throttled_until(self) -> datetime | None:
-        """Return when targets go on that OpenRouter asked to wait (HTTP 429), or None."""
+        """Return when the last target that got an HTTP 429 will retry, or None if none waits."""
         failures = (row.view.failure for row in self.rows)
-        limited = [each for each in failures if each and each.reason is Reason.RATE_LIMITED]
-        ends = max((each.next_try for each in limited), default=self.now)
-        return ends if ends > self.now else None
+        throttled = [
+            failure for failure in failures if failure and failure.reason is Reason.RATE_LIMITED
+        ]
+        retry_at = max((failure.next_try for failure in throttled), default=self.now)
+        return retry_at if retry_at > self.now else None
 
     def is_credit_exhausted(self) -> bool:
         return self.credit is not None and self.credit.is_exhausted
@@ -217,128 +222,158 @@ def observe_targets(
     preview: bool = False,
     read_changed_secrets: bool = False,
 ) -> StatusReport:
-    """Observe every target, and change nothing.
+    """Observe the targets in parallel, and return a report with a row for each. Changes nothing.
 
     Args:
-        names: the targets to return; OpenRouter is asked for their working keys only. Without
-            names it is asked for a list of all keys.
-        preview: find out what rotator will do with targets that it has not seen yet, by their
-            values.
-        read_changed_secrets: find out what applications get from secrets that have changed, by their values.
+        targets: the targets to observe, which may share keys with the named targets.
+        names: the targets to report. Their keys are looked up individually. If empty, all targets
+            are reported, based on one key listing.
+        preview: whether to read the secrets of new targets, to plan their first action.
+        read_changed_secrets: whether to read the secrets that changed outside rotator, to find
+            out which key applications get.
     """
-    unasked: list[ServiceError] = []
-    unattached: list[str] = []
+    lookup_errors: list[ServiceError] = []
+    attachment_errors: list[str] = []
 
-    def read(target: Target) -> Observation | ServiceError:
+    def observe_target(target: Target) -> Observation | ServiceError:
+        """Read one target's ledger and secret metadata. Return an error instead of raising it."""
         try:
             observation = observe(context, target, may_read_values=False)
         except ServiceError as error:
             return error
         if preview and observation.snapshot.observed_ledger.ledger is None:
-            with suppress(ServiceError):  # whoever judges it asks again
-                read_secret_value(context, observation)  # others may have the same key
+            # Read the value now, so that the fleet knows if other targets serve the same key.
+            with suppress(ServiceError):  # `build_row` repeats a failed read
+                read_secret_value(context, observation)
         return observation
 
-    def judge(target: Target, observation: Observation | ServiceError) -> StatusRow:
+    def build_row(target: Target, observation: Observation | ServiceError) -> StatusRow:
+        """Fetch what the planner still needs for one target, and return the target's row.
+
+        After one lookup has failed, the other targets skip their optional lookups, so that an
+        outage does not cost a timeout for each target.
+        """
         if isinstance(observation, ServiceError):
             return StatusRow(
                 TargetStatus(target, TargetState.UNREACHABLE), Plan(Reason.UNAVAILABLE), observation
             )
-        if account is not None:
-            observation.apply_listing(account, fresh=True)
+        if listing is not None:
+            observation.apply_listing(listing, fresh=True)
         observation.snapshot = replace(
-            sync_with_fleet(context, observation.snapshot), unreadable_peers=unread
+            sync_with_fleet(context, observation.snapshot), unreadable_peers=unreadable
         )
-        ledger, live = observation.snapshot.observed_ledger.ledger, observation.snapshot.secret.live
+        ledger, has_secret = (
+            observation.snapshot.observed_ledger.ledger,
+            observation.snapshot.secret.live,
+        )
         served = ledger.served if ledger is not None else None
-        foreign = ledger is not None and ledger.foreign is not None
+        is_foreign = ledger is not None and ledger.foreign is not None
         try:
             if target.name in names and ledger is not None:
-                old = (each for each in ledger.retiring if each.disabled_at is None)
-                keys = (each for each in (served, *old) if each is not None)
-                satisfy_needs(
-                    context, observation, tuple(NeedKeyLookup(each.hash) for each in keys)
-                )
-            changed = (
+                enabled_old_keys = (key for key in ledger.retiring if key.disabled_at is None)
+                keys = (key for key in (served, *enabled_old_keys) if key is not None)
+                satisfy_needs(context, observation, tuple(NeedKeyLookup(key.hash) for key in keys))
+            has_changed = (
                 ledger is not None
-                and live
-                and (foreign or has_secret_drifted(observation.snapshot))
+                and has_secret
+                and (is_foreign or has_secret_drifted(observation.snapshot))
             )
-            if not unasked and ((preview and ledger is None) or (read_changed_secrets and changed)):
+            if not lookup_errors and (
+                (preview and ledger is None) or (read_changed_secrets and has_changed)
+            ):
                 observation.snapshot = replace(observation.snapshot, may_read_values=True)
-                while isinstance(
-                    (chosen := resolve_plan(context, observation)).action, UpdateLedger
-                ):
-                    observation.snapshot = preview_ledger_update(
-                        observation.snapshot, chosen.action
-                    )
-            elif not unasked:
+                # Apply ledger-only steps in memory, to reach the first action that changes a key.
+                while isinstance((plan := resolve_plan(context, observation)).action, UpdateLedger):
+                    observation.snapshot = preview_ledger_update(observation.snapshot, plan.action)
+            elif not lookup_errors:
                 if read_changed_secrets and observation.snapshot.observed_ledger.error is not None:
                     satisfy_needs(context, observation, (NeedSecretValue(),))
-                while looks := _needed_lookups(plan_for(observation.snapshot)):
-                    satisfy_needs(context, observation, looks)
+                while lookups := _needed_lookups(plan_target(observation.snapshot)):
+                    satisfy_needs(context, observation, lookups)
                 if (
                     served
-                    and account is not None
+                    and listing is not None
                     and not observation.snapshot.find_lookup(served.hash)
                 ):
-                    # A change that was interrupted is planned for first, but applications may be refused.
+                    # The planner handles an interrupted change before it looks up the served key,
+                    # but the status must show whether that key is rejected.
                     satisfy_needs(context, observation, (NeedKeyLookup(served.hash),))
         except ServiceError as error:
-            unasked.append(error)
-        if (preview or read_changed_secrets) and not unasked and not unattached:
+            lookup_errors.append(error)
+        if (preview or read_changed_secrets) and not lookup_errors and not attachment_errors:
             try:
-                ask = target.name in names or (not names and len(targets) <= MAX_POLICY_LOOKUPS)
+                include_policies = target.name in names or (
+                    not names and len(targets) <= MAX_POLICY_LOOKUPS
+                )
                 observation.snapshot = with_current_attachments(
-                    context, observation.snapshot, include_policies=ask
+                    context, observation.snapshot, include_policies=include_policies
                 )
             except ServiceError as error:
-                unattached.append(f"It is not known what keys are attached to: {error}")
-        chosen = plan_for(observation.snapshot)
-        seen = build_target_status(observation.snapshot, chosen)
-        replaced = preview and seen.next_due is not None and not unattached
+                attachment_errors.append(f"It is not known what keys are attached to: {error}")
+        plan = plan_target(observation.snapshot)
+        status = build_target_status(observation.snapshot, plan)
+        will_rotate = preview and status.next_due is not None and not attachment_errors
         return StatusRow(
-            seen,
-            chosen,
+            status,
+            plan,
             is_new=ledger is None,
-            has_secret=live,
-            next_attachments=compute_next_key_attachments(observation.snapshot) if replaced else (),
+            has_secret=has_secret,
+            next_attachments=compute_next_key_attachments(observation.snapshot)
+            if will_rotate
+            else (),
             has_working_key=_has_working_key(observation.snapshot),
-            secret_deletion_time=observation.snapshot.secret.deletion_time if live else None,
-            was_foreign=foreign and seen.served is not None,
+            secret_deletion_time=observation.snapshot.secret.deletion_time if has_secret else None,
+            was_foreign=is_foreign and status.served is not None,
         )
 
+    # Observe all targets before planning any, because a plan depends on the keys of other targets.
     threads = config.daemon.workers
-    found = map_in_threads(threads, read, targets)
-    unread = _find_blocking_targets(context, zip(targets, found, strict=True))
-    account = None if names else _fetch_key_listing(context, config, found, unasked)
-    rows = map_in_threads(threads, lambda pair: judge(*pair), zip(targets, found, strict=True))
+    observations = map_in_threads(threads, observe_target, targets)
+    unreadable = _find_blocking_targets(context, zip(targets, observations, strict=True))
+    listing = None if names else _fetch_key_listing(context, config, observations, lookup_errors)
+    rows = map_in_threads(
+        threads, lambda pair: build_row(*pair), zip(targets, observations, strict=True)
+    )
     rows = [row for row in rows if not names or row.target.name in names]
     rows.sort(key=lambda row: (_STATE_SORT_ORDER[row.state], row.target.name))
-    first = unasked[0] if unasked else None
-    unknown, complete = next(iter(unattached), None), context.fleet.index.is_complete
+    first_error = lookup_errors[0] if lookup_errors else None
+    attachment_error, is_complete = (
+        next(iter(attachment_errors), None),
+        context.fleet.index.is_complete,
+    )
     return StatusReport(
-        rows, context.clock.now(), first, not complete, account, attachment_error=unknown
+        rows,
+        context.clock.now(),
+        first_error,
+        not is_complete,
+        listing,
+        attachment_error=attachment_error,
     )
 
 
 def _has_working_key(snapshot: Snapshot) -> bool | None:
+    """Return whether the target's field contains a working key, or None if that is unknown."""
     value = snapshot.secret.value
     if value is None or value.sha256 is None:
         return None if value is None else False
-    look = snapshot.find_lookup(value.sha256)
-    if look is None or look.key is None:
+    lookup = snapshot.find_lookup(value.sha256)
+    if lookup is None or lookup.key is None:
         return None
-    return find_invalid_reason(look.key, snapshot.vault_now) is None
+    return find_invalid_reason(lookup.key, snapshot.vault_now) is None
 
 
 def _find_blocking_targets(
     context: Context, observed: Iterable[tuple[Target, Observation | ServiceError]]
 ) -> tuple[str, ...]:
-    """Return the targets that cannot be read, and of which not even their ledger says enough."""
+    """Return the unreadable targets whose served keys are unknown, even from their ledgers.
+
+    Such a target may serve any old key, so it blocks the removal of other targets' old keys.
+    """
     since = context.clock.monotonic() - context.settings.resync.total_seconds()
-    unknown = {each.name for each in context.fleet.index.targets_not_observed_since(since)}
-    failed = (target.name for target, seen in observed if isinstance(seen, ServiceError))
+    unknown = {target.name for target in context.fleet.index.targets_not_observed_since(since)}
+    failed = (
+        target.name for target, observation in observed if isinstance(observation, ServiceError)
+    )
     return tuple(name for name in failed if name in unknown)
 
 
@@ -348,34 +383,39 @@ def _fetch_key_listing(
     observed: Iterable[Observation | ServiceError],
     errors: list[ServiceError],
 ) -> AccountListing | None:
-    snapshots = [each.snapshot for each in observed if isinstance(each, Observation)]
-    named = frozenset(workspace for each in snapshots for workspace in each.list_workspaces())
-    named |= {each.key.workspace_id for each in config.groups if each.key.workspace_id is not None}
+    """List the keys in the targets' workspaces. On failure, append to `errors` and return None."""
+    snapshots = [result.snapshot for result in observed if isinstance(result, Observation)]
+    workspaces = frozenset(
+        workspace for snapshot in snapshots for workspace in snapshot.list_workspaces()
+    )
+    workspaces |= {
+        group.key.workspace_id for group in config.groups if group.key.workspace_id is not None
+    }
     try:
-        account = list_account_keys(context, named)
+        listing = list_account_keys(context, workspaces)
     except ServiceError as error:
         errors.append(error)
         return None
-    update_dead_keys(context, snapshots, account)
-    return account
+    update_dead_keys(context, snapshots, listing)
+    return listing
 
 
-def _needed_lookups(chosen: Plan) -> tuple[NeedKeyLookup, ...]:
-    return tuple(need for need in chosen.needs if isinstance(need, NeedKeyLookup))
+def _needed_lookups(plan: Plan) -> tuple[NeedKeyLookup, ...]:
+    return tuple(need for need in plan.needs if isinstance(need, NeedKeyLookup))
 
 
 def _is_noteworthy(row: StatusRow) -> bool:
     """Return whether a customer gets a row instead of only being counted."""
-    exceeds_limit = any(found.reason is Reason.BYOK_OVER_LIMIT for found in row.view.findings)
+    exceeds_limit = any(finding.reason is Reason.BYOK_OVER_LIMIT for finding in row.view.findings)
     return exceeds_limit or row.state not in _ROUTINE_STATES
 
 
 def _customers_at_limit(
-    account: AccountListing, targets: Iterable[Target], now: datetime
+    listing: AccountListing, targets: Iterable[Target], now: datetime
 ) -> Iterator[str]:
-    """Yield the active customers whose newest working key has nothing left, by the listing alone."""
+    """Yield the active customers whose newest working key in the listing has reached its limit."""
     for target in targets:
-        keys = (account.keys[key_hash] for key_hash in account.keys_by_target.get(target.name, ()))
+        keys = (listing.keys[key_hash] for key_hash in listing.keys_by_target.get(target.name, ()))
         working = [key for key in keys if find_invalid_reason(key, now) is None]
         if working and target.access is AccessState.ACTIVE:
             newest = max(working, key=lambda key: key.created_at or now)
@@ -384,20 +424,30 @@ def _customers_at_limit(
 
 
 def build_status_report(
-    services: Runtime,
+    runtime: Runtime,
     warn: Callable[[str], None],
     names: Collection[str] = (),
     *,
     all_customers: bool = False,
 ) -> StatusReport:
-    """Look at some targets, or at all. Many customers are only summed up."""
-    config, mode = services.config, services.mode
-    context, targets = services.load_targets(services.context(), warn)
-    resolve_targets(config, targets, names, describe_unserved_customers(services))
-    each = all_customers or len(targets) - len(config.targets) <= MAX_CUSTOMER_LOOKUPS
-    if not names and not each:
+    """Observe the named targets, or else all targets, in a runtime that is already open.
+
+    Without names, the report also summarizes each group. If there are more than
+    `MAX_CUSTOMER_LOOKUPS` customers, they get no rows, and the summary relies on the key listing.
+
+    Args:
+        all_customers: whether to observe every customer, regardless of their number.
+
+    Raises:
+        InvalidRequestError: a name is not that of a target or a customer.
+    """
+    config, mode = runtime.config, runtime.mode
+    context, targets = runtime.load_targets(runtime.context(), warn)
+    resolve_targets(config, targets, names, describe_unserved_customers(runtime))
+    observes_all = all_customers or len(targets) - len(config.targets) <= MAX_CUSTOMER_LOOKUPS
+    if not names and not observes_all:
         targets = config.targets
-    seen = observe_targets(
+    report = observe_targets(
         context,
         config,
         targets,
@@ -405,45 +455,52 @@ def build_status_report(
         preview=mode == "plan",
         read_changed_secrets=mode == "check",
     )
-    seen = replace(seen, question=services.question(context, seen.listing))
+    report = replace(report, question=runtime.question(context, report.listing))
     if names:
-        named = {
-            f"{each.group.name}/{name}": member
-            for each in services.customers.customer_lists()
-            if each.group.is_primary  # of any other group, these settings do not count
-            for name, member in each.sync_result.roster.customers.items()
-            if f"{each.group.name}/{name}" in names
+        settings_by_target = {
+            f"{customer_list.group.name}/{customer}": settings
+            for customer_list in runtime.customers.customer_lists()
+            if customer_list.group.is_primary  # other groups use only the state
+            for customer, settings in customer_list.sync_result.roster.customers.items()
+            if f"{customer_list.group.name}/{customer}" in names
         }
-        return replace(seen, customer_settings=named)
-    if seen.listing is not None:
-        known = {each.name for each in config.groups}
+        return replace(report, customer_settings=settings_by_target)
+    if report.listing is not None:
+        known = {group.name for group in config.groups}
         known |= {
-            target.customer_id for target in services.customers.targets() if target.customer_id
+            target.customer_id for target in runtime.customers.targets() if target.customer_id
         }
-        found = find_targets_with_working_key(seen.listing, seen.now)
-        customers = (ref for ref in map(parse_customer_ref, found) if ref is not None)
-        left = [str(ref) for ref in customers if not known & {ref.group, ref.customer_id}]
-        told = f"No [[group]] of this file is for {format_names(sorted(left))}: {_LOST_GROUP_HINT}"
-        seen = replace(seen, missing_group_warning=told if left else None)
+        with_key = find_targets_with_working_key(report.listing, report.now)
+        customers = (ref for ref in map(parse_customer_ref, with_key) if ref is not None)
+        without_group = [str(ref) for ref in customers if not known & {ref.group, ref.customer_id}]
+        warning = f"No [[group]] of this file is for {format_names(sorted(without_group))}: {_LOST_GROUP_HINT}"
+        report = replace(report, missing_group_warning=warning if without_group else None)
     working: frozenset[str] | None = None
-    rows = seen.rows
-    if each:
+    rows = report.rows
+    if observes_all:
         working = frozenset(row.target.name for row in rows if row.state is not TargetState.NEW)
-    elif seen.listing is not None:
-        working = find_targets_with_working_key(seen.listing, seen.now)
-        at_limit = _customers_at_limit(seen.listing, services.customers.targets(), seen.now)
-        seen = replace(seen, customers_at_limit=tuple(at_limit))
+    elif report.listing is not None:
+        working = find_targets_with_working_key(report.listing, report.now)
+        at_limit = _customers_at_limit(report.listing, runtime.customers.targets(), report.now)
+        report = replace(report, customers_at_limit=tuple(at_limit))
         active = (
-            each for each in services.customers.targets() if each.access is AccessState.ACTIVE
+            target for target in runtime.customers.targets() if target.access is AccessState.ACTIVE
         )
-        silent = {each.name: each for each in active if each.name not in working}
-        # A person suspended them, or their key was another group's.
-        if 0 < len(silent) <= MAX_CUSTOMER_LOOKUPS:
-            rows = observe_targets(context, config, tuple(silent.values()), silent).rows
-            fine = _ROUTINE_STATES - {TargetState.NEW}
-            working |= {row.target.name for row in rows if row.state in fine}
-    members, pace = services.customers.customer_lists(), config.openrouter.writes_per_minute
-    off = {row.target.name for row in rows if row.state is TargetState.SUSPENDED}
-    others = services.customers.served_by_siblings()
-    groups = (summarize_group(each, working, seen.now, pace, others, off) for each in members)
-    return replace(seen, groups=tuple(groups))
+        unexplained = {target.name: target for target in active if target.name not in working}
+        # The listing cannot show that an operator suspended a customer, or that the customer's key
+        # was created for another group, so observe these customers individually.
+        if 0 < len(unexplained) <= MAX_CUSTOMER_LOOKUPS:
+            rows = observe_targets(context, config, tuple(unexplained.values()), unexplained).rows
+            explained_states = _ROUTINE_STATES - {TargetState.NEW}
+            working |= {row.target.name for row in rows if row.state in explained_states}
+    customer_lists, writes_per_minute = (
+        runtime.customers.customer_lists(),
+        config.openrouter.writes_per_minute,
+    )
+    suspended = {row.target.name for row in rows if row.state is TargetState.SUSPENDED}
+    served_by = runtime.customers.served_by_siblings()
+    groups = (
+        summarize_group(customer_list, working, report.now, writes_per_minute, served_by, suspended)
+        for customer_list in customer_lists
+    )
+    return replace(report, groups=tuple(groups))

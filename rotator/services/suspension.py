@@ -53,7 +53,7 @@ class SuspensionRequest:
 
     Attributes:
         lock: whether only `member resume` ends the suspension, whatever the customer list says.
-        reason: the operator's, for the audit trail.
+        reason: the operator's reason, for the audit trail.
         timeout: how long to try each target, or None for the default.
         confirmed: whether the operator has agreed in advance to stop more than ``max_ended``.
     """
@@ -67,7 +67,7 @@ class SuspensionRequest:
 
 @dataclass(frozen=True, slots=True)
 class SuspensionResult:
-    """How a suspension ended.
+    """The result of a suspension.
 
     Attributes:
         outcomes: one for each customer in each of the selected groups. `ATTENTION` can mean that
@@ -113,13 +113,13 @@ def suspend_customers(
 def _attempt_suspension(
     config: Config, request: SuspensionRequest, caller: Caller, *, confirmed: bool
 ) -> SuspensionResult:
+    """Validate the request and suspend the customers: one attempt of `run_with_confirmation`."""
     customers, group = request.customers, request.customers.primary_group
     with open_runtime(config, "member", caller, emergency=True) as runtime:
         context, targets, lists_are_known = _load_targets(runtime, caller)
         runtime.audit_start(context)
-        if (
-            lists_are_known
-        ):  # Otherwise skip the checks: a Vault outage must not block a suspension.
+        # These checks need the customer lists, and a Vault outage must not block a suspension.
+        if lists_are_known:
             validate_customer_ids(runtime, customers, caller, must_be_new=False)
             if not confirmed:
                 settings = dict.fromkeys(customers.ids, SUSPENDED_SETTINGS)
@@ -195,6 +195,7 @@ def _suspend(
         return replace(outcome, name=subject.name)
 
     def hand_over_to_list(subject: _Subject) -> RotatorError | None:
+        """Clear the ledger's manual suspension, so that the customer list decides from now on."""
         operation = start_operation(subject.target)
         try:
             clear_manual_suspension(operation, sibling_target_names(config.groups, operation.name))
@@ -215,7 +216,7 @@ def _suspend(
     # 2. The customer lists, except for customers who failed in step 1. If the lists were
     # unreadable, such an id may be a typo, and writing it would add a customer.
     if not lists_are_known:
-        with suppress(RotatorError):  # Vault may be back, and show which list has each customer.
+        with suppress(RotatorError):  # If Vault has recovered, learn each customer's list.
             runtime.customers.sync(context)
     errors = _write_customer_lists(runtime, context, groups, suspended)
 
@@ -247,7 +248,7 @@ def _suspend(
 def _write_customer_lists(
     runtime: Runtime, context: Context, groups: tuple[Group, ...], customers: Collection[str]
 ) -> dict[str, RotatorError]:
-    """Suspend customers in their own list and in those of sibling groups. Return errors by customer."""
+    """Suspend customers in their own list and in sibling groups' lists. Return errors by id."""
     errors = _write_customer_list(runtime, context, groups[0], customers)
     # A sibling group serves keys in the same Vault field. If the customer stayed active in its
     # list, that group would take over the field and issue a new key.
@@ -266,6 +267,7 @@ def _write_customer_lists(
 def _write_customer_list(
     runtime: Runtime, context: Context, group: Group, customers: Collection[str]
 ) -> dict[str, RotatorError]:
+    """Write the suspended state to one group's customer list. Return errors by customer id."""
     known, now = runtime.customers.roster(group).customers, context.clock.now()
     settings = {customer: _suspended_state(known.get(customer), now) for customer in customers}
     try:
@@ -277,7 +279,7 @@ def _write_customer_list(
 
 
 def _suspended_state(current: Customer | None, now: datetime) -> Mapping[str, str]:
-    """Return the state to write. Keep a scheduled end, but no schedule that reactivates the customer."""
+    """Return the suspended state to write. Keep a scheduled end, but no scheduled reactivation."""
     if current is None or any(
         name == "state" and value == AccessState.ACTIVE
         for _, name, value in upcoming_changes(current.schedules, now)

@@ -22,7 +22,7 @@ from rotator.wiring.vault_capabilities import (
 
 @dataclass(frozen=True, slots=True)
 class VaultPolicyRequest:
-    """Which policy to generate. By default, it is the one for all commands but `uninstall`.
+    """The policy to generate. The default policy allows every command except `uninstall`.
 
     Attributes:
         read_only: allow only what `status`, `plan` and `spend` need.
@@ -59,7 +59,7 @@ class VaultPolicy:
         return {"path": paths}
 
     def to_hcl_lines(self) -> Iterator[str]:
-        """Yield the policy in HCL, with a comment above each run of rules with the same purposes."""
+        """Yield the policy in HCL. Consecutive rules with the same purposes share one comment."""
         for comment in self.header:
             yield f"# {comment}"
         purposes: tuple[str, ...] = ()
@@ -116,9 +116,8 @@ def _build_mount_locator(config: Config, mounts: Iterable[str]) -> Callable[[str
         unused.discard(mount)
         return MountedPath(mount, path[len(mount) + 1 :])
 
-    required_rules(
-        config, locate
-    )  # locates every path, which leaves only the unused mounts in `unused`
+    # Called for its side effect: it locates every path, so only unused mounts remain in `unused`.
+    required_rules(config, locate)
     if unused:
         names = ", ".join(sorted(unused))
         raise ConfigurationError((f"--mount: the configuration has no path in {names}",))

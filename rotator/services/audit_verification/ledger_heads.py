@@ -19,7 +19,7 @@ from rotator.wiring import Runtime
 def read_ledger_heads(config: Config, caller: Caller) -> dict[str, datetime]:
     """Return each digest of this machine's audit trail in the ledgers, and when it was stored.
 
-    Each version of a ledger has the digest of the audit line that was the last when it was written.
+    Each version of a ledger records the digest of the latest audit line at the time of the write.
 
     Raises:
         InvalidRequestError: no audit file is configured, or the ledgers refer only to other trails.

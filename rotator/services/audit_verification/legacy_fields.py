@@ -10,32 +10,35 @@ if TYPE_CHECKING:
     from rotator.adapters.audit.verify import VerificationReport
 
 _LEGACY_CHAIN_STARTS = {"earlier": "earlier", "gap": "broken", "tampered": "broken"}
-# What the first release called the start of a chain at which this was found.
+"""By the kind of finding at a chain's first line, the first release's value for ``start``."""
 
 
 def add_legacy_verify_fields(
     document: dict[str, Any], report: VerificationReport, files: Iterable[str]
 ) -> None:
-    """Add the fields that the document of ``audit verify`` had in an earlier release."""
+    """Add the fields of earlier releases to the JSON document of ``audit verify``, in place."""
     from rotator.adapters.audit.format import GENESIS_DIGEST, format_audit_timestamp
 
-    places = [f"{each.file}:{each.line}" if each.line else each.file for each in report.problems]
-    document["first_broken"] = places[0] if places else None
+    locations = [
+        f"{problem.file}:{problem.line}" if problem.line else problem.file
+        for problem in report.problems
+    ]
+    document["first_broken"] = locations[0] if locations else None
     document["files"] = list(files)
-    for shown, problem in zip(document["problems"], report.problems, strict=True):
-        shown["where"] = _location_to_json(problem)
+    for entry, problem in zip(document["problems"], report.problems, strict=True):
+        entry["where"] = _location_to_json(problem)
     for name, kind in (("tears", "torn"), ("open", "open")):
-        found = (each for each in report.findings if each.kind == kind)
+        findings = (finding for finding in report.findings if finding.kind == kind)
         document[name] = [
-            {"where": _location_to_json(each), **each.legacy_fields} for each in found
+            {"where": _location_to_json(finding), **finding.legacy_fields} for finding in findings
         ]
-    found_at = {(each.file, each.line, each.kind) for each in report.findings}
-    for shown, chain in zip(document["chains"], report.chains, strict=True):
+    finding_locations = {(finding.file, finding.line, finding.kind) for finding in report.findings}
+    for entry, chain in zip(document["chains"], report.chains, strict=True):
         start = "new" if chain.prev == GENESIS_DIGEST else "linked"
-        for kind, word in _LEGACY_CHAIN_STARTS.items():
-            if (chain.file, chain.line, kind) in found_at:
-                start = word
-        shown |= {
+        for kind, legacy_start in _LEGACY_CHAIN_STARTS.items():
+            if (chain.file, chain.line, kind) in finding_locations:
+                start = legacy_start
+        entry |= {
             "first_line": chain.line,
             "first_seq": chain.seq,
             "last_seq": chain.last.seq,

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from rotator.adapters.audit import verify
 from rotator.adapters.audit.decoding import decode_lines
 from rotator.adapters.audit.verify import VerificationReport, read_lines
-from rotator.adapters.audit.verify import verify_audit_trail as verify
 from rotator.config import Config
 from rotator.services.audit_verification.ledger_heads import read_ledger_heads
 from rotator.services.audit_verification.legacy_fields import add_legacy_verify_fields
@@ -75,7 +75,7 @@ def verify_audit_trail(
 
     ledger_heads = read_ledger_heads(config, caller) if config is not None else {}
     try:
-        report = verify(
+        report = verify.verify_audit_trail(
             ((name, open_lines(name)) for name in request.files),
             expected_heads=request.expected_heads,
             ledger_heads=ledger_heads,

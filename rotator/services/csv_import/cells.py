@@ -1,4 +1,4 @@
-"""Cells of a customer list: ids, states and amounts as people and spreadsheets write them."""
+"""Parses the cells of an imported CSV file: ids, states and amounts in spreadsheet formats."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from rotator.core.customers.vocabulary import parse_boolean
 from rotator.core.target import AccessState
 
 BOOLEAN_COLUMNS = ("active", "suspended")
-"""What `--map-column` can call a column of booleans that decides the state."""
+"""The names that `--map-column` accepts for a column of booleans that determines the state."""
 
 _DOLLAR_AFFIX = re.compile(r"^(?:us\$|usd|\$)\s*|\s*(?:us\$|usd|\$)$")
 _AMOUNT = re.compile(r"[0-9]+[.,]?[0-9]*|[.,][0-9]+")
@@ -30,10 +30,13 @@ _SCIENTIFIC_NOTATION = re.compile(r"[0-9](?:\.[0-9]+)?E\+[0-9]+")
 
 
 def parse_cell(name: str, cell: str) -> str | float:
-    """Return a cell as the members' secret has it. Upper case matters only in a customer's name.
+    """Convert a cell to the value that the customer list stores. Only ids are case-sensitive.
+
+    Args:
+        name: the column's name: "member", a setting, one of `BOOLEAN_COLUMNS`, or "" for none.
 
     Raises:
-        ValueError: what would be right.
+        ValueError: the cell is invalid. The message says what is expected.
     """
     if not name:
         raise ValueError("the column has no name")
@@ -51,30 +54,36 @@ def parse_cell(name: str, cell: str) -> str | float:
         )
     if is_schedule(name, cell):
         for word in cell.split() if name == "limit" else ():
-            _parse_amount(word)  # it refuses one that can mean two
-        for _, each in parse_schedule(name, cell):
-            parse_access(each) if name == "state" else parse_setting(name, each)
+            _parse_amount(word)  # raises an error for an ambiguous amount
+        for _, step_value in parse_schedule(name, cell):
+            parse_access(step_value) if name == "state" else parse_setting(name, step_value)
         return cell
     if name == "state":
         return parse_access(cell)
     if name == "limit" and parse_relative_limit(cell) is not None:
-        return cell  # refused where the present limit is known
+        return cell  # rejected later, when the error can name the current limit
     value = _parse_amount(cell) if name == "limit" else cell
     parse_setting(name, value)
     return value
 
 
 def _parse_amount(cell: str) -> str | float:
-    """Return an amount of US dollars, or the cell if it has none."""
-    bare = _DOLLAR_AFFIX.sub("", cell)
-    if _AMBIGUOUS_AMOUNT.fullmatch(bare):
-        part, whole = float(bare.replace(",", ".")), re.sub("[.,]", "", bare)
-        raise ValueError(f"can mean {part:g} or {whole}: write {part:.2f} or {whole}")
-    if found := _GROUPED_AMOUNT.fullmatch(bare):
-        bare = bare.replace(found["mark"], "")
-    elif not _AMOUNT.fullmatch(bare):
+    """Parse an amount of US dollars in any common number format. Return other text unchanged.
+
+    Raises:
+        ValueError: the amount is ambiguous, such as ``1,000``, which may mean 1 or 1000.
+    """
+    number = _DOLLAR_AFFIX.sub("", cell)
+    if _AMBIGUOUS_AMOUNT.fullmatch(number):
+        as_decimal, as_thousands = float(number.replace(",", ".")), re.sub("[.,]", "", number)
+        raise ValueError(
+            f"can mean {as_decimal:g} or {as_thousands}: write {as_decimal:.2f} or {as_thousands}"
+        )
+    if grouped := _GROUPED_AMOUNT.fullmatch(number):
+        number = number.replace(grouped["mark"], "")
+    elif not _AMOUNT.fullmatch(number):
         return cell
-    return float(bare.replace(",", "."))
+    return float(number.replace(",", "."))
 
 
 def has_valid_cell(name: str, cells: Iterable[str]) -> bool:

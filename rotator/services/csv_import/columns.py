@@ -1,7 +1,7 @@
-"""The header of a customer list: which columns are read, ignored or refused.
+"""Interprets the header of an imported CSV file: which columns are read, ignored or rejected.
 
-A column that seems to restrict spending or access is never ignored silently, because customers would
-get a key without the limit, or a working key that the list switches off.
+A column that seems to restrict spending or access is never ignored silently. Otherwise a customer
+would get a key without the intended limit, or a working key although the file suspends them.
 """
 
 from __future__ import annotations
@@ -35,25 +35,27 @@ _LIMIT_WORDS = (
 _MONEY_WORDS = "spend|spending|amount|balance|money|usd|dollars?|eur|euros?|[$€£]|betrag"
 _AMOUNT_WORDS = f"max|maximum|{_MONEY_WORDS}"
 _STATISTIC_WORDS = "total|spent|used|paid|due|price|fee|revenue|invoiced?|points|score|grade|seats"
-"""Beside a word of `_AMOUNT_WORDS`, these mean a figure that restricts nothing, as in ``Total Spend``."""
+"""Words that turn one of `_AMOUNT_WORDS` into a mere statistic, as in ``Total Spend``."""
 
 _DESCRIPTIVE_TITLE = (
     r"^(?:old|previous|former|last)\b|\b(?:newsletter|marketing|mfa|2 fa|sso|card|directory)\b"
     r"|\b(?:owner|manager|contact|name|email|id|code|url|notes?|comments?|reason|by|hours)$"
     r"|^(?:active|activated|enabled) (?:since|at|on)$"
 )
-"""Titles about something else, such as ``budget owner``, ``credit card`` or ``last active``."""
+"""Titles that describe something other than a setting, such as ``budget owner``."""
 
 _PERIOD_WORDS = "period|interval|frequency|cycle|duration|renewal|renews|per|resets?"
 
 
 @dataclass(frozen=True, slots=True)
 class CsvHeader:
-    """The columns of a list.
+    """The columns of a CSV file.
 
     Attributes:
-        names: for each column, one of `MAPPABLE_COLUMNS`, "" if it has no title, or None if it is not read.
-        ignored_columns: titles of the non-empty columns that are skipped.
+        names: for each column, one of `MAPPABLE_COLUMNS`, "" if the column has no title, or None
+            if the column is not read.
+        ignored_columns: the titles of the non-empty columns that are skipped.
+        problems: the validation errors in the header.
     """
 
     names: tuple[str | None, ...]
@@ -72,23 +74,24 @@ def read_header(
     mapped: Mapping[str, str],
     ignored: Collection[str],
 ) -> CsvHeader:
-    """Decide what each column is.
+    """Map each column to a setting, and report the columns that are unsafe to ignore.
 
     Args:
-        mapped: from `--map-column`, by `normalize_column_title`.
-        ignored: from `--ignore-column`, as `normalize_column_title` spells them.
+        records: the data rows, whose values help to recognize what an unknown column contains.
+        mapped: the names from `--map-column`, by normalized title (see `normalize_column_title`).
+        ignored: the normalized titles from `--ignore-column`.
     """
-    given = [normalize_column_title(title) for title in header.cells]
+    normalized_titles = [normalize_column_title(title) for title in header.cells]
     names = [
         None if name in ignored else mapped.get(name, name if name in ("", *COLUMNS) else None)
-        for name in given
+        for name in normalized_titles
     ]
     present = [setting_for_column(name) for name in names if name]
     errors = [f"two columns are called {name}" for name in COLUMNS if present.count(name) > 1]
     errors += [
         f"--map-column: no column is called {quote_untrusted(name)}"
         for name in mapped
-        if name not in given
+        if name not in normalized_titles
     ]
     values = _distinct_values(records)
     skipped = []
@@ -96,21 +99,21 @@ def read_header(
         cells = values.get(index)
         if not cells or names[index] is not None:
             continue
-        if given[index] in ignored:
+        if normalized_titles[index] in ignored:
             skipped.append(title)
         elif _is_other_unit(normalize_words(title)):
             advice = "Convert it to US dollars in a column called limit"
             errors.append(
                 _describe_concern(title, _Concern("a limit in another unit", None, advice), present)
             )
-        elif meant := _find_misspelled_setting(title, cells, present):
-            lost = "are all active" if meant == "state" else f"get the default {meant}"
+        elif intended := _find_misspelled_setting(title, cells, present):
+            consequence = "are all active" if intended == "state" else f"get the default {intended}"
             errors.append(
-                f"column {quote_untrusted(title)}: did you mean {meant}? Without it, new customers {lost}. "
-                f"Add {_format_map_option(title, meant)} to read the column, or {_format_ignore_option(title)}"
+                f"column {quote_untrusted(title)}: did you mean {intended}? Without it, new customers {consequence}. "
+                f"Add {_format_map_option(title, intended)} to read the column, or {_format_ignore_option(title)}"
             )
-            names[index] = meant  # its cells may have mistakes, too
-            present.append(meant)
+            names[index] = intended  # so that the errors in its cells are reported in the same run
+            present.append(intended)
         elif concern := _find_concern(normalize_words(title), cells, present):
             errors.append(_describe_concern(title, concern, present))
         else:
@@ -121,11 +124,12 @@ def read_header(
             f"any of {', '.join(COLUMNS[1:])}. `--map-column TITLE=member` reads the ids from "
             "another column"
         )
-    mistakes = tuple(CsvProblem(header.line, error) for error in errors)
-    return CsvHeader(tuple(names), tuple(skipped), mistakes)
+    problems = tuple(CsvProblem(header.line, error) for error in errors)
+    return CsvHeader(tuple(names), tuple(skipped), problems)
 
 
 def _distinct_values(records: Sequence[CsvRecord]) -> dict[int, set[str]]:
+    """Return the distinct non-empty values of each column, by column index."""
     values: dict[int, set[str]] = {}
     for record in records:
         for index, cell in enumerate(record.cells):
@@ -146,18 +150,20 @@ def _is_other_unit(words: str) -> bool:
 def _find_misspelled_setting(
     title: str, cells: Collection[str], present: Collection[str]
 ) -> str | None:
+    """Return a missing setting that resembles the title and accepts one of the cells, or None."""
     missing = (name for name in find_similar_settings(title) if name not in present)
     return next((name for name in missing if has_valid_cell(name, cells)), None)
 
 
 @dataclass(frozen=True, slots=True)
 class _Concern:
-    """Why a column cannot be ignored.
+    """The reason why an unknown column must not be ignored silently.
 
     Attributes:
         subject: what the column seems to set.
-        name: one of `MAPPABLE_COLUMNS` that could read the column, or None.
-        advice: with a `name`, the condition under which mapping is right; otherwise what to do instead.
+        name: the one of `MAPPABLE_COLUMNS` as which the column could be read, or None.
+        advice: with a `name`, the condition under which that mapping is correct. Without a
+            `name`, what to do instead.
     """
 
     subject: str
@@ -173,7 +179,10 @@ def _find_concern(words: str, cells: Collection[str], present: Collection[str]) 
 
 
 def _is_setting_anyway(words: str, cells: Collection[str]) -> bool:
-    """Return whether a descriptive title is outweighed, as in ``marketing budget`` with only numbers."""
+    """Return whether a column is a setting despite its descriptive title.
+
+    An example is ``marketing budget`` with only numbers in its cells.
+    """
     if _contains_word(words, "old|previous|former|last|id|code|mfa|2 fa|sso|newsletter"):
         return False
     are_numbers = all(re.fullmatch(r"[\d.,$ ]+", cell) for cell in cells)
@@ -183,6 +192,7 @@ def _is_setting_anyway(words: str, cells: Collection[str]) -> bool:
 def _find_access_concern(
     words: str, cells: Collection[str], present: Collection[str]
 ) -> _Concern | None:
+    """Return a concern if a column seems to suspend customers or to set an expiry date."""
     stops, allows = (
         _contains_word(words, f"(?:is)?(?:{STOPPED_PATTERN})"),
         _contains_word(words, f"(?:is)?(?:{ALLOWED_PATTERN})"),
@@ -206,6 +216,7 @@ def _find_access_concern(
 def _find_money_concern(
     words: str, cells: Collection[str], present: Collection[str]
 ) -> _Concern | None:
+    """Return a concern if a column seems to set a limit, its period, its currency or a plan."""
     if _contains_word(words, _PERIOD_WORDS) and any(
         re.fullmatch(r"daily|(?:day|week|month|year)(?:ly)?", cell.lower()) for cell in cells
     ):
@@ -239,10 +250,12 @@ def _find_money_concern(
 
 
 def _contains_word(words: str, pattern: str) -> bool:
+    """Return whether the pattern matches whole words in a space-separated text."""
     return re.search(f"(?:^| )(?:{pattern})(?: |$)", words) is not None
 
 
 def _describe_concern(title: str, concern: _Concern, present: Collection[str]) -> str:
+    """Return the error message for a column, with the options that resolve the concern."""
     if concern.name is None:
         advice = concern.advice
     elif setting_for_column(concern.name) in present:

@@ -1,4 +1,4 @@
-"""Checks the ids of a customer list against existing customers, so that no row adds one by accident."""
+"""Compares imported ids with existing customers, so that no row adds a customer by accident."""
 
 from __future__ import annotations
 
@@ -12,54 +12,54 @@ from rotator.services.csv_import.records import CsvProblem
 
 
 def resolve_ids(
-    listed: CustomerFile,
+    customer_file: CustomerFile,
     existing: Collection[str],
     *,
     match_ids: bool,
     confirmed_new_ids: Collection[str],
 ) -> CustomerFile:
-    """Return the list with a mistake for each new id that is a sum row or a reformatted existing id.
+    """Return the file with an error for each new id that is a sum row or a reformatted existing id.
 
     Args:
-        match_ids: whether a reformatted id stands for the existing customer.
+        match_ids: whether to replace a reformatted id with the existing id, instead of an error.
         confirmed_new_ids: ids that the operator confirmed as new customers.
     """
     by_canonical: dict[str, list[str]] = {}
-    for name in existing:
-        by_canonical.setdefault(_canonical_id(name), []).append(name)
+    for customer in existing:
+        by_canonical.setdefault(_canonical_id(customer), []).append(customer)
     rows: dict[str, CustomerRow] = {}
-    mistakes = list(listed.problems)
-    for name, row in listed.rows.items():
-        resolved, error = name, None
-        if name not in existing and name not in confirmed_new_ids:
-            matches = by_canonical.get(_canonical_id(name), [])
+    problems = list(customer_file.problems)
+    for customer, row in customer_file.rows.items():
+        resolved, error = customer, None
+        if customer not in existing and customer not in confirmed_new_ids:
+            matches = by_canonical.get(_canonical_id(customer), [])
             if match_ids and len(matches) == 1:
                 resolved = matches[0]
             elif matches:
-                error = _describe_reformatted_id(name, matches)
+                error = _describe_reformatted_id(customer, matches)
             elif row.looks_like_sum:
                 error = (
-                    f'"{name}" looks like a sum row. Delete the row, or add `--ignore-row {name}`. '
-                    f"If it is a customer, add `--new-member {name}`"
+                    f'"{customer}" looks like a sum row. Delete the row, or add `--ignore-row {customer}`. '
+                    f"If it is a customer, add `--new-member {customer}`"
                 )
         if resolved in rows:
-            error = f'"{name}" is the same customer as in line {rows[resolved].line}'
+            error = f'"{customer}" is the same customer as in line {rows[resolved].line}'
         rows.setdefault(resolved, row)
         if error is not None:
-            mistakes.append(CsvProblem(row.line, error))
-    return replace(listed, rows=rows, problems=tuple(mistakes))
+            problems.append(CsvProblem(row.line, error))
+    return replace(customer_file, rows=rows, problems=tuple(problems))
 
 
-def _canonical_id(name: str) -> str:
+def _canonical_id(customer: str) -> str:
     """Return an id without what spreadsheets change: case, leading zeros and a final ``.0``."""
-    number = re.fullmatch(r"([0-9]+)\.0+", name)
-    return (number[1] if number else name).lower().lstrip("0")
+    number = re.fullmatch(r"([0-9]+)\.0+", customer)
+    return (number[1] if number else customer).lower().lstrip("0")
 
 
-def _describe_reformatted_id(name: str, matches: Collection[str]) -> str:
-    match_them = ", or add `--match-ids` to use existing ids" if len(matches) == 1 else ""
+def _describe_reformatted_id(customer: str, matches: Collection[str]) -> str:
+    match_hint = ", or add `--match-ids` to use existing ids" if len(matches) == 1 else ""
     return (
-        f'"{name}" would be a new customer, but differs from {format_names(matches)} only in leading zeros, '
-        f"number format or case. Correct the id{match_them}. If it is another customer, add "
-        f"`--new-member {name}`"
+        f'"{customer}" would be a new customer, but differs from {format_names(matches)} only in leading zeros, '
+        f"number format or case. Correct the id{match_hint}. If it is another customer, add "
+        f"`--new-member {customer}`"
     )

@@ -1,4 +1,4 @@
-"""Computes what a CSV import would change, so that the operator sees it before anything is written."""
+"""Computes what a CSV import would change, so that the operator sees it before any write."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ from rotator.services.customer_listing import observe_customers
 from rotator.services.group_summary import MAX_CUSTOMER_LOOKUPS
 
 _MAX_TYPO_CHECKS = 20
-"""New ids that are compared with the existing ids. Each comparison scans the whole roster."""
+"""The most new ids that are checked for typos, because each check scans the whole roster."""
 
 
 @dataclass(frozen=True, slots=True)
 class RowChange:
-    """What one row of the file changes.
+    """The change that one row of the file makes.
 
     Attributes:
         before: the customer's effective settings as text, by name; None for a new customer.
-        after: the same after the import.
+        after: the effective settings after the import.
         limit_reached: a message if the customer has already spent the new, lower limit.
     """
 
@@ -44,17 +44,17 @@ class RowChange:
 
 @dataclass(frozen=True, slots=True)
 class ImportPreview:
-    """What an import would change.
+    """The changes that an import would make.
 
     Attributes:
         changes: in the order of the file.
-        unchanged_count: rows that change nothing.
+        unchanged_count: the number of rows that change nothing.
         possible_typos: for a new customer who is added as suspended or ended, the similar id of an
             existing customer who is not in the file.
         cut_off: active customers whose requests would be rejected after the import.
         deferred_stops_warning: a message if stops would be deferred because of ``max_ended``.
-        unchecked_limit_count: customers who get a lower limit, if they are too many to look up
-            their spending; otherwise 0.
+        unchecked_limit_count: the number of customers who get a lower limit, if there are too many
+            to look up their spending; otherwise 0.
         absent: customers who have not ended, and are not in the file.
         ignored_columns: titles of the columns that are not read.
         ignored_lines: line numbers of the rows that the operator excluded.
@@ -83,6 +83,7 @@ class _CustomerState:
         return self.settings.access is AccessState.ACTIVE
 
     def format_settings(self, now: datetime) -> dict[str, str]:
+        """Return the effective settings as text, by name. "later" lists the scheduled changes."""
         others = (name for name in SETTING_PARSERS if name not in ("limit", "limit_reset"))
         return {
             "state": str(self.settings.access),
@@ -92,7 +93,7 @@ class _CustomerState:
         }
 
     def may_have_lower_limit(self, before: _CustomerState) -> bool:
-        """Return whether the amount is lower, or the period differs so that more spending may count."""
+        """Return whether the limit is lower, or has a new period that may count more spending."""
         old, new = before.target.key, self.target.key
         is_lower = new.limit is not None and new.limit < (inf if old.limit is None else old.limit)
         return is_lower or new.limit_reset != old.limit_reset
@@ -107,7 +108,7 @@ def preview_import(
     confirmed_new_ids: Collection[str],
     caller: Caller,
 ) -> ImportPreview:
-    """Compare the current roster with the predicted one, and look up who has spent a lower limit."""
+    """Compare the current and the predicted roster, and find customers cut off by a lower limit."""
     rows, now = customer_file.rows, context.clock.now()
     old, new = _customer_states(group, roster), _customer_states(group, predicted.roster)
     active = [customer for customer in rows if customer in old and old[customer].is_active]

@@ -1,4 +1,4 @@
-"""Input of ``member import``: reads a CSV file within the size limits, and splits it into records."""
+"""Reads the input of ``member import`` within the size limits, and splits it into CSV records."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _CHUNK_BYTES = 64 * 1024
 
 _SEPARATORS = (",", ";", "\t")
 _EXCEL_SEPARATOR_HINT = "sep="
-"""Begins a row above the table that tells Excel the separator."""
+"""The prefix of a row above the header that declares the separator to Excel."""
 
 _SIGNATURE_LENGTH = 8
-"""Characters among which each workbook has a zero, and no CSV file."""
+"""A workbook has a NUL among this many leading characters, and a CSV file does not."""
 
 _LINE = re.compile(r"[^\r\n]*(?:\r\n?|\n)|[^\r\n]+")
 _LINE_END = re.compile(r"[\r\n]")
@@ -37,17 +37,18 @@ _SPLIT_FILE_HINT = "Split the list into several files, or check that this is the
 
 @dataclass(frozen=True, slots=True, order=True)
 class CsvProblem:
+    """A validation error on one line, counted from 1. Line 0 stands for the whole file."""
+
     line: int
-    """Counted from 1; 0 for the whole file."""
     message: str
 
 
 class InvalidCsvError(ValueError):
-    """This is no list of customers."""
+    """The file cannot be imported. `problems` has each validation error."""
 
-    def __init__(self, mistakes: Sequence[CsvProblem]) -> None:
-        super().__init__("; ".join(f"{each.line}: {each.message}" for each in mistakes))
-        self.problems = tuple(mistakes)
+    def __init__(self, problems: Sequence[CsvProblem]) -> None:
+        super().__init__("; ".join(f"{problem.line}: {problem.message}" for problem in problems))
+        self.problems = tuple(problems)
 
 
 class CsvRecord(NamedTuple):
@@ -64,7 +65,7 @@ def read_limited(stream: IO[bytes], size: int = 0) -> bytes:
         size: in bytes, if known in advance.
 
     Raises:
-        WrongList: the input is too large, or is a workbook.
+        InvalidCsvError: the input is too large, or is a workbook.
     """
     _check_size(size)
     chunk = stream.read(_CHUNK_BYTES)
@@ -116,7 +117,7 @@ def read_records(data: bytes, expected: Collection[str]) -> Iterator[CsvRecord]:
         expected: column names by which the separator is recognized.
 
     Raises:
-        WrongList: the file is not valid CSV, or has too many cells.
+        InvalidCsvError: the file is not valid CSV, or has too many cells.
     """
     text = decode_text(data)
     if "\0" in text[:_SIGNATURE_LENGTH]:
@@ -130,8 +131,8 @@ def read_records(data: bytes, expected: Collection[str]) -> Iterator[CsvRecord]:
         except StopIteration:
             return
         except csv.Error as error:
-            told = f"cannot be read: is there a quotation mark too few or too many? ({error})"
-            raise InvalidCsvError([CsvProblem(line, told)]) from None
+            message = f"cannot be read: is there a quotation mark too few or too many? ({error})"
+            raise InvalidCsvError([CsvProblem(line, message)]) from None
         if any(cells) and not cells[0].startswith(_EXCEL_SEPARATOR_HINT):
             cell_count += len(cells)
             if cell_count > MAX_CELLS:
@@ -148,14 +149,17 @@ def _iter_lines(text: str) -> Iterator[str]:
 
 
 def _detect_separator(text: str, expected: Collection[str]) -> str:
+    """Return the separator that splits the header into the most expected column names."""
     for line in _iter_lines(text):
         if re.search(r"\w", line) and not line.startswith(_EXCEL_SEPARATOR_HINT):
-            known = {
-                mark: sum(
+            known_titles = {
+                separator: sum(
                     normalize_column_title(title.strip('" \r\n')) in expected
-                    for title in line.split(mark)
+                    for title in line.split(separator)
                 )
-                for mark in _SEPARATORS
+                for separator in _SEPARATORS
             }
-            return max(known, key=lambda mark: (known[mark], line.count(mark)))
+            return max(
+                known_titles, key=lambda separator: (known_titles[separator], line.count(separator))
+            )
     return _SEPARATORS[0]

@@ -1,6 +1,6 @@
-"""Imports a parsed CSV file: validates all rows, previews the changes, and writes the customer list.
+"""Imports a parsed CSV file: validates all rows, previews the changes, and writes the list.
 
-An import changes no key. The daemon creates and updates the keys afterwards.
+An import changes only the customer list. The daemon creates and updates the keys afterwards.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class ImportRequest:
     """A request to add and change the customers in a file.
 
     Attributes:
-        groups: those that share the customer list in Vault, the primary group first.
+        groups: the groups that share the customer list, the primary group first.
         customer_file: the parsed file.
         dry_run: whether to stop after the preview.
         match_ids: whether an id matches an existing customer regardless of case and leading zeros.
@@ -47,11 +47,11 @@ class ImportRequest:
 
 @dataclass(frozen=True, slots=True)
 class ImportResult:
-    """What an import wrote. After a dry run, every field has its default.
+    """The result of an import. After a dry run, every field has its default.
 
     Attributes:
-        added_count: new customers.
-        written_count: customers, new or not, whose entry in the customer list was written.
+        added_count: the number of new customers.
+        written_count: the number of customers, new or not, whose entry was written.
         deferred_stops_warning: a message if stops are deferred because of ``max_ended``.
     """
 
@@ -76,9 +76,9 @@ def import_customers(
             to add these customers anyway.
 
     Raises:
-        WrongList: the file has validation errors.
+        InvalidCsvError: the file has validation errors.
         CancelledError: the operator declined.
-        ServiceError, AuditUnavailable: the customer list could not be read or written.
+        ServiceError, AuditUnavailableError: the customer list could not be read or written.
     """
     group = request.groups[0]
     with open_runtime(config, "status" if request.dry_run else "member", caller) as runtime:
@@ -110,9 +110,9 @@ def import_customers(
         runtime.customers.sync(context)
         deferred = tuple(
             customer
-            for source in runtime.customers.customer_lists()
-            if source.group == group
-            for customer in source.sync_result.deferred_stops
+            for customer_list in runtime.customers.customer_lists()
+            if customer_list.group == group
+            for customer in customer_list.sync_result.deferred_stops
         )
     return ImportResult(
         added_count=len(customer_file.rows.keys() - roster.customers.keys()),
@@ -131,7 +131,8 @@ def _validate_rows(
     """Check the rows against the group's rules, and return the roster that they would produce.
 
     Raises:
-        WrongList: with the parser's errors too, so that the operator can fix all errors in one pass.
+        InvalidCsvError: a row is invalid. The parser's errors are included, so that the operator
+            can fix all errors in one pass.
     """
     errors = [
         *customer_file.problems,
@@ -166,7 +167,7 @@ def _find_past_dates(
 
 
 def _locate_errors(customer_file: CustomerFile, errors: Mapping[str, str]) -> Iterator[CsvProblem]:
-    """Yield each customer's validation error with its line number and the cells that it concerns."""
+    """Yield each customer's validation error with its line number and the affected cells."""
     for customer, message in errors.items():
         row = customer_file.rows.get(customer)
         line, settings = (row.line, row.settings) if row is not None else (0, {})

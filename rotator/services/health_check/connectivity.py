@@ -1,4 +1,7 @@
-"""The checks of both services, each with what to do if it fails."""
+"""The online checks: credentials, permissions, Vault, OpenRouter and the targets.
+
+Each failed check comes with a hint that says how to fix the problem.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from rotator.adapters.audit.writer import is_disk_full
 from rotator.adapters.hooks import describe_missing_program
 from rotator.adapters.notify import APPRISE_INSTALL_HINT
 from rotator.core.formatting import format_age, format_money, format_names
-from rotator.core.keys.installation import INSTALLATION_DOCUMENT as INSTALLATION
+from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.keys.model import KeySelfInfo
 from rotator.core.model.snapshot import MAX_CLOCK_SKEW
 from rotator.core.reasons import Reason
@@ -42,122 +45,140 @@ from rotator.wiring.vault_capabilities import (
 _EXPIRY_WARNING_PERIOD = timedelta(days=14)
 _CAPABILITY_BATCH_SIZE = 100
 _CAPABILITY_LOOKUP_OPERATION = "look up own rights"
+
+# Capabilities that may be missing, each with the only situation in which rotator needs it.
 _NEEDED_IF_SECRET_MISSING = ("create", "the secret does not exist")
 _NEEDED_IF_VAULT_RESTORED = ("update", "Vault is restored, moved or copied")
-"""A right that can be missing, and what for it is needed."""
 
 
 def run_online_checks(
-    services: Runtime, names: Collection[str], warn: Callable[[str], None]
+    runtime: Runtime, names: Collection[str], warn: Callable[[str], None]
 ) -> list[CheckResult]:
+    """Run every check that needs a connection or a file. Skip those whose prerequisite failed.
+
+    Args:
+        names: the targets whose served keys are tested individually.
+    """
     results = [
-        *_check_secret_references(services),
-        *_check_notifications(services),
-        *_check_hooks(services),
-        _check_audit_file(services),
+        *_check_secret_references(runtime),
+        *_check_notifications(runtime),
+        *_check_hooks(runtime),
+        _check_audit_file(runtime),
     ]
-    results.append(_check_vault_health(services))
+    results.append(_check_vault_health(runtime))
     if results[-1].ok:
-        results.append(_check_vault_token(services))
+        results.append(_check_vault_token(runtime))
     vault_usable = results[-1].ok
     if vault_usable:
-        results += _check_vault_capabilities(services)
-        if services.config.groups:
-            results += _check_customers(services)
-    key, openrouter_time = _check_management_key(services)
-    results.append(key)
-    if key.ok:
-        results += _check_credit(services)
+        results += _check_vault_capabilities(runtime)
+        if runtime.config.groups:
+            results += _check_customers(runtime)
+    key_result, openrouter_time = _check_management_key(runtime)
+    results.append(key_result)
+    if key_result.ok:
+        results += _check_credit(runtime)
     if vault_usable:
         results += [
-            _check_clock_skew(services, openrouter_time),
-            _check_write_quota(services),
-            *_check_last_run(services),
+            _check_clock_skew(runtime, openrouter_time),
+            _check_write_quota(runtime),
+            *_check_last_run(runtime),
         ]
-    if key.ok and vault_usable:
-        results += _check_targets(services, names, warn)
+    if key_result.ok and vault_usable:
+        results += _check_targets(runtime, names, warn)
     return results
 
 
-def _check_secret_references(services: Runtime) -> Iterator[CheckResult]:
-    config = services.config
+def _check_secret_references(runtime: Runtime) -> Iterator[CheckResult]:
+    """Check that each secret that is configured as a file or a variable can be read."""
+    config = runtime.config
     for setting, source in (*credential_sources(config), *on_demand_secret_sources(config)):
         if source.vault is not None:
-            continue  # the check of the management key reads it
+            continue  # the management key's check reads a reference to Vault
         try:
-            services.secret_resolver.read(source, setting)
+            runtime.secret_resolver.read(source, setting)
         except ConfigurationError as error:
-            told, _, to_do = str(error).removeprefix(f"{setting}: ").partition("\n")
-            to_do = to_do or "put the secret there, or correct the setting"
-            yield CheckResult(setting, False, told, to_do)
+            cause, _, hint = str(error).removeprefix(f"{setting}: ").partition("\n")
+            hint = hint or "put the secret there, or correct the setting"
+            yield CheckResult(setting, False, cause, hint)
         else:
             yield CheckResult(setting, True, f"read from {source}")
 
 
-def _check_notifications(services: Runtime) -> Iterator[CheckResult]:
-    """Say which receivers get no message, as far as that shows without sending one."""
-    if services.notifier is None:
+def _check_notifications(runtime: Runtime) -> Iterator[CheckResult]:
+    """Check the notification destinations, as far as possible without sending a notification."""
+    if runtime.notifier is None:
         return
-    name, test = "notify", "`rotator notify test` sends a message"
+    name, test_hint = "notify", "`rotator notify test` sends a message"
     if find_spec("apprise") is None:
         yield CheckResult(
             name, False, "apprise is missing, so no message is sent", APPRISE_INSTALL_HINT
         )
         return
-    with suppress(RejectedError):  # a reference that cannot be read has its own line
-        failed = list(services.notifier.probe_destinations())
-        for each in failed:
-            yield CheckResult(name, False, each, f"correct its URL in `notify.to`; then {test}")
-        if not failed:
-            yield CheckResult(name, True, f"nothing is wrong with the receivers' URLs; {test}")
+    with suppress(RejectedError):  # `_check_secret_references` reports an unreadable URL
+        failures = list(runtime.notifier.probe_destinations())
+        for failure in failures:
+            yield CheckResult(
+                name, False, failure, f"correct its URL in `notify.to`; then {test_hint}"
+            )
+        if not failures:
+            yield CheckResult(name, True, f"nothing is wrong with the receivers' URLs; {test_hint}")
 
 
-def _check_hooks(services: Runtime) -> Iterator[CheckResult]:
-    """Say which hooks cannot run here. The service may be on another machine, or have another PATH."""
-    for hook in services.config.hooks:
-        if isinstance(hook.call, tuple) and (told := describe_missing_program(hook.call[0])):
+def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
+    """Warn about hook executables that are missing on this machine.
+
+    This is not a failure, because the daemon may run on another machine or with another PATH.
+    """
+    for hook in runtime.config.hooks:
+        if isinstance(hook.call, tuple) and (problem := describe_missing_program(hook.call[0])):
             hint = "otherwise no old key is disabled after a rotation"
-            yield CheckResult("hook", True, f"{hook.call[0]}: {told}", hint, warning=True)
-    if services.config.hooks:
+            yield CheckResult("hook", True, f"{hook.call[0]}: {problem}", hint, warning=True)
+    if runtime.config.hooks:
         yield CheckResult(
             "hooks", True, "not called by this check; `rotator rotate NAME` tries them"
         )
 
 
-def _check_audit_file(services: Runtime) -> CheckResult:
-    path = services.config.audit.path
+def _check_audit_file(runtime: Runtime) -> CheckResult:
+    """Check that the audit file is writable, has a suitable owner, and has free disk space."""
+    path = runtime.config.audit.path
     if path is None:
         return CheckResult("audit trail", True, "on standard output")
-    usable = path if path.exists() else path.parent
+    existing_path = path if path.exists() else path.parent
     if not path.parent.is_dir():
         hint = (
             f"create it for the account that runs rotator: mkdir -p {shlex.quote(str(path.parent))}"
         )
         return CheckResult("audit trail", False, f"{path.parent} is not a directory", hint)
-    folder = path.parent.stat().st_uid
-    like_folder = shlex.join(("chown", f"--reference={path.parent}", str(path)))
-    if not os.access(usable, os.W_OK):
-        # A `chown` to this account could take the file from the service, or take over /var/log.
+    folder_owner = path.parent.stat().st_uid
+    chown_command = shlex.join(("chown", f"--reference={path.parent}", str(path)))
+    if not os.access(existing_path, os.W_OK):
+        # Suggest `chown` only if this account owns the directory. Otherwise the command could take
+        # the file away from the service account, or change the owner of /var/log.
         hint = (
             "run this as the account of the service; if this is that account, set `audit.path` to a file in a "
             "directory that it can write"
         )
-        if folder == os.getuid() and usable == path:
-            hint = f"give it to this account: {like_folder}"
-        return CheckResult("audit trail", False, f"this account cannot write {usable}", hint)
-    if usable.stat().st_uid == 0 != folder:  # root itself can write it
-        told = f"{path} belongs to root, so the service may not be able to write it"
-        return CheckResult("audit trail", True, told, f"give it back: {like_folder}", warning=True)
-    if is_disk_full(usable):
+        if folder_owner == os.getuid() and existing_path == path:
+            hint = f"give it to this account: {chown_command}"
+        return CheckResult("audit trail", False, f"this account cannot write {existing_path}", hint)
+    # If root runs this check, the file may be writable now, but not for the service account.
+    if existing_path.stat().st_uid == 0 != folder_owner:
+        detail = f"{path} belongs to root, so the service may not be able to write it"
+        return CheckResult(
+            "audit trail", True, detail, f"give it back: {chown_command}", warning=True
+        )
+    if is_disk_full(existing_path):
         hint = "make room there: until then, no key is changed"
         return CheckResult("audit trail", True, f"the disk with {path} is full", hint, warning=True)
     return CheckResult("audit trail", True, str(path))
 
 
-def _check_vault_health(services: Runtime) -> CheckResult:
-    address = services.config.vault.address
+def _check_vault_health(runtime: Runtime) -> CheckResult:
+    """Check that Vault is reachable and unsealed."""
+    address = runtime.config.vault.address
     try:
-        health = services.vault.check()
+        health = runtime.vault.check()
     except ServiceError as error:
         return CheckResult("Vault", False, error.detail, suggest_fix(error))
     if health.sealed:
@@ -173,52 +194,59 @@ def _check_vault_health(services: Runtime) -> CheckResult:
     return CheckResult("Vault", True, detail)
 
 
-def _check_vault_token(services: Runtime) -> CheckResult:
+def _check_vault_token(runtime: Runtime) -> CheckResult:
+    """Check that rotator can log in to Vault, and warn about a login that will stop working."""
     try:
-        token = services.vault.token()
+        token = runtime.vault.token()
     except ServiceError as error:
         return CheckResult("Vault token", False, error.detail, suggest_fix(error))
-    life = (
+    lifetime = (
         "does not expire" if token.ttl is None else f"{format_age(token.ttl.total_seconds())} left"
     )
-    names = ", ".join(sorted(token.policies)) or "none"
-    told = f"by {services.config.vault.auth.method}: {life}, policies: {names}"
-    hint, auth = "", services.config.vault.auth
+    policies = ", ".join(sorted(token.policies)) or "none"
+    detail = f"by {runtime.config.vault.auth.method}: {lifetime}, policies: {policies}"
+    hint, auth = "", runtime.config.vault.auth
     if getattr(auth, "wrapped", False):
         hint = "this check used up the wrapped secret id: put a new one there before the next start"
     if "root" in token.policies:
-        told += "; a daemon should not keep this: docs/security.md#a-login-for-rotator"
+        detail += "; a daemon should not keep this: docs/security.md#a-login-for-rotator"
     if token.has_parent:
         hint = "it ends with its maker's login: for a service, use `vault token create -orphan`"
     if token.uses is not None:
-        told += f"; Vault takes it only {token.uses} more times, and each call counts"
+        detail += f"; Vault takes it only {token.uses} more times, and each call counts"
         hint = "make tokens without a number of uses: `token_num_uses=0` for the role"
-    ends = token.secret_id_ends
-    if ends is not None and (left := ends - services.clock.now()) < _EXPIRY_WARNING_PERIOD:
-        told += f"; the secret id ends in {format_age(left.total_seconds())}"
-        make = (
+    secret_id_expiry = token.secret_id_ends
+    if (
+        secret_id_expiry is not None
+        and (remaining := secret_id_expiry - runtime.clock.now()) < _EXPIRY_WARNING_PERIOD
+    ):
+        detail += f"; the secret id ends in {format_age(remaining.total_seconds())}"
+        command = (
             f"`vault write -f auth/{getattr(auth, 'mount', 'approle')}/role/{token.role}/secret-id`"
         )
         hint = f"{hint}; make" if hint else "make"
-        hint += f" a new secret id before that: {make}"
-    return CheckResult("Vault token", True, told, hint, warning=bool(hint))
+        hint += f" a new secret id before that: {command}"
+    return CheckResult("Vault token", True, detail, hint, warning=bool(hint))
 
 
-def _check_vault_capabilities(services: Runtime) -> list[CheckResult]:
+def _check_vault_capabilities(runtime: Runtime) -> list[CheckResult]:
+    """Compare the token's capabilities with the least-privilege policy, path by path."""
     try:
-        every = required_rules(services.config, services.vault.locate)
-        wanted = [
-            each for each in every if each.purposes not in (OWN_TOKEN_PURPOSE, DATA_FOLDER_PURPOSE)
+        all_rules = required_rules(runtime.config, runtime.vault.locate)
+        rules = [
+            rule
+            for rule in all_rules
+            if rule.purposes not in (OWN_TOKEN_PURPOSE, DATA_FOLDER_PURPOSE)
         ]
-        paths = list(dict.fromkeys(each.path for each in wanted))
-        found: dict[str, frozenset[str]] = {}
+        paths = list(dict.fromkeys(rule.path for rule in rules))
+        capabilities: dict[str, frozenset[str]] = {}
         for index in range(0, len(paths), _CAPABILITY_BATCH_SIZE):
-            granted = services.vault.capabilities(paths[index : index + _CAPABILITY_BATCH_SIZE])
+            granted = runtime.vault.capabilities(paths[index : index + _CAPABILITY_BATCH_SIZE])
             if granted is None:
                 hint = 'allow "update" on sys/capabilities-self, then this is checked too'
                 detail = "not checked: the token may not ask for its own rights"
                 return [CheckResult("Vault rights", True, detail, hint, warning=True)]
-            found |= granted
+            capabilities |= granted
     except ServiceError as error:
         if (
             isinstance(error, RejectedError)
@@ -229,24 +257,31 @@ def _check_vault_capabilities(services: Runtime) -> list[CheckResult]:
             return [CheckResult("Vault rights", True, detail, warning=True)]
         hint = "each path must be in a KV version 2 engine that the token may use"
         return [CheckResult("Vault rights", False, error.summary, error.advice or hint)]
-    locate, state = services.vault.locate, services.config.vault.state
-    spare = {
-        locate(each.secret.path).data: _NEEDED_IF_SECRET_MISSING for each in services.config.targets
+    locate, state = runtime.vault.locate, runtime.config.vault.state
+    optional = {
+        locate(target.secret.path).data: _NEEDED_IF_SECRET_MISSING
+        for target in runtime.config.targets
     }
-    spare[locate(f"{state}/{INSTALLATION}").data] = _NEEDED_IF_VAULT_RESTORED
-    missing = [
-        _describe_missing_capabilities(each, lacks, spare.get(each.path))
-        for each in wanted
-        if "root" not in found[each.path] and (lacks := {*each.capabilities} - found[each.path])
+    optional[locate(f"{state}/{INSTALLATION_DOCUMENT}").data] = _NEEDED_IF_VAULT_RESTORED
+    problems = [
+        _describe_missing_capabilities(rule, lacking, optional.get(rule.path))
+        for rule in rules
+        if "root" not in capabilities[rule.path]
+        and (lacking := {*rule.capabilities} - capabilities[rule.path])
     ]
-    return missing or [CheckResult("Vault rights", True, f"all on {len(found)} paths")]
+    return problems or [CheckResult("Vault rights", True, f"all on {len(capabilities)} paths")]
 
 
 def _describe_missing_capabilities(
-    right: VaultPolicyRule, missing: set[str], optional: tuple[str, str] | None
+    rule: VaultPolicyRule, missing: set[str], optional: tuple[str, str] | None
 ) -> CheckResult:
-    name, path = f"Vault rights, {', '.join(right.purposes)}", right.path
-    quoted = ", ".join(f'"{each}"' for each in sorted({*right.capabilities}))
+    """Return a failure for a path that lacks capabilities, or a warning if they are optional.
+
+    Args:
+        optional: a capability that may be missing, and the situation in which it is needed.
+    """
+    name, path = f"Vault rights, {', '.join(rule.purposes)}", rule.path
+    quoted = ", ".join(f'"{capability}"' for capability in sorted({*rule.capabilities}))
     hint = f'add to a policy: path "{path}" {{ capabilities = [{quoted}] }}'
     if optional is not None and missing == {optional[0]}:
         detail = f"{path} lacks {optional[0]}, which is only needed if {optional[1]}"
@@ -254,9 +289,10 @@ def _describe_missing_capabilities(
     return CheckResult(name, False, f"{path} lacks {', '.join(sorted(missing))}", hint)
 
 
-def _check_customers(services: Runtime) -> Iterator[CheckResult]:
+def _check_customers(runtime: Runtime) -> Iterator[CheckResult]:
+    """Read the customer lists, and report their warnings and any limits above `max_limit`."""
     try:
-        services.customers.sync(services.context())
+        runtime.customers.sync(runtime.context())
     except ServiceError as error:
         yield CheckResult(
             "customers",
@@ -265,57 +301,68 @@ def _check_customers(services: Runtime) -> Iterator[CheckResult]:
             suggest_fix(error, "`members` of the [[group]]"),
         )
         return
-    leading = (group for group in services.config.groups if group.is_primary)
-    count = sum(len(services.customers.roster(group).customers) for group in leading)
-    new = [each.path for each in services.customers.customer_lists() if not each.version]
+    primary_groups = (group for group in runtime.config.groups if group.is_primary)
+    count = sum(len(runtime.customers.roster(group).customers) for group in primary_groups)
+    missing_lists = [
+        customer_list.path
+        for customer_list in runtime.customers.customer_lists()
+        if not customer_list.version
+    ]
     yield CheckResult(
-        "customers", True, f"{count} found{f'; {format_names(new)} does not exist yet' * bool(new)}"
+        "customers",
+        True,
+        f"{count} found{f'; {format_names(missing_lists)} does not exist yet' * bool(missing_lists)}",
     )
-    for found in services.customers.customer_lists():
-        for note in found.warnings():
-            detail = f"{found.group.name}: {note.message}".removeprefix("customers: ")
+    for customer_list in runtime.customers.customer_lists():
+        for note in customer_list.warnings():
+            detail = f"{customer_list.group.name}: {note.message}".removeprefix("customers: ")
             yield CheckResult("customers", True, detail, note.next_step, warning=True)
-        for warning in found.ignored_stop_warnings():
-            detail = f"{found.group.name}: {warning}".removeprefix("customers: ")
+        for warning in customer_list.ignored_stop_warnings():
+            detail = f"{customer_list.group.name}: {warning}".removeprefix("customers: ")
             yield CheckResult("customers", True, detail, warning=True)
-    for group in services.config.groups:
-        members = services.customers.roster(group).customers
-        if more := [name for name in members if group.exceeds_cap(members[name])]:
-            named = format_names([f"{group.name}/{name}" for name in more])
-            told = f"{named} may spend more than `max_limit` gives new customers, as before"
-            most = group.max_limit_for_period(
-                group.resolve_key_settings(members[more[0]]).limit_reset
+    for group in runtime.config.groups:
+        customers = runtime.customers.roster(group).customers
+        if over_cap := [
+            customer for customer in customers if group.exceeds_cap(customers[customer])
+        ]:
+            names = format_names([f"{group.name}/{customer}" for customer in over_cap])
+            detail = f"{names} may spend more than `max_limit` gives new customers, as before"
+            max_limit = group.max_limit_for_period(
+                group.resolve_key_settings(customers[over_cap[0]]).limit_reset
             )
-            hint = f"to lower it: `rotator member set {more[0]} --limit {most:.2f}`"
-            yield CheckResult("customers", True, told, hint, warning=True)
+            hint = f"to lower it: `rotator member set {over_cap[0]} --limit {max_limit:.2f}`"
+            yield CheckResult("customers", True, detail, hint, warning=True)
 
 
-def _check_management_key(services: Runtime) -> tuple[CheckResult, datetime | None]:
-    """Return what is to be said of the key, and OpenRouter's time."""
+def _check_management_key(runtime: Runtime) -> tuple[CheckResult, datetime | None]:
+    """Check that the management key works and may change keys. Also return OpenRouter's time."""
     name = "management key"
     try:
-        caller = services.issuer.whoami_management()
-        if caller.is_management_key and not services.issuer.may_change_keys():
+        key_info = runtime.issuer.whoami_management()
+        if key_info.is_management_key and not runtime.issuer.may_change_keys():
             hint = (
                 "at OpenRouter, give it the permission to read and write API keys, or make another"
             )
-            told = "it may not change keys, so no target gets one"
-            return CheckResult(name, False, told, hint, attention=True), caller.server_time
+            detail = "it may not change keys, so no target gets one"
+            return CheckResult(name, False, detail, hint, attention=True), key_info.server_time
     except ServiceError as error:
-        refused = isinstance(error, UnauthorizedError) and error.status is not None
-        return CheckResult(name, False, error.detail, suggest_fix(error), attention=refused), None
-    return _evaluate_management_key(name, caller, services.clock.now()), caller.server_time
+        is_rejected = isinstance(error, UnauthorizedError) and error.status is not None
+        return CheckResult(
+            name, False, error.detail, suggest_fix(error), attention=is_rejected
+        ), None
+    return _evaluate_management_key(name, key_info, runtime.clock.now()), key_info.server_time
 
 
-def _check_credit(services: Runtime) -> Iterator[CheckResult]:
+def _check_credit(runtime: Runtime) -> Iterator[CheckResult]:
+    """Check that the account's credits are not exhausted."""
     try:
-        credit = read_credit(services.issuer, services.clock)
+        credit = read_credit(runtime.issuer, runtime.clock)
     except ServiceError as error:
         hint = "let the management key read credits, then this is checked, too"
         yield CheckResult("credit", True, f"not checked: {error.summary}", hint, warning=True)
         return
     if credit is None:
-        return  # the account bought none
+        return  # the account has never bought credits
     if credit.is_exhausted:
         detail = "the account's credit has ended, so OpenRouter refuses all calls"
         yield CheckResult("credit", False, detail, "buy credits at OpenRouter", attention=True)
@@ -323,131 +370,143 @@ def _check_credit(services: Runtime) -> Iterator[CheckResult]:
         yield CheckResult("credit", True, f"{format_money(credit.remaining)} left")
 
 
-def _check_attachments(services: Runtime) -> Iterator[CheckResult]:
-    """Say what a new key will lack: for want of a right, because a list is full, or as no API adds it."""
-    context = services.context()
-    if told := describe_missing_permissions(context):
-        what, _, hint = told.partition(": ")
-        yield CheckResult("guardrails", True, what, hint, warning=True)
-    for place in find_full_allowlists(context):
-        detail = f"the list of the {place} is full, so no key on it is replaced"
+def _check_attachments(runtime: Runtime) -> Iterator[CheckResult]:
+    """Warn about attachments that a new key cannot inherit.
+
+    The causes are a missing permission, a full allowlist, or a logging setting that has no API.
+    """
+    context = runtime.context()
+    if message := describe_missing_permissions(context):
+        cause, _, hint = message.partition(": ")
+        yield CheckResult("guardrails", True, cause, hint, warning=True)
+    for allowlist in find_full_allowlists(context):
+        detail = f"the list of the {allowlist} is full, so no key on it is replaced"
         hint = "at OpenRouter, remove keys from it, or open it to all keys, which lets every key of the workspace use it"
         yield CheckResult("lists", True, detail, hint, warning=True)
     try:
-        workspaces = services.issuer.list_workspaces().values()
+        workspaces = runtime.issuer.list_workspaces().values()
     except ServiceError:
-        return  # a management key may lack this right
-    for workspace in (each for each in workspaces if each.logs_selected_keys):
+        return  # the management key may lack this permission
+    for workspace in (workspace for workspace in workspaces if workspace.logs_selected_keys):
         detail = f"workspace {workspace.name} logs input and output of selected keys only"
         hint = "at OpenRouter, select each new key there after a rotation, or log all keys, which stores the prompts of every key in the workspace"
         yield CheckResult("logs", True, detail, hint, warning=True)
 
 
-def _check_clock_skew(services: Runtime, openrouter: datetime | None) -> CheckResult:
-    """Compare the three clocks by which keys are made, replaced and removed."""
-    now = services.clock.now()
+def _check_clock_skew(runtime: Runtime, openrouter_time: datetime | None) -> CheckResult:
+    """Warn if Vault's or OpenRouter's clock differs too much from this machine's clock."""
+    now = runtime.clock.now()
     try:
-        vault = services.ledgers.read(INSTALLATION).vault_time
+        vault_time = runtime.ledgers.read(INSTALLATION_DOCUMENT).vault_time
     except ServiceError as error:
         return CheckResult("clocks", False, error.summary, suggest_fix(error, "vault.state"))
-    others = {"Vault": vault, "OpenRouter": openrouter}
-    apart = [
-        f"{name}'s is {format_age(abs(now - at).total_seconds())} {'behind' if at < now else 'ahead'}"
-        for name, at in others.items()
-        if at is not None and abs(now - at) > MAX_CLOCK_SKEW
+    remote_times = {"Vault": vault_time, "OpenRouter": openrouter_time}
+    skews = [
+        f"{name}'s is {format_age(abs(now - remote_time).total_seconds())} {'behind' if remote_time < now else 'ahead'}"
+        for name, remote_time in remote_times.items()
+        if remote_time is not None and abs(now - remote_time) > MAX_CLOCK_SKEW
     ]
-    if not apart:
+    if not skews:
         return CheckResult("clocks", True, "this machine's, Vault's and OpenRouter's agree")
     hint = "correct them: while this machine's and Vault's differ, no old key is disabled"
-    return CheckResult("clocks", True, f"{', '.join(apart)} of this machine's", hint, warning=True)
+    return CheckResult("clocks", True, f"{', '.join(skews)} of this machine's", hint, warning=True)
 
 
-def _check_write_quota(services: Runtime) -> CheckResult:
-    """Say how many key changes the account has made today."""
-    name, most = "key changes", services.config.openrouter.writes_per_day
+def _check_write_quota(runtime: Runtime) -> CheckResult:
+    """Report how much of today's write quota is used, and warn if it is nearly used up."""
+    name, quota = "key changes", runtime.config.openrouter.writes_per_day
     try:
-        made = read_todays_write_count(services.ledgers)
+        used = read_todays_write_count(runtime.ledgers)
     except ServiceError as error:
         hint = suggest_fix(error, "vault.state")
         return CheckResult(name, True, f"not checked: {error.summary}", hint, warning=True)
-    told = f"{made:,} of {most:,} that OpenRouter allows today"
-    if made < QUOTA_WARNING_FRACTION * most:
-        return CheckResult(name, True, told)
+    detail = f"{used:,} of {quota:,} that OpenRouter allows today"
+    if used < QUOTA_WARNING_FRACTION * quota:
+        return CheckResult(name, True, detail)
     hint = (
         "`rotator plan --horizon 7d` shows the next days; the last tenth is only for what is urgent"
     )
-    return CheckResult(name, True, told, hint, warning=True)
+    return CheckResult(name, True, detail, hint, warning=True)
 
 
-def _check_last_run(services: Runtime) -> Iterator[CheckResult]:
-    """Say who looks after the targets. A laptop has no daemon, so it is no failure if nobody does."""
-    if (found := read_last_run(services.ledgers, services.config.rules)) is None:
+def _check_last_run(runtime: Runtime) -> Iterator[CheckResult]:
+    """Report when and where rotator last ran.
+
+    A problem is only a warning, because the operator may run rotator manually, without a daemon.
+    """
+    if (last_run := read_last_run(runtime.ledgers, runtime.config.rules)) is None:
         return
-    told, _, hint = found[1].removeprefix("rotator ").removeprefix("last ran ").partition(": ")
-    yield CheckResult("last run", True, told, hint, warning=bool(hint))
+    detail, _, hint = last_run[1].removeprefix("rotator ").removeprefix("last ran ").partition(": ")
+    yield CheckResult("last run", True, detail, hint, warning=bool(hint))
 
 
 def _check_targets(
-    services: Runtime, names: Collection[str], warn: Callable[[str], None]
+    runtime: Runtime, names: Collection[str], warn: Callable[[str], None]
 ) -> Iterator[CheckResult]:
+    """Observe the targets, and check their attachments, their ownership and their served keys."""
     try:
-        named = build_status_report(services, warn, names).rows if names else ()
-        seen = build_status_report(services, warn)
-        yield from _check_attachments(services)
-        yield from check_inheritance(services, seen, named)
-        if question := _find_operator_question(seen):
+        named_rows = build_status_report(runtime, warn, names).rows if names else ()
+        report = build_status_report(runtime, warn)
+        yield from _check_attachments(runtime)
+        yield from check_inheritance(runtime, report, named_rows)
+        if question := _find_operator_question(report):
             yield CheckResult("installation", False, question, attention=True)
-        if seen.listing is not None:
-            yield from _check_peer_ledger_access(services, seen.listing)
-        if seen.missing_group_warning is not None:
-            told, _, hint = seen.missing_group_warning.partition(": ")
-            yield CheckResult("customers", True, told, hint, warning=True)
-        leading = [group.name for group in services.config.groups if group.is_primary]
-        yield from check_served_keys(services.context(), seen, named, leading)
+        if report.listing is not None:
+            yield from _check_peer_ledger_access(runtime, report.listing)
+        if report.missing_group_warning is not None:
+            detail, _, hint = report.missing_group_warning.partition(": ")
+            yield CheckResult("customers", True, detail, hint, warning=True)
+        primary_groups = [group.name for group in runtime.config.groups if group.is_primary]
+        yield from check_served_keys(runtime.context(), report, named_rows, primary_groups)
     except ServiceError as error:
         yield CheckResult("served keys", False, error.summary, suggest_fix(error, "vault.state"))
 
 
-def _check_peer_ledger_access(services: Runtime, account: AccountListing) -> Iterator[CheckResult]:
-    """Ask for the right to see other ledgers if there are keys of targets that are not configured."""
-    names = services.fleet.index.unconfigured_names(
+def _check_peer_ledger_access(runtime: Runtime, listing: AccountListing) -> Iterator[CheckResult]:
+    """Warn if unconfigured targets have enabled keys, and the token may not read their ledgers."""
+    names = runtime.fleet.index.unconfigured_names(
         name
-        for name, keys in account.keys_by_target.items()
-        if any(not account.keys[each].disabled for each in keys)
+        for name, keys in listing.keys_by_target.items()
+        if any(not listing.keys[key_hash].disabled for key_hash in keys)
     )
     if not names:
         return
-    wanted = peer_ledger_rules(services.config, services.vault.locate)
-    found = services.vault.capabilities([right.path for right in wanted]) or {}
-    if all(found.get(each.path, frozenset()) & {*each.capabilities, "root"} for each in wanted):
+    rules = peer_ledger_rules(runtime.config, runtime.vault.locate)
+    capabilities = runtime.vault.capabilities([rule.path for rule in rules]) or {}
+    if all(
+        capabilities.get(rule.path, frozenset()) & {*rule.capabilities, "root"} for rule in rules
+    ):
         return
-    told = f"keys of targets that this configuration does not name: {format_names(names)}"
+    detail = f"keys of targets that this configuration does not name: {format_names(names)}"
     hint = (
         "if another configuration with the same vault.state names them, add the rights to see its "
         "ledgers, which `rotator vault-policy` prints last"
     )
-    yield CheckResult("Vault rights, other ledgers", True, told, hint, warning=True)
+    yield CheckResult("Vault rights, other ledgers", True, detail, hint, warning=True)
 
 
-def _find_operator_question(seen: StatusReport) -> str | None:
-    """Return what only a person can answer, so that old keys can go, or None."""
-    found = {
+def _find_operator_question(report: StatusReport) -> str | None:
+    """Return a pending operator decision about who owns the account's keys, or None."""
+    untracked = {
         row.target.name: finding.sentence
-        for row in seen.rows
+        for row in report.rows
         for finding in row.view.findings
         if finding.reason is Reason.UNEXPLAINED_KEY
     }
-    some = f"{format_names(tuple(found))}: {next(iter(found.values()))}" if found else None
-    return seen.question or some
+    untracked_message = (
+        f"{format_names(tuple(untracked))}: {next(iter(untracked.values()))}" if untracked else None
+    )
+    return report.question or untracked_message
 
 
-def _evaluate_management_key(name: str, caller: KeySelfInfo, now: datetime) -> CheckResult:
-    if not caller.is_management_key:
+def _evaluate_management_key(name: str, key_info: KeySelfInfo, now: datetime) -> CheckResult:
+    """Return a failure if the key is not a management key, and a warning if it expires soon."""
+    if not key_info.is_management_key:
         hint = "an ordinary API key cannot create keys: create a management key at OpenRouter"
         return CheckResult(name, False, "this is not a management key", hint, attention=True)
-    if caller.expires_at is None:
+    if key_info.expires_at is None:
         return CheckResult(name, True, "accepted, does not expire")
-    left = caller.expires_at - now
-    told = f"accepted, expires in {format_age(left.total_seconds())}"
-    hint = "create a new one before that" if left < _EXPIRY_WARNING_PERIOD else ""
-    return CheckResult(name, True, told, hint, warning=left < _EXPIRY_WARNING_PERIOD)
+    remaining = key_info.expires_at - now
+    detail = f"accepted, expires in {format_age(remaining.total_seconds())}"
+    hint = "create a new one before that" if remaining < _EXPIRY_WARNING_PERIOD else ""
+    return CheckResult(name, True, detail, hint, warning=remaining < _EXPIRY_WARNING_PERIOD)

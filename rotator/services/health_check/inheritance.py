@@ -1,4 +1,4 @@
-"""Checks for what a rotation does not carry over to the new key."""
+"""Checks for settings that a rotation does not carry over to the new key."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from rotator.wiring import Runtime
 
 
 def check_inheritance(
-    services: Runtime, seen: StatusReport, named: Collection[StatusRow]
+    runtime: Runtime, report: StatusReport, named_rows: Collection[StatusRow]
 ) -> Iterator[CheckResult]:
     """Warn about opt-outs, unknown settings, and log destinations that depend on key names."""
-    rows = (*seen.rows, *named)
+    rows = (*report.rows, *named_rows)
     ledgers = {row.target.name: row.view.ledger for row in rows if row.view.ledger is not None}
-    yield from _check_opt_outs(services.fleet, ledgers)
-    yield from _check_lost_settings(seen, ledgers)
-    if destinations := services.issuer.destinations_using_key_names():
+    yield from _check_opt_outs(runtime.fleet, ledgers)
+    yield from _check_lost_settings(report, ledgers)
+    if destinations := runtime.issuer.destinations_using_key_names():
         detail = f"log destinations use the key's name, which changes with every rotation: {format_names(destinations)}"
         hint = (
             "at OpenRouter, select keys with the destination's key list instead of an "
@@ -34,6 +34,8 @@ def check_inheritance(
 
 
 def _check_opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[CheckResult]:
+    """Warn about policy opt-outs that the last rotation has lost, or that the next will lose."""
+
     def opted_out(key: TrackedKey | None) -> frozenset[AttachmentKind]:
         lookup = fleet.policies.get_lookup(key.hash) if key is not None else None
         return lookup.opted_out if lookup is not None else frozenset()
@@ -61,8 +63,9 @@ def _check_opt_outs(fleet: Fleet, ledgers: dict[str, Ledger]) -> Iterator[CheckR
         yield CheckResult("policies", True, f"{detail}: run `rotator check NAME`")
 
 
-def _check_lost_settings(seen: StatusReport, ledgers: dict[str, Ledger]) -> Iterator[CheckResult]:
-    keys = seen.listing.keys if seen.listing is not None else {}
+def _check_lost_settings(report: StatusReport, ledgers: dict[str, Ledger]) -> Iterator[CheckResult]:
+    """Warn about settings of the previous key that rotator did not copy to the served key."""
+    keys = report.listing.keys if report.listing is not None else {}
     lost: dict[str, frozenset[str]] = {}
     for name, ledger in ledgers.items():
         served, retired = ledger.served, ledger.find_last_retired_key()

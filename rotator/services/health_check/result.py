@@ -1,4 +1,4 @@
-"""What one check found."""
+"""The result of one check."""
 
 from __future__ import annotations
 
@@ -7,14 +7,15 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """One check.
+    """The result of one check.
 
     Attributes:
         name: what was checked.
-        detail: one line on what was found.
-        hint: what to do next, or "".
-        warning: it passed, but may be a mistake.
-        attention: somebody has to act, but rotator is set up as it should be.
+        ok: whether the check passed.
+        detail: the finding, in one line.
+        hint: the next step, or "".
+        warning: whether the check passed, but found something that may be unintended.
+        attention: whether the operator has to act, although rotator is set up correctly.
     """
 
     name: str

@@ -1,7 +1,8 @@
-"""Does every application have a working key now? `check` asks OpenRouter and Vault, not the ledgers alone.
+"""Checks that every application has a working key, according to OpenRouter and the secrets.
 
-It is a failure if an application is refused for a reason that nobody declared. A listing shows most
-of that. What it cannot show, such as a spent budget of a workspace, only a key itself can ask.
+A check fails if an application's requests are rejected for any reason other than a suspension, an
+end of access or a spending limit. The key listing reveals most such causes. Others, such as an
+exhausted workspace budget, only show in a request with the key itself, so some keys are probed.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from rotator.services.status_query import StatusReport, StatusRow
 
 _MAX_PROBED_WORKSPACES = 10
 _LOW_BUDGET_USD = 1.0
-"""US dollars. A single long answer can cost more."""
+"""A smaller remaining budget gets a warning, because a single long completion can cost more."""
 _CHECK_NAME = "served keys"
 _INTENTIONAL_REJECTION_LABELS = {
     TargetState.SUSPENDED: "suspended",
@@ -45,30 +46,32 @@ _DEACTIVATED_ACCESS = (AccessState.SUSPENDED, AccessState.ENDED)
 
 def check_served_keys(
     context: Context,
-    seen: StatusReport,
-    named: Collection[StatusRow] = (),
+    report: StatusReport,
+    named_rows: Collection[StatusRow] = (),
     primary_groups: Collection[str] = (),
 ) -> Iterator[CheckResult]:
-    """Yield what is wrong, or that all is well.
+    """Yield a result for each problem with the served keys, and a count of the working keys.
 
     Args:
-        seen: all targets, with the values of those that changed.
-        named: the targets whose keys are asked about themselves, besides one of each workspace.
-        primary_groups: the groups whose customers `member set` can give a higher limit.
+        report: the status of all targets, observed with `read_changed_secrets`.
+        named_rows: the targets whose keys are probed, in addition to one key in each workspace.
+        primary_groups: the groups in which `member set` can raise a customer's limit.
     """
-    if seen.openrouter_error is not None:
-        detail = f"not checked: {seen.openrouter_error.summary}"
-        yield CheckResult(_CHECK_NAME, False, detail, suggest_fix(seen.openrouter_error))
+    if report.openrouter_error is not None:
+        detail = f"not checked: {report.openrouter_error.summary}"
+        yield CheckResult(_CHECK_NAME, False, detail, suggest_fix(report.openrouter_error))
         return
-    if _is_wrong_account(seen):
+    if _is_wrong_account(report):
         detail = "none of the served keys is in the management key's account"
         hint = "use a management key of the account that the keys belong to"
         yield CheckResult(_CHECK_NAME, False, detail, hint, attention=True)
         return
-    troubles = [each for row in seen.rows if (each := _find_key_problem(row)) is not None]
-    troubles += _check_operator_findings(row for row in seen.rows if _find_key_problem(row) is None)
-    yield from troubles
-    for group in seen.groups:
+    problems = [problem for row in report.rows if (problem := _find_key_problem(row)) is not None]
+    problems += _check_operator_findings(
+        row for row in report.rows if _find_key_problem(row) is None
+    )
+    yield from problems
+    for group in report.groups:
         if group.without_key:
             name = f"{group.name}/{group.without_key[0]}"
             detail = (
@@ -77,76 +80,86 @@ def check_served_keys(
             yield CheckResult(
                 _CHECK_NAME, False, detail, f"`rotator status {name}` says why", attention=True
             )
-    yield from _check_named_targets(context, named, primary_groups)
-    yield from _probe_keys(context, (*named, *_sample_one_per_workspace(seen.rows)))
-    if ending := tuple(row.target.name for row in seen.rows if row.secret_deletion_time):
-        detail = f"Vault deletes the key of {format_names(ending)} by itself, unless rotator writes it in time"
+    yield from _check_named_targets(context, named_rows, primary_groups)
+    yield from _probe_keys(context, (*named_rows, *_sample_one_per_workspace(report.rows)))
+    if auto_deleted := tuple(row.target.name for row in report.rows if row.secret_deletion_time):
+        detail = f"Vault deletes the key of {format_names(auto_deleted)} by itself, unless rotator writes it in time"
         hint = "set delete_version_after to 0s for that secret or its engine"
         yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
-    working = sum(1 for row in seen.rows if _has_usable_key(row))
-    yield from _check_limits(seen.rows)
+    working = sum(1 for row in report.rows if _has_usable_key(row))
+    yield from _check_limits(report.rows)
     counts = Counter(
-        state for row in seen.rows if (state := _intentional_rejection_state(row)) is not None
+        state for row in report.rows if (state := _intentional_rejection_state(row)) is not None
     )
-    counts += Counter({TargetState.OVER_LIMIT: len(seen.customers_at_limit)})
-    working -= len(seen.customers_at_limit)
-    for group in seen.groups:
-        if not any(row.target.group == group.name for row in seen.rows):
+    counts += Counter({TargetState.OVER_LIMIT: len(report.customers_at_limit)})
+    working -= len(report.customers_at_limit)
+    for group in report.groups:
+        # The customers of a large group have no rows, so count them from the group's summary.
+        if not any(row.target.group == group.name for row in report.rows):
             working += (
                 group.counts[AccessState.ACTIVE]
                 - len(group.without_key)
                 - group.pending_first_keys[0]
             )
             counts += Counter(
-                {TargetState(each): group.counts[each] for each in _DEACTIVATED_ACCESS}
+                {TargetState(access): group.counts[access] for access in _DEACTIVATED_ACCESS}
             )
-    declared = "".join(
+    intentional = "".join(
         f"; {count} {_INTENTIONAL_REJECTION_LABELS[state]}" for state, count in counts.items()
     )
-    if unread := [row.target.name for row in seen.rows if row.is_new and row.has_secret]:
-        detail = f"not checked for {format_names(unread)}, because rotator has not adopted their keys yet"
+    if unadopted := [row.target.name for row in report.rows if row.is_new and row.has_secret]:
+        detail = f"not checked for {format_names(unadopted)}, because rotator has not adopted their keys yet"
         hint = "`rotator plan` shows what is in Vault. After `rotator run --once`, check again"
         yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
-    if not working and not troubles and not counts:
-        if not unread:
+    if not working and not problems and not counts:
+        if not unadopted:
             yield CheckResult(_CHECK_NAME, True, "none yet: see `rotator plan`")
-    elif counts or all(result.ok for result in troubles):
+    elif counts or all(result.ok for result in problems):
         yield CheckResult(
-            _CHECK_NAME, True, f"{format_target_count(working)} with a working key{declared}"
+            _CHECK_NAME, True, f"{format_target_count(working)} with a working key{intentional}"
         )
-    yield from check_upgrade_effects(seen)
+    yield from check_upgrade_effects(report)
 
 
 def suggest_fix(error: ServiceError, setting: str = "the setting") -> str:
-    """Return what to do about a call that failed."""
-    if isinstance(error, UnauthorizedError):  # a secret that cannot be read
+    """Return the next step after a failed request: the error's own advice, or else a default.
+
+    Args:
+        setting: the setting that determines the path of the request.
+    """
+    if isinstance(error, UnauthorizedError):  # without advice, the credential was unreadable
         return error.advice or "put the secret there, or correct the setting"
-    refused = f"correct {setting}, or create that in Vault"
-    return error.advice or (refused if isinstance(error, RejectedError) else "try again later")
+    if_rejected = f"correct {setting}, or create that in Vault"
+    return error.advice or (if_rejected if isinstance(error, RejectedError) else "try again later")
 
 
-def _is_wrong_account(seen: StatusReport) -> bool:
-    served = [row.view.served.hash for row in seen.rows if row.view.served is not None]
+def _is_wrong_account(report: StatusReport) -> bool:
+    """Return whether there are served keys, and the management key's account has none of them."""
+    served = [row.view.served.hash for row in report.rows if row.view.served is not None]
     return (
         bool(served)
-        and seen.listing is not None
-        and not any(each in seen.listing.keys for each in served)
+        and report.listing is not None
+        and not any(key_hash in report.listing.keys for key_hash in served)
     )
 
 
 def _has_usable_key(row: StatusRow) -> bool:
+    """Return whether the target serves a key, and nothing is known to reject its requests."""
     healthy = row.state is not TargetState.FOREIGN and not row.view.rejections
     return row.view.served is not None and healthy
 
 
 def _intentional_rejection_state(row: StatusRow) -> TargetState | None:
-    """Return the suspension, end or limit for which requests are rejected, even under a graver state."""
+    """Return the state that rejects requests on purpose: suspended, ended, over limit, or None.
+
+    The row's own state may be a more serious one, which would hide this state.
+    """
     states = {finding.state for finding in row.view.rejections}
     return next((state for state in _INTENTIONAL_REJECTION_LABELS if state in states), None)
 
 
 def _check_limits(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
-    """Warn about limits that are reached or bypassed. For a customer, reaching the limit is routine."""
+    """Warn about limits that are reached or bypassed. A customer who reaches a limit is routine."""
     for row in rows:
         name = row.target.name
         for finding in row.view.findings:
@@ -157,19 +170,27 @@ def _check_limits(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
 
 
 def _find_key_problem(row: StatusRow) -> CheckResult | None:
-    """Return what is wrong with what the applications of a target get."""
-    name, seen = row.target.name, row.view
-    more = f"`rotator status {name}` says more"
+    """Return the most serious problem with the key that a target's applications get, or None."""
+    name, status = row.target.name, row.view
+    status_hint = f"`rotator status {name}` says more"
     if row.error is not None:
         hint = suggest_fix(row.error, "its `secret`")
         return CheckResult(_CHECK_NAME, False, f"{name}: {row.error.summary}", hint)
-    acts = row.plan.action is not None or row.plan.needs
+    has_next_step = row.plan.action is not None or row.plan.needs
     if row.state is TargetState.REFUSED:
-        found = next(each for each in seen.findings if each.state is TargetState.REFUSED)
-        hint = "`rotator run --once` mends it now" if acts else found.detail or more
-        why = found.reason.meaning if found in row.plan.findings else seen.consumer_impact
-        return CheckResult(_CHECK_NAME, False, f"{name}: {why}", hint, attention=True)
-    foreign = seen.ledger.foreign if seen.ledger is not None else None
+        rejection = next(
+            finding for finding in status.findings if finding.state is TargetState.REFUSED
+        )
+        hint = (
+            "`rotator run --once` mends it now"
+            if has_next_step
+            else rejection.detail or status_hint
+        )
+        cause = (
+            rejection.reason.meaning if rejection in row.plan.findings else status.consumer_impact
+        )
+        return CheckResult(_CHECK_NAME, False, f"{name}: {cause}", hint, attention=True)
+    foreign = status.ledger.foreign if status.ledger is not None else None
     if foreign is not None and foreign.manages:
         detail = (
             f"the value of {name} is a management key: everybody who reads it can delete all keys"
@@ -179,19 +200,29 @@ def _find_key_problem(row: StatusRow) -> CheckResult | None:
         )
     if row.state is TargetState.UNREADABLE and row.has_working_key is False:
         detail = f"{name}: its key does not work, and rotator cannot read its own ledger of it"
-        return CheckResult(_CHECK_NAME, False, detail, more, attention=True)
-    empty = seen.ledger is not None and seen.served is None and not row.has_working_key
-    if empty and foreign is None and seen.target.access is AccessState.ACTIVE:
+        return CheckResult(_CHECK_NAME, False, detail, status_hint, attention=True)
+    is_empty = status.ledger is not None and status.served is None and not row.has_working_key
+    if is_empty and foreign is None and status.target.access is AccessState.ACTIVE:
         detail = f"{name}: its field is empty, so applications get no key"
-        hint = "`rotator run --once` makes one" if acts else more
+        hint = "`rotator run --once` makes one" if has_next_step else status_hint
         return CheckResult(_CHECK_NAME, False, detail, hint, attention=True)
-    is_leaked = any(finding.reason is Reason.PUT_BACK_COMPROMISED for finding in seen.findings)
-    if seen.served is not None and (is_leaked or seen.served.compromised) and not seen.rejections:
+    is_leaked = any(finding.reason is Reason.PUT_BACK_COMPROMISED for finding in status.findings)
+    if (
+        status.served is not None
+        and (is_leaked or status.served.compromised)
+        and not status.rejections
+    ):
         detail = f"{name}: its served key is compromised, and is not replaced yet"
         hint = f"`rotator rotate {name} --compromised` replaces it; `rotator leaked` stops it even without a replacement"
         return CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
-    if row.plan.reason is Reason.EXPIRING and seen.served and (ends := seen.served.expires_at):
-        detail = f"{name}: its key ends on {ends:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
+    if (
+        row.plan.reason is Reason.EXPIRING
+        and status.served
+        and (expires_at := status.served.expires_at)
+    ):
+        detail = (
+            f"{name}: its key ends on {expires_at:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
+        )
         return CheckResult(
             _CHECK_NAME, True, detail, "`rotator run --once` does it now", warning=True
         )
@@ -199,50 +230,54 @@ def _find_key_problem(row: StatusRow) -> CheckResult | None:
 
 
 def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
-    """Say what only people can put right, once for all targets of which the same is true.
+    """Report the findings and failures that need an operator, once for all affected targets.
 
-    It harms no application yet, but for a value that is no key.
+    These are warnings, because they do not affect applications yet. The exception is a foreign
+    value, which is a failure.
     """
-    names: dict[Finding, tuple[str, ...]] = {}
+    targets_by_finding: dict[Finding, tuple[str, ...]] = {}
     for row in rows:
         failure = row.view.failure
-        fails = (Finding(failure.reason, failure.detail),) if failure is not None else ()
-        for each in (*row.view.attention_findings, *fails):
-            if each.reason is not Reason.UNEXPLAINED_KEY:  # has its own line
-                names[each] = (*names.get(each, ()), row.target.name)
-    for finding, found in names.items():
-        hint = finding.detail or f"`rotator status {found[0]}` says more"
-        told, foreign = (
-            f"{format_names(found)}: {finding.reason.meaning}",
+        failure_findings = (Finding(failure.reason, failure.detail),) if failure is not None else ()
+        for finding in (*row.view.attention_findings, *failure_findings):
+            if finding.reason is not Reason.UNEXPLAINED_KEY:  # reported by the installation check
+                targets_by_finding[finding] = (
+                    *targets_by_finding.get(finding, ()),
+                    row.target.name,
+                )
+    for finding, names in targets_by_finding.items():
+        hint = finding.detail or f"`rotator status {names[0]}` says more"
+        detail, is_foreign = (
+            f"{format_names(names)}: {finding.reason.meaning}",
             finding.state is TargetState.FOREIGN,
         )
         yield CheckResult(
-            _CHECK_NAME, not foreign, told, hint, warning=not foreign, attention=foreign
+            _CHECK_NAME, not is_foreign, detail, hint, warning=not is_foreign, attention=is_foreign
         )
 
 
 def _check_named_targets(
     context: Context, rows: Collection[StatusRow], primary_groups: Collection[str]
 ) -> Iterator[CheckResult]:
-    """Say of each target that a person asks about what it can spend, or who declared that it cannot."""
-    on = [
+    """Report each named target's remaining budget, or why its requests are rejected on purpose."""
+    enabled = [
         row.target
         for row in rows
         if _has_usable_key(row) or _intentional_rejection_state(row) is TargetState.OVER_LIMIT
     ]
-    uses = (
+    usage_by_target = (
         {
-            each.target.name: compute_budget_usage(each)
-            for each in observe_targets_with_listing(context, on)
+            snapshot.target.name: compute_budget_usage(snapshot)
+            for snapshot in observe_targets_with_listing(context, enabled)
         }
-        if on
+        if enabled
         else {}
     )
     for row in rows:
-        name, use = row.target.name, uses.get(row.target.name)
-        declared = _intentional_rejection_state(row)
-        is_off = declared in (TargetState.SUSPENDED, TargetState.ENDED)
-        access = AccessState(str(declared)) if is_off else row.target.access
+        name, usage = row.target.name, usage_by_target.get(row.target.name)
+        rejection_state = _intentional_rejection_state(row)
+        is_deactivated = rejection_state in (TargetState.SUSPENDED, TargetState.ENDED)
+        access = AccessState(str(rejection_state)) if is_deactivated else row.target.access
         if access is not AccessState.ACTIVE:
             detail = f"{name} is {access}, so all its keys are off"
             resume = f"`rotator member resume {name}` enables them"
@@ -252,12 +287,12 @@ def _check_named_targets(
                     "write a later day into `ends` of its `key`, or none, and it gets a key again"
                 )
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
-        elif use is not None and not use.remaining:
+        elif usage is not None and not usage.remaining:
             detail = f"{name} has spent its limit"
-            if use.limit is not None:
-                spent = f"{format_money(use.spent_against_limit)} of {format_money(use.limit)}"
-                detail = f"{name} has spent {spent}: refused {format_until_reset(use.resets_at)}"
-            if use.limit == 0:
+            if usage.limit is not None:
+                spent = f"{format_money(usage.spent_against_limit)} of {format_money(usage.limit)}"
+                detail = f"{name} has spent {spent}: refused {format_until_reset(usage.resets_at)}"
+            if usage.limit == 0:
                 detail = f"{name} may spend nothing: its limit is $0"
             hint = "raise its `limit` in the configuration"
             if row.target.key.limit is None:
@@ -265,25 +300,28 @@ def _check_named_targets(
             if row.target.group in primary_groups:
                 hint = f"`rotator member set {name} --limit USD --until DAY` lets it spend more"
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
-        elif use is not None:
-            left = (
+        elif usage is not None:
+            remaining = (
                 "no limit"
-                if use.remaining == inf
-                else f"{format_money(use.remaining)} left to spend"
+                if usage.remaining == inf
+                else f"{format_money(usage.remaining)} left to spend"
             )
             hint = ""
-            if use.remaining < _LOW_BUDGET_USD:
+            if usage.remaining < _LOW_BUDGET_USD:
                 hint = "OpenRouter refuses a call that could cost more: lower its max_tokens, or raise the limit"
-            detail = f"{name}: its key is on, with {left}"
+            detail = f"{name}: its key is on, with {remaining}"
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=bool(hint))
 
 
 def _probe_keys(context: Context, rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
-    """Ask some keys about themselves, one by one. One refusal proves little, two are no accident."""
-    refused: list[str] = []
+    """Authenticate with each target's served key, and report rejections and exhausted budgets.
+
+    One rejected key is a warning, because it may be a glitch. Two or more are a failure.
+    """
+    rejected: list[str] = []
     for name, row in {row.target.name: row for row in rows if _has_usable_key(row)}.items():
         try:
-            caller = _probe_served_key(context, row)
+            key_info = _probe_served_key(context, row)
         except TransientError as error:
             yield CheckResult(
                 _CHECK_NAME, True, f"keys not asked about their budgets: {error}", warning=True
@@ -295,42 +333,45 @@ def _probe_keys(context: Context, rows: Iterable[StatusRow]) -> Iterator[CheckRe
                     _CHECK_NAME, True, f"key of {name} not asked: {error}", warning=True
                 )
                 return
-            refused.append(f"{name} ({error.detail})")
+            rejected.append(f"{name} ({error.detail})")
             continue
         except ServiceError as error:
-            refused.append(f"{name} ({error})")
+            rejected.append(f"{name} ({error})")
             continue
-        if caller is None:
-            refused.append(name)
-        elif caller.exhausted_budget:
+        if key_info is None:
+            rejected.append(name)
+        elif key_info.exhausted_budget:
             detail = (
-                f"{name}: OpenRouter refuses its key, because {caller.exhausted_budget} is spent"
+                f"{name}: OpenRouter refuses its key, because {key_info.exhausted_budget} is spent"
             )
             yield CheckResult(
                 _CHECK_NAME, False, detail, "raise that budget at OpenRouter", attention=True
             )
-    if refused:
-        detail = f"OpenRouter refuses keys that the account shows enabled: {', '.join(refused)}"
+    if rejected:
+        detail = f"OpenRouter refuses keys that the account shows enabled: {', '.join(rejected)}"
         hint = "look for an outage, and at the account's rules for addresses and key lifetimes"
-        several = len(refused) > 1
+        several = len(rejected) > 1
         yield CheckResult(
             _CHECK_NAME, not several, detail, hint, warning=not several, attention=several
         )
 
 
 def _sample_one_per_workspace(rows: Iterable[StatusRow]) -> tuple[StatusRow, ...]:
-    found: dict[str | None, StatusRow] = {}
+    """Return one target with a usable key per workspace, up to `_MAX_PROBED_WORKSPACES`."""
+    by_workspace: dict[str | None, StatusRow] = {}
     for row in rows:
         if row.view.served is not None and _has_usable_key(row):
-            found.setdefault(row.view.served.workspace, row)
-    return tuple(found.values())[:_MAX_PROBED_WORKSPACES]
+            by_workspace.setdefault(row.view.served.workspace, row)
+    return tuple(by_workspace.values())[:_MAX_PROBED_WORKSPACES]
 
 
 def _probe_served_key(context: Context, row: StatusRow) -> KeySelfInfo | None:
-    """Ask the served key about itself. Another value is not sent."""
+    """Authenticate with the served key. Return the key's details, or None if it is rejected."""
     assert row.view.served is not None
     secret = row.target.secret
     value = extract_key(context.secrets.read(secret.path).fields, secret)
     if value is None or value.sha256() != row.view.served.value_sha256:
-        return KeySelfInfo(is_management_key=False)  # it changed just now
+        # The secret changed after it was observed. The new value may not be an OpenRouter key, so
+        # it must not be sent.
+        return KeySelfInfo(is_management_key=False)
     return context.issuer.whoami(value)

@@ -1,7 +1,8 @@
-"""What this version will do for a target that an earlier one did not: `check` says it before the restart.
+"""Warns about targets that this release treats differently from the release that wrote the ledger.
 
-Each line follows from what the earlier version stored, and is gone once this one has replaced that. So it
-must also be true after the restart.
+Each warning is derived from what the earlier release stored, and disappears once this release has
+replaced that state. Operators run `check` before or after they restart the daemon, so the wording
+must be true in both cases.
 """
 
 from __future__ import annotations
@@ -16,15 +17,17 @@ from rotator.services.status_query import StatusReport
 _CHECK_NAME = "upgrade"
 
 
-def check_upgrade_effects(seen: StatusReport) -> Iterator[CheckResult]:
-    """Name each target for which something will be different."""
-    for row in seen.rows:
+def check_upgrade_effects(report: StatusReport) -> Iterator[CheckResult]:
+    """Yield a warning for each target whose behavior changes with the upgrade."""
+    for row in report.rows:
         name = row.target.name
-        if at := find_legacy_access_end(row.target, row.view.served, seen.now):
-            told = f"access goes on after {at:%Y-%m-%d}, when its key ends: it gets a new one"
-            hint = f"to let it end: {format_end_access_hint(row.target, at + timedelta(days=1))}"
-            yield CheckResult(_CHECK_NAME, True, f"{name}: {told}", hint, warning=True)
+        if legacy_end := find_legacy_access_end(row.target, row.view.served, report.now):
+            detail = (
+                f"access goes on after {legacy_end:%Y-%m-%d}, when its key ends: it gets a new one"
+            )
+            hint = f"to let it end: {format_end_access_hint(row.target, legacy_end + timedelta(days=1))}"
+            yield CheckResult(_CHECK_NAME, True, f"{name}: {detail}", hint, warning=True)
         if row.was_foreign:
-            told = "the key inside its text is rotated from now on; the rest of the text stays"
+            detail = "the key inside its text is rotated from now on; the rest of the text stays"
             hint = f"if another program reads that text, too: `rotator hold {name} --why …`"
-            yield CheckResult(_CHECK_NAME, True, f"{name}: {told}", hint, warning=True)
+            yield CheckResult(_CHECK_NAME, True, f"{name}: {detail}", hint, warning=True)

@@ -1,4 +1,4 @@
-"""Collects the addresses and credentials for ``init``: from the environment, or else by prompts."""
+"""Collects the addresses and credentials for ``init`` from the environment or from prompts."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def resolve_access(
         raise InvalidRequestError(f"set {', '.join(missing)}{hint}")
     if prompts is not None and not address.value:
         address = EnvironmentVariable(address.name, prompts.ask_vault_address().strip())
-    url = validate_vault_address(address)  # before the operator enters secrets in vain
+    url = validate_vault_address(address)  # fail before the operator enters any secret
     if prompts is not None:
         token = token or prompts.ask_vault_token(token_hint)
         key = key or prompts.ask_management_key()

@@ -37,7 +37,7 @@ class InitConsole(Protocol):
         ...
 
     def catch_interrupts(self) -> AbstractContextManager[Callable[[], bool]]:
-        """Open a block that catches interrupts. It yields a function that says if one arrived.
+        """Catch interrupts within a block, and yield a function that returns whether one arrived.
 
         Outside the block, for example at a prompt, an interrupt ends the command immediately.
         """
@@ -49,7 +49,7 @@ class InitConsole(Protocol):
         """Return how to continue a search that ended early. The text also goes into the file.
 
         Args:
-            paths: where the search was to look.
+            paths: the paths that the operator asked to search.
             remaining: the secrets that were not read, in order.
             error: what ended the search, or None if the operator did.
         """

@@ -47,6 +47,7 @@ def save_management_key(key: Secret) -> Path:
     for number in count(1):
         file = folder / ("management-key" if number == 1 else f"management-key-{number}")
         try:
+            # `O_EXCL` neither overwrites a file nor follows a symbolic link.
             descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         except FileExistsError:
             if Secret(read_text_or_empty(file).strip()).sha256() == key.sha256():

@@ -25,7 +25,7 @@ class SearchIncompleteError(Exception):
 
 @dataclass(slots=True)
 class VaultSearchResult:
-    """What a search has found so far.
+    """The results of a search, which may have ended early.
 
     Attributes:
         folders: the search roots that have secrets below them.
@@ -94,7 +94,7 @@ def search_vault(
 ) -> VaultSearchResult:
     """List and read the secrets below the roots, and return where the keys are.
 
-    If an interrupt or an outage ends the reading, the result has what was found until then.
+    If an interrupt or an outage ends the search, the result has the keys found up to that point.
 
     Args:
         resume_from: skip the secrets whose paths sort before this one.
@@ -103,11 +103,11 @@ def search_vault(
         SearchIncompleteError: the operator interrupted the listing.
         ServiceError: the secrets cannot be listed.
     """
-    with console.catch_interrupts() as stopping:
+    with console.catch_interrupts() as should_stop:
         if roots:
             console.report(f"Looking for secrets in {_format_folders(roots)}.")
-        listing = search.find(roots, stopping)
-        if stopping():
+        listing = search.find(roots, should_stop)
+        if should_stop():
             raise SearchIncompleteError(
                 "interrupted before any secret was read; nothing was written"
             )
@@ -127,7 +127,7 @@ def search_vault(
             )
         finished = 0
         try:
-            reads = console.track_reads(search.read(paths, stopping), len(paths))
+            reads = console.track_reads(search.read(paths, should_stop), len(paths))
             for position, (path, secret) in enumerate(reads, 1):
                 if isinstance(secret, SecretVersion):
                     result.key_locations += find_keys_in_secret(path, secret, keys)

@@ -33,6 +33,10 @@ _VARIABLE_BY_SETTING = {
     "vault.proxy": "VAULT_PROXY_ADDR",
     "vault.tls_server_name": "VAULT_TLS_SERVER_NAME",
 }
+"""Text in error messages that names a setting, and the variable to name instead.
+
+The replacements are applied in order, so a phrase must precede the setting that it contains.
+"""
 
 _FALSE_VALUES = {"0", "f", "false"}
 _TOKEN_HELPER_PATTERN = re.compile(r'^\s*"?token_helper"?\s*[=:]\s*"[^"]', re.MULTILINE)
@@ -50,8 +54,8 @@ class EnvironmentVariable:
 class VaultEnvironment:
     """Looks up a setting under both prefixes, ``VAULT_`` and ``BAO_``.
 
-    The prefix that has an address takes precedence. If both have one and they differ, only ``VAULT_`` is
-    read, so that one server's token is never sent to the other.
+    The prefix that has an address takes precedence. If both have an address and they differ, only
+    ``VAULT_`` is read, so that one server's token is never sent to the other.
     """
 
     def __init__(self, variables: Mapping[str, str]) -> None:
@@ -77,7 +81,7 @@ class VaultEnvironment:
         return self._variables.get(_prefix_variable_name(name, command), "")
 
     def get(self, *names: str) -> EnvironmentVariable | None:
-        """Return the first of some ``VAULT_`` variables that is set, under either prefix."""
+        """Return the first of the given ``VAULT_`` variables that is set, under either prefix."""
         for command in self._commands:
             for name in names:
                 if value := self._get_value(name, command):
@@ -85,7 +89,7 @@ class VaultEnvironment:
         return None
 
     def find_address(self) -> EnvironmentVariable | None:
-        """As for the commands, the address of an agent takes precedence."""
+        """Return the variable with Vault's address. As in `vault`, an agent's address wins."""
         return self.get("VAULT_AGENT_ADDR", "VAULT_ADDR")
 
     def find_token(self) -> tuple[SecretSource, str]:
@@ -117,6 +121,7 @@ class VaultEnvironment:
             raise InvalidRequestError(f"{variable.name} {problem}") from None
 
     def _find_proxy(self, address: str) -> EnvironmentVariable | None:
+        """Return the proxy variable if the address uses HTTPS. Plain HTTP is never proxied."""
         return (
             self.get("VAULT_PROXY_ADDR", "VAULT_HTTP_PROXY")
             if urlsplit(address).scheme == "https"
@@ -124,7 +129,7 @@ class VaultEnvironment:
         )
 
     def build_settings(self, address: str) -> VaultSettings:
-        """Return how to reach the server, or raise `InvalidRequestError`."""
+        """Return the connection settings for Vault, or raise `InvalidRequestError`."""
         namespace, server_name = self.get("VAULT_NAMESPACE"), self.get("VAULT_TLS_SERVER_NAME")
         authorities, proxy = self.get("VAULT_CACERT", "VAULT_CAPATH"), self._find_proxy(address)
         certificate, key = self.get("VAULT_CLIENT_CERT"), self.get("VAULT_CLIENT_KEY")
@@ -148,7 +153,7 @@ class VaultEnvironment:
         )
 
     def reword_error(self, message: str) -> str:
-        """Name variables instead of settings in an error, because there is no configuration yet."""
+        """Replace setting names in an error with variable names: no configuration exists yet."""
         for setting, name in _VARIABLE_BY_SETTING.items():
             variable = self.get(name)
             message = message.replace(
@@ -157,7 +162,7 @@ class VaultEnvironment:
         return message
 
     def list_warnings(self) -> Iterator[str]:
-        """Name each setting that the commands would use and rotator does not."""
+        """Yield a warning for each setting that `vault` or `bao` would use, but rotator ignores."""
         if self._has_conflicting_addresses:
             yield (
                 "the VAULT_ and BAO_ variables name different servers, so only the VAULT_ variables are used; "
@@ -200,12 +205,12 @@ class VaultEnvironment:
 
 
 def _prefix_variable_name(name: str, command: str) -> str:
-    """Return the name that a ``VAULT_`` variable has for a command."""
+    """Return a ``VAULT_`` variable's name with the prefix of a command, such as ``BAO_ADDR``."""
     return command.upper() + name[name.index("_") :]
 
 
 def validate_vault_address(variable: EnvironmentVariable) -> str:
-    """Return an address that a token may be sent to, or raise `InvalidRequestError`."""
+    """Return the address if a token can safely be sent to it, or raise `InvalidRequestError`."""
     if variable.value.startswith("unix:"):
         problem = "is a Unix socket, which is not supported: use the address of a TCP listener"
         raise InvalidRequestError(f"{variable.name} {problem}")
@@ -223,6 +228,7 @@ def validate_vault_address(variable: EnvironmentVariable) -> str:
 
 
 def read_text_or_empty(file: Path) -> str:
+    """Return a file's text, or "" if the file is missing, unreadable or not UTF-8."""
     try:
         return read_secret(file).decode()
     except (OSError, UnicodeDecodeError):

@@ -68,7 +68,7 @@ class InitRequest:
 
 @dataclass(frozen=True, slots=True)
 class InitResult:
-    """What the configuration contains, and what the operator needs to know about Vault.
+    """The contents of the generated configuration, and the related facts about Vault.
 
     Attributes:
         targets: the targets and the groups.
@@ -129,47 +129,50 @@ def _inspect_vault(
     paths = tuple(strip_api_data_segment(vault, path.strip("/")) for path in request.paths)
     roots = resolve_search_roots(paths, engines, console)
     mounts = [mount for mount, kind in engines.items() if kind == "kv-v2"]
-    # Ask before the search, so that its results can be written even if Vault fails during it.
+    # Make these requests before the search, so that a configuration can be written even if Vault
+    # becomes unavailable during the search.
     state = find_existing_state(vault, mounts, (), keys.values())
     writable = find_writable_mounts(vault, mounts)
-    found = search_vault(search, roots, request.resume_from, keys, console)
-    if found.state_prefixes and not found.error:
-        state = find_existing_state(vault, mounts, found.state_prefixes, keys.values())
-    discovery = _discover_targets(vault, found, keys, state, console)
+    search_result = search_vault(search, roots, request.resume_from, keys, console)
+    if search_result.state_prefixes and not search_result.error:
+        state = find_existing_state(vault, mounts, search_result.state_prefixes, keys.values())
+    discovery = _discover_targets(vault, search_result, keys, state, console)
     targets, notes, resume_hint = discovery.targets, discovery.notes, None
-    if found.remaining:
-        resume_hint = console.format_resume_hint(paths, found.remaining, found.error)
+    if search_result.remaining:
+        resume_hint = console.format_resume_hint(
+            paths, search_result.remaining, search_result.error
+        )
         if not targets:
             raise SearchIncompleteError(resume_hint)
         notes = (*notes, resume_hint)
     if not targets:
-        default = _suggest_first_secret(paths, mounts, found.folders)
+        default = _suggest_first_secret(paths, mounts, search_result.folders)
         target = _choose_first_target(default, request, console, prompts)
         target = replace(target, secret=strip_api_data_segment(vault, target.secret))
         console.report(f"rotator will make a first key in {target.secret}.")
         targets = (target,)
     secrets = [target.secret for target in targets]
     state = state or choose_new_state(writable, secrets, keys.values(), current_time())
-    if not found.error:
+    if not search_result.error:
         _report_unwritable_secrets(vault, secrets, console)
     return InitResult(targets, notes, state, DEFAULT_MOUNT in mounts, resume_hint)
 
 
 def _discover_targets(
     vault: VaultClient,
-    found: VaultSearchResult,
+    search_result: VaultSearchResult,
     keys: Mapping[str, IssuedKey],
     state: StateLocation | None,
     console: InitConsole,
 ) -> DiscoveryResult:
     """Return targets for the keys that were found, and the groups of an existing installation."""
-    locations = [location for location in found.key_locations if is_configurable(location)]
+    locations = [location for location in search_result.key_locations if is_configurable(location)]
     installation = state.installation if state is not None else None
     discovery = propose_targets(locations, keys, installation, current_time())
     for note in discovery.notes:
         console.report(note)
     if invalid := [
-        str(location) for location in found.key_locations if not is_configurable(location)
+        str(location) for location in search_result.key_locations if not is_configurable(location)
     ]:
         console.report(
             f"No target for {format_names(invalid)}: a configuration cannot have such a name."
@@ -195,7 +198,7 @@ def _suggest_first_secret(
 def _choose_first_target(
     secret: str, request: InitRequest, console: InitConsole, prompts: InitPrompts | None
 ) -> ProposedTarget:
-    """Return a target for the first key, at the suggested path or at one that the operator enters."""
+    """Return a target for the first key, at the suggested path or at the operator's choice."""
     if prompts is None and not request.accept_defaults:
         example = f"`rotator init --yes {shlex.quote(secret)}`"
         raise InvalidRequestError(

@@ -21,7 +21,7 @@ _KEY_PREFIX = "sk-or-v1-"
 
 _REJOINED_KEY_PATTERN = re.compile(rb"sk-or-v1-[0-9a-f]{64}")
 _LINE_DECORATION = b" \t\r\n\f\v\"'`\\>|#+="
-"""What stands between the parts of a key that an email, an editor or source code has wrapped."""
+"""The characters between the parts of a key that was wrapped in an email or in source code."""
 
 _MASKED_KEY_PATTERN = re.compile(r"(sk-or-[a-z0-9]{1,8}-[0-9a-f]{3,}) ?[.*…•xX]+ ?([0-9a-f]{3,})")
 """A key whose middle is masked, as in OpenRouter's console and in the reports of scanners."""
@@ -40,17 +40,18 @@ _TRUNCATED_KEY_ERROR = (
 )
 
 _SUFFIX_SHOWN_ABOVE_LENGTH = 60
-"""Showing 16 characters of a key that is longer than this gives nothing away."""
+"""A label shows the key's suffix only if the key is so long that 16 characters reveal little."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeyCandidate:
-    """A key that leaked.
+    """A key that is reported as leaked.
 
     Attributes:
-        hash: its SHA-256.
-        secret: the key itself, or None if the input does not have the whole key.
-        error_if_unknown: the error if OpenRouter does not know the key, or "" if that proves it rejected.
+        hash: the key's SHA-256, by which OpenRouter identifies it.
+        secret: the key itself, or None if the input has only a hash or a masked key.
+        error_if_unknown: the error to report if OpenRouter does not know the key. If it is "",
+            the key is complete, so an unknown key counts as rejected.
     """
 
     hash: str
@@ -80,9 +81,13 @@ class MaskedKey:
     def matches(self, text: str) -> bool:
         """Return whether `text`, a whole key or a masked one, can be this key."""
         masked = _MASKED_KEY_PATTERN.fullmatch(text)
-        begin, end = masked.groups() if masked else (text, text)
-        begins = begin.startswith(self.prefix) or self.prefix.startswith(begin)
-        return bool(text) and begins and (end.endswith(self.suffix) or self.suffix.endswith(end))
+        prefix, suffix = masked.groups() if masked else (text, text)
+        prefix_matches = prefix.startswith(self.prefix) or self.prefix.startswith(prefix)
+        return (
+            bool(text)
+            and prefix_matches
+            and (suffix.endswith(self.suffix) or self.suffix.endswith(suffix))
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +101,7 @@ class HexDigits:
         return self.digits.reveal()[:12]
 
     def as_hash(self) -> KeyCandidate:
+        """Interpret the digits as the SHA-256 of a key."""
         unknown = (
             "no key that your management key sees has this SHA-256. If it is a key's hash at all, "
             "the key was deleted, or belongs to another workspace or account"
@@ -103,6 +109,7 @@ class HexDigits:
         return KeyCandidate(self.digits.reveal(), error_if_unknown=unknown)
 
     def as_key(self) -> KeyCandidate:
+        """Interpret the digits as a key whose ``sk-or-v1-`` prefix is missing."""
         return _build_key_candidate(_KEY_PREFIX + self.digits.reveal(), _TRUNCATED_KEY_ERROR)
 
 
@@ -115,7 +122,8 @@ class LeakCandidates:
 
     Attributes:
         reported: the whole and masked keys, or the hashes if the input has nothing else.
-        incidental: the hashes beside keys. Application logs contain the hashes of healthy keys.
+        incidental: the hashes in an input that also has keys. They need their own confirmation,
+            because application logs contain the hashes of healthy keys.
     """
 
     reported: tuple[LeakCandidate, ...]
@@ -130,19 +138,19 @@ def find_candidates(data: bytes) -> LeakCandidates:
     """
     if not data.strip():
         raise InvalidRequestError("there is no key: paste it when asked, or use `< FILE`")
-    if name := detect_compression(data):
-        cause = f"cannot search the input, because it is a compressed file of type {name}"
+    if compression := detect_compression(data):
+        cause = f"cannot search the input, because it is a compressed file of type {compression}"
         raise InvalidRequestError(f"{cause}: extract it or export it as text, and pass that")
     text = normalize_text(data)
     layers = (text, *decode_base64_layers(text))
     keys, masked = _find_keys(layers)
-    named = {key.hash for key in keys}
+    key_hashes = {key.hash for key in keys}
     remainder = _MASKED_KEY_PATTERN.sub(" ", API_KEY_PATTERN.sub(" ", text.decode())).lower()
     digits = (HexDigits(Secret(match)) for match in dict.fromkeys(_HASH_PATTERN.findall(remainder)))
     hashes = tuple(
         candidate
         for candidate in digits
-        if named.isdisjoint((candidate.as_hash().hash, candidate.as_key().hash))
+        if key_hashes.isdisjoint((candidate.as_hash().hash, candidate.as_key().hash))
     )
     if keys or masked:
         return LeakCandidates((*keys, *masked), hashes)
@@ -155,7 +163,7 @@ def find_candidates(data: bytes) -> LeakCandidates:
 
 
 def _find_keys(layers: tuple[bytes, ...]) -> tuple[list[KeyCandidate], list[MaskedKey]]:
-    """Return the keys in some texts, without truncated or masked copies of the whole ones."""
+    """Return the keys and masked keys in the layers, without partial copies of whole keys."""
     text = b"\0".join(layers).decode()
     whole = dict.fromkeys(API_KEY_PATTERN.findall(text), "")
     text = API_KEY_PATTERN.sub("\0", text)
@@ -165,20 +173,21 @@ def _find_keys(layers: tuple[bytes, ...]) -> tuple[list[KeyCandidate], list[Mask
     ):
         whole.setdefault(match.decode(), _TRUNCATED_KEY_ERROR)
     masks = dict.fromkeys(_MASKED_KEY_PATTERN.findall(text))
-    others = dict.fromkeys(_IRREGULAR_KEY_PATTERN.findall(_MASKED_KEY_PATTERN.sub("\0", text)))
+    irregular = dict.fromkeys(_IRREGULAR_KEY_PATTERN.findall(_MASKED_KEY_PATTERN.sub("\0", text)))
     _validate_key_count(len(whole))
     ordered = sorted(whole)
 
-    def beginning_with(begin: str) -> list[str]:
-        return ordered[bisect_left(ordered, begin) : bisect_left(ordered, f"{begin}\x7f")]
+    def beginning_with(prefix: str) -> list[str]:
+        return ordered[bisect_left(ordered, prefix) : bisect_left(ordered, f"{prefix}\x7f")]
 
     keys = [_build_key_candidate(key, if_unknown) for key, if_unknown in whole.items()]
-    for other in others:
-        begin = other.lower()[: len(_KEY_PREFIX) + 64].rstrip(".*")
-        if len(begin) < len(_KEY_PREFIX) + 3 or not beginning_with(begin):
+    for fragment in irregular:
+        prefix = fragment.lower()[: len(_KEY_PREFIX) + 64].rstrip(".*")
+        if len(prefix) < len(_KEY_PREFIX) + 3 or not beginning_with(prefix):
             keys.append(
                 _build_key_candidate(
-                    other, "" if _FUTURE_FORMAT_PATTERN.fullmatch(other) else _TRUNCATED_KEY_ERROR
+                    fragment,
+                    "" if _FUTURE_FORMAT_PATTERN.fullmatch(fragment) else _TRUNCATED_KEY_ERROR,
                 )
             )
     masked = [

@@ -34,7 +34,8 @@ _ESCAPE_PATTERN = re.compile(
 )
 _ANSI_COLOR_PATTERN = re.compile(r"\x1b\[[0-9;]*[mK]")
 
-# What word processors and web pages make of a key. "â€¦" and "â€¢" are UTF-8 read as Windows-1252.
+# Undo the substitutions of word processors and web pages. "â€¦" and "â€¢" are UTF-8 that was read
+# as Windows-1252.
 _TYPOGRAPHY_REPLACEMENTS = (
     (re.compile("…|â€¦"), "..."),
     (re.compile("[•●]|â€¢"), "*"),
@@ -88,7 +89,7 @@ def _unescape(match: re.Match[str]) -> str:
 
 
 def decode_base64_layers(text: bytes) -> Iterator[bytes]:
-    """Yield the text that base64 in `text` hides, then the text that base64 in that hides, and so on."""
+    """Yield the text that is base64-encoded in `text`, and repeat for up to `MAX_LAYERS` layers."""
     for _ in range(MAX_LAYERS):
         text = normalize_text(b"\n".join(_decode_base64(text)))
         if not text:

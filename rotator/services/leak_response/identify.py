@@ -42,20 +42,21 @@ class UnidentifiedKeyError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class IdentifiedKey:
-    """A leaked key, and all that is known about it.
+    """A leaked key, with its record at OpenRouter and its assessment.
 
     Attributes:
-        found: the key as the input has it.
+        candidate: the key as it appears in the input.
         issued: OpenRouter's record of the key, or a disabled placeholder if there is none.
+        leak: whether the key works, and who owns it.
     """
 
-    found: KeyCandidate
+    candidate: KeyCandidate
     issued: IssuedKey
     leak: LeakAssessment
 
 
 class KeyIdentifier:
-    """Resolves the candidates of one input, with one key listing and one pass over the audit trail."""
+    """Resolves the candidates of one input, with at most one key listing and one audit search."""
 
     def __init__(self, scope: LeakScope, candidates: LeakCandidates) -> None:
         self._scope = scope
@@ -94,6 +95,7 @@ class KeyIdentifier:
         return None
 
     def _unmask(self, masked: MaskedKey) -> KeyCandidate:
+        """Return the only key that matches the mask, or raise `UnidentifiedKeyError`."""
         keys = [key for key in self._listing.values() if masked.matches(key.label)]
         if len(keys) == 1:
             return KeyCandidate(keys[0].hash)
@@ -106,38 +108,40 @@ class KeyIdentifier:
             f"{len(keys)} keys begin and end so. Run `rotator leaked` again, and give it {choices}"
         )
 
-    def _inspect(self, found: KeyCandidate) -> IdentifiedKey:
+    def _inspect(self, candidate: KeyCandidate) -> IdentifiedKey:
         """Test the key, look it up at OpenRouter, and find its owner."""
         scope, context = self._scope, self._scope.context
-        placeholder = IssuedKey(found.hash, "", disabled=True)
-        accepted = authenticate(context.issuer, found.secret) if found.secret is not None else None
-        is_ours = found.hash == scope.management_key_hash
-        if is_ours or (accepted is not None and accepted.is_management_key):
-            source = str(scope.management_key_source) if is_ours else None
+        placeholder = IssuedKey(candidate.hash, "", disabled=True)
+        key_info = (
+            authenticate(context.issuer, candidate.secret) if candidate.secret is not None else None
+        )
+        is_own_management_key = candidate.hash == scope.management_key_hash
+        if is_own_management_key or (key_info is not None and key_info.is_management_key):
+            source = str(scope.management_key_source) if is_own_management_key else None
             # A hash cannot be tested, so it is no evidence that the key is rejected.
-            works = accepted is not None or found.secret is None
+            works = key_info is not None or candidate.secret is None
             leak = LeakAssessment(
                 works, False, UNKNOWN_OWNER, is_management_key=True, management_key_source=source
             )
-            return IdentifiedKey(found, placeholder, leak)
+            return IdentifiedKey(candidate, placeholder, leak)
 
-        listed = _get_visible_key(context.issuer, found.hash)
+        listed = _get_visible_key(context.issuer, candidate.hash)
         issued = listed or placeholder
         if scope.targets:
             owners = find_owners_for_key(with_wait_budget(context), scope.targets, issued)
         else:
             owners = infer_owners_from_marker(issued, scope.instance, scope.unreadable_targets)
         owner = owners.find_owner(issued)
-        if accepted is None and listed is None and owner == UNKNOWN_OWNER:
-            owner = owners.deleted.get(found.hash) or self._former_owners.get(
-                found.hash, UNKNOWN_OWNER
+        if key_info is None and listed is None and owner == UNKNOWN_OWNER:
+            owner = owners.deleted.get(candidate.hash) or self._former_owners.get(
+                candidate.hash, UNKNOWN_OWNER
             )
-            if owner == UNKNOWN_OWNER and found.error_if_unknown:
-                raise UnidentifiedKeyError(found.error_if_unknown)
+            if owner == UNKNOWN_OWNER and candidate.error_if_unknown:
+                raise UnidentifiedKeyError(candidate.error_if_unknown)
 
         # Either sign that the key works is enough, because a 401 can also be an outage.
-        works = accepted is not None or find_invalid_reason(listed, context.clock.now()) is None
-        if found.secret is None and listed is not None:
+        works = key_info is not None or find_invalid_reason(listed, context.clock.now()) is None
+        if candidate.secret is None and listed is not None:
             works |= _record_recent_disable(context, listed)
         leak = LeakAssessment(
             works,
@@ -147,9 +151,9 @@ class KeyIdentifier:
             unreadable_targets=owners.unreadable_targets,
             has_configuration=scope.instance is not None,
         )
-        if scope.targets and leak.is_listed and found.hash not in owners.known:
-            leak = _with_unconfigured_target(context, leak, found.hash)
-        return IdentifiedKey(found, issued, leak)
+        if scope.targets and leak.is_listed and candidate.hash not in owners.known:
+            leak = _with_unconfigured_target(context, leak, candidate.hash)
+        return IdentifiedKey(candidate, issued, leak)
 
     @cached_property
     def _listing(self) -> Mapping[str, IssuedKey]:
@@ -157,6 +161,7 @@ class KeyIdentifier:
 
     @cached_property
     def _former_owners(self) -> Mapping[str, KeyOwner]:
+        """By hash, the owners that the audit trail records for the reported keys."""
         reported = (
             candidate.as_hash() if isinstance(candidate, HexDigits) else candidate
             for candidate in self._candidates.reported
@@ -166,7 +171,7 @@ class KeyIdentifier:
 
 
 def _record_recent_disable(context: Context, key: IssuedKey) -> bool:
-    """Return whether a key was disabled so recently that it may still work, and record the deadline.
+    """Return whether a disabled key may still work, and if so, record its propagation deadline.
 
     This is for a key that cannot be tested, because the input has only its hash.
     """
@@ -194,7 +199,7 @@ def _with_unconfigured_target(
 
 
 def _read_former_owners(audit_path: Path | None, hashes: Collection[str]) -> dict[str, KeyOwner]:
-    """Search the whole audit trail for the targets that owned some deleted keys."""
+    """Search the whole audit trail for the targets that owned the keys with these hashes."""
     from rotator.adapters.audit.history import build_history_entries
     from rotator.adapters.audit.reader import open_audit_history
 
@@ -228,7 +233,10 @@ def authenticate(issuer: KeyIssuer, secret: Secret) -> KeySelfInfo | None:
 
 
 def _get_visible_key(issuer: KeyIssuer, key_hash: str) -> IssuedKey | None:
-    """Look up a key. A management key that is limited to one workspace gets a 403 for other keys."""
+    """Look up a key, and return None if it does not exist or the management key may not see it.
+
+    A management key that is limited to one workspace gets a 403 for the keys of other workspaces.
+    """
     try:
         return issuer.get(key_hash)
     except RejectedError as error:

@@ -18,19 +18,19 @@ from rotator.services.leak_response.results import CandidateResult
 
 @dataclass(frozen=True, slots=True)
 class ConfirmStop:
-    """Stop the key in this way?"""
+    """Asks whether to stop the key with this strategy."""
 
     strategy: ReplaceStrategy | RetireStrategy | DisableStrategy
 
 
 @dataclass(frozen=True, slots=True)
 class ConfirmHashLeaked:
-    """Has the key leaked, although the input has only its hash? Logs contain hashes of healthy keys."""
+    """Asks whether a key has leaked although the input has only its hash, as ordinary logs do."""
 
 
 @dataclass(frozen=True, slots=True)
 class ConfirmForcedStop:
-    """Stop the key directly at OpenRouter, after its target has failed to stop it?
+    """Asks whether to stop the key directly at OpenRouter, after its target's rotation failed.
 
     Attributes:
         cause: why the target failed.
@@ -43,13 +43,13 @@ class ConfirmForcedStop:
 
 @dataclass(frozen=True, slots=True)
 class ConfirmOtherInstallation:
-    """Delete a key of another installation, whose `target` will then have no working key?"""
+    """Asks whether to delete another installation's key, leaving `target` without a working key."""
 
     target: str
 
 
 LeakConfirmation = ConfirmStop | ConfirmHashLeaked | ConfirmForcedStop | ConfirmOtherInstallation
-"""Each one is about the key that was last passed to `LeakCallbacks.on_identified`."""
+"""Each confirmation is about the key that was last passed to `LeakCallbacks.on_identified`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,8 @@ class LeakCallbacks:
             confirmation for that key.
         on_result: takes each result immediately, before the wait for propagation.
         defer_interrupts: entered while a key is being stopped, and during the wait. Inside the
-            block, a signal should only set `Caller.stopping`, so that the current step completes.
+            block, a signal should only make `Caller.should_stop` true, so that the current step
+            completes.
     """
 
     on_connected: Callable[[Config], None] = lambda _: None

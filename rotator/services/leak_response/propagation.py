@@ -1,4 +1,4 @@
-"""Verifies that OpenRouter rejects a stopped key, which may take time to reach all its servers."""
+"""Verifies that OpenRouter rejects a stopped key. A disable takes time to reach all its servers."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _CHECK_DELAYS_SECONDS = (0.0, 0.5, 1.0, 2.0)
 
 
 def remaining_propagation(context: Context, key: KeyCandidate) -> float:
-    """Return for how many seconds OpenRouter may still accept a key that this process has stopped."""
+    """Return for how many seconds OpenRouter may still accept a key that this process stopped."""
     return context.propagation.remaining_seconds(context.clock.monotonic(), [key.hash])
 
 
@@ -47,7 +47,7 @@ def is_stopped(context: Context, key: KeyCandidate, *, retry: bool = True) -> bo
 
 
 def _is_rejected(context: Context, key: KeyCandidate, *, retry: bool = True) -> bool:
-    """Test the key, or look up its state if only its hash is known.
+    """Return whether OpenRouter rejects the key. If only the hash is known, look up its state.
 
     Args:
         retry: whether to check for a few seconds, because a disabled key may briefly still work.

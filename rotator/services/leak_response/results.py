@@ -53,7 +53,7 @@ class KeyResult:
 
     Attributes:
         label: the masked key or the start of its hash, which is safe to print.
-        incidental: whether the input has only the key's hash, beside other keys.
+        incidental: whether the key appeared only as a hash, in an input that has other keys.
     """
 
     label: str

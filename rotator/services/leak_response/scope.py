@@ -1,4 +1,4 @@
-"""Opens what a leak response can reach: OpenRouter always, Vault and the targets if possible."""
+"""Opens the connections for a leak response: always OpenRouter, and Vault if it is available."""
 
 from __future__ import annotations
 
@@ -72,6 +72,7 @@ def open_standalone_scope(access: StandaloneAccess, caller: Caller) -> Iterator[
 
 
 def _hash_management_key(runtime: Runtime) -> str:
+    """Return the SHA-256 of rotator's own management key, or "" if the key cannot be read."""
     source = runtime.config.openrouter.management_key
     try:
         return runtime.secret_resolver.read(source, "the management key").sha256()

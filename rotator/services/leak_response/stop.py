@@ -62,7 +62,7 @@ class KeyStopper:
         self._callbacks = callbacks
 
     def stop(self) -> StopResult:
-        """Choose a strategy, ask for confirmation, and carry the strategy out."""
+        """Choose a strategy, ask for confirmation, and execute the strategy."""
         leak = self._key.leak
         strategy = choose_stop_strategy(leak)
         match strategy:
@@ -79,6 +79,7 @@ class KeyStopper:
                 if_declined = f"Nothing was changed. With --yes: {strategy.description}"
         if not confirmed:
             return StopResult(not leak.works, if_declined, needs_attention=True)
+        # Defer interrupts, so that Ctrl-C cannot end the process between two of the writes.
         with self._callbacks.defer_interrupts():
             try:
                 return self._execute(strategy)
@@ -91,6 +92,7 @@ class KeyStopper:
         self,
         strategy: ReplaceStrategy | RetireStrategy | DisableStrategy | OtherInstallationStrategy,
     ) -> StopResult:
+        """Stop the key, and also delete it if a target may be left serving the disabled key."""
         leak = self._key.leak
         if isinstance(strategy, ReplaceStrategy | RetireStrategy):
             result = self._stop_through_target(strategy)
@@ -98,15 +100,15 @@ class KeyStopper:
             result = self._stop_directly(strategy)
         if result.stopped and (result.targets_without_key or not leak.has_configuration):
             # A target may still serve the key. rotator replaces a deleted key automatically, but
-            # takes a disabled key for an operator's decision, and would leave it in place.
+            # treats a disabled key as an operator's decision, and would leave it in place.
             self._delete()
         if result.stopped and leak.works:
-            seconds = remaining_propagation(self._context, self._key.found)
+            seconds = remaining_propagation(self._context, self._key.candidate)
             return replace(result, propagation_seconds=seconds)
         return result
 
     def _stop_directly(self, strategy: DisableStrategy | OtherInstallationStrategy) -> StopResult:
-        """Disable a key that no readable target knows, then replace it if a target does serve it."""
+        """Disable a key that is in no readable ledger, then replace it if a target serves it."""
         result = self._disable(
             StopResult(stopped=False, targets_without_key=strategy.targets_at_risk)
         )
@@ -132,7 +134,7 @@ class KeyStopper:
         outcome = self._run_emergency_rotation(strategy.target)
         succeeded = outcome.is_success or outcome.reason in _DEACTIVATED
         result = _summarize_rotation(strategy, outcome, succeeded=succeeded)
-        if is_stopped(self._context, self._key.found, retry=succeeded):
+        if is_stopped(self._context, self._key.candidate, retry=succeeded):
             return result
         confirmation = ConfirmForcedStop(outcome.detail, deletes=bool(result.targets_without_key))
         if self._scope.caller.should_stop() or not (confirmed or self._confirm(confirmation)):
@@ -144,6 +146,7 @@ class KeyStopper:
         return self._replace_where_served(result, failed_target=strategy.target)
 
     def _run_emergency_rotation(self, name: str) -> Outcome:
+        """Stop the key through the named target. Return a failure as an outcome, not an error."""
         (target,) = (target for target in self._scope.targets if target.name == name)
         operation = Operation.start(
             self._context,
@@ -182,7 +185,7 @@ class KeyStopper:
         set_key_disabled(
             self._context, self._key.issued, disabled=True, by=current_operator(), command="leaked"
         )
-        stopped = is_stopped(self._context, self._key.found)
+        stopped = is_stopped(self._context, self._key.candidate)
         return replace(
             result, stopped=stopped, detail=result.detail if stopped else MANUAL_DELETE_ADVICE
         )

@@ -37,7 +37,7 @@ from rotator.services.leak_response.stop import KeyStopper
 from rotator.services.standalone import StandaloneAccess
 
 _MAX_CONSECUTIVE_FAILURES = 3
-"""After this many failed lookups, the other candidates do not each wait for a timeout."""
+"""After this many failed lookups, the remaining candidates are skipped to avoid more timeouts."""
 
 _NO_MATCH_DETAIL = "64 hex digits that match no key that your management key sees"
 
@@ -62,8 +62,9 @@ def respond_to_leak(
             the current candidate and all later ones are reported as not checked.
 
     Raises:
-        ConfigurationError, ServiceError, Undecided: the connection could not be set up.
-        AuditUnavailable: an event could be written neither to the audit trail nor to its fallback.
+        ConfigurationError, ServiceError, OperatorActionRequiredError: the connection could not be
+            set up.
+        AuditUnavailableError: neither the audit trail nor its fallback could be written.
     """
     callbacks = callbacks or LeakCallbacks()
     with (
@@ -81,7 +82,7 @@ def respond_to_leak(
 
 
 class _LeakWorkflow:
-    """Takes the candidates of one input to a result, one after another."""
+    """Identifies and stops the candidates of one input, one after another."""
 
     def __init__(
         self,
@@ -100,7 +101,7 @@ class _LeakWorkflow:
         self._abort_cause: UnresolvedCandidate | None = None
 
     def run(self) -> Iterator[CandidateResult]:
-        """Yield one result for each key or other candidate. Reported keys are urgent, and go first."""
+        """Yield one result for each key or other candidate, starting with the reported keys."""
         candidates = self._promote_prefixless_keys()
         for group, incidental in ((candidates.reported, False), (candidates.incidental, True)):
             for candidate in group:
@@ -108,7 +109,11 @@ class _LeakWorkflow:
                     yield result
 
     def _promote_prefixless_keys(self) -> LeakCandidates:
-        """If an input of only hex strings has a key without its prefix, make the others incidental."""
+        """Separate keys from hashes in an input that consists only of hex strings.
+
+        If some strings are keys without their prefix, only those remain reported. The others
+        become incidental, like any hash that appears next to a key.
+        """
         reported = self._candidates.reported
         digits = [candidate for candidate in reported if isinstance(candidate, HexDigits)]
         is_key = [False] * len(digits)
@@ -122,7 +127,11 @@ class _LeakWorkflow:
         return LeakCandidates(tuple(compress(digits, is_key)), tuple(others))
 
     def _try_handle(self, candidate: LeakCandidate, *, incidental: bool) -> CandidateResult | None:
-        """Call `_handle`, and turn its errors into results."""
+        """Call `_handle`, and turn its errors into results.
+
+        After an interrupt, a rejected management key or repeated failures, report this candidate
+        and all later ones as not checked.
+        """
         label = candidate.label
         interrupted = UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, "interrupted")
         if self._abort_cause is not None or self._scope.caller.should_stop():
@@ -144,7 +153,7 @@ class _LeakWorkflow:
         return result
 
     def _handle(self, candidate: LeakCandidate, *, incidental: bool) -> CandidateResult | None:
-        """Identify and stop one candidate. Return None if an earlier candidate named the same key."""
+        """Identify and stop one candidate. Return None if its key has already been handled."""
         label = candidate.label
         if incidental and isinstance(candidate, HexDigits):
             match = self._identifier.match_digits(candidate)
@@ -155,24 +164,25 @@ class _LeakWorkflow:
             # Digits that are a key without its prefix have leaked like any whole key.
             candidate, incidental = match, match.secret is None
         key = self._identifier.identify(candidate)
-        if key.found.hash in self._handled_hashes:
+        if key.candidate.hash in self._handled_hashes:
             return None  # for example, a masked key and its hash
-        if key.found.secret is not None:
-            label = key.found.label
-        self._callbacks.on_identified(label, key.found.hash, key.leak)
+        if key.candidate.secret is not None:
+            label = key.candidate.label
+        self._callbacks.on_identified(label, key.candidate.hash, key.leak)
         if incidental and not key.leak.works:
             stop = StopResult(stopped=True)
         elif incidental and not self._confirm(ConfirmHashLeaked()):
             stop = StopResult(stopped=False, detail=_HASH_ONLY_DETAIL, needs_attention=True)
         else:
             stop = KeyStopper(self._scope, key, self._confirm, self._callbacks).stop()
-        self._handled_hashes.add(key.found.hash)
-        if stop.replaced:  # Vault responds, so it is worth waiting for again
+        self._handled_hashes.add(key.candidate.hash)
+        if stop.replaced:  # Vault has responded, so the next key may wait for it again
             self._scope.context.wait_budget.refill()
-        return KeyResult(label, key.found, key.leak, stop, incidental)
+        return KeyResult(label, key.candidate, key.leak, stop, incidental)
 
 
 def _describe_failed_lookup(label: str, error: ServiceError) -> UnresolvedCandidate:
+    """Return the "not checked" result for a candidate whose lookup failed, with the next step."""
     if isinstance(error, UnauthorizedError):
         next_step = f"Give it a management key that works (`--key-file FILE`), or delete the key at {CONSOLE_KEYS_URL}."
         detail = f"{error.summary}. {next_step}"

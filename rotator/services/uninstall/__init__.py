@@ -1,1 +1,1 @@
-"""Removes rotator's own state, and nothing that an application needs: see `workflow`."""
+"""Removes rotator's own state, but nothing that an application needs. See `workflow`."""

@@ -14,7 +14,7 @@ from rotator.wiring.state_path import DEFAULT_MOUNT
 
 @dataclass(frozen=True, slots=True)
 class VaultLeftovers:
-    """What remains in Vault, because rotator has no permission to remove it.
+    """The objects that remain in Vault, because rotator has no permission to remove them.
 
     Attributes:
         empty_mount: the mount that held rotator's state, if it is empty now.
@@ -28,7 +28,11 @@ class VaultLeftovers:
 
 
 def find_vault_leftovers(runtime: Runtime) -> VaultLeftovers:
-    """Return only what this installation uses: another installation may use the same names."""
+    """Return the mount, role and policies that an administrator can remove after an uninstall.
+
+    Only objects that this installation uses are included, because an object with the default name
+    may belong to another installation.
+    """
     config, token = runtime.config, runtime.vault.token()
     empty_mount = role_path = None
     if config.vault.state.startswith(f"{DEFAULT_MOUNT}/"):

@@ -19,8 +19,7 @@ from rotator.engine.operations.outcome import describe_blocker
 from rotator.engine.resync import resync
 from rotator.engine.storage.audit import audit_command, run_audited
 from rotator.engine.storage.liveness import LIVENESS_DOCUMENT, read_last_run
-from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT as QUOTA_DOCUMENT
-from rotator.engine.storage.write_quota import sync_write_count
+from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT, sync_write_count
 from rotator.errors import OperatorActionRequiredError, RotatorError
 from rotator.events import LedgerChange, Phase
 from rotator.ports import LedgerStore
@@ -35,7 +34,13 @@ from rotator.services.uninstall.vault import (
 )
 from rotator.wiring import Runtime
 
-_OWN_PATHS = ("spend/", ledger_document_name(""), "groups/", QUOTA_DOCUMENT, INSTALLATION_DOCUMENT)
+_OWN_PATHS = (
+    "spend/",
+    ledger_document_name(""),
+    "groups/",
+    WRITE_COUNT_DOCUMENT,
+    INSTALLATION_DOCUMENT,
+)
 """This installation's paths below `vault.state`. Other paths may belong to another installation."""
 
 _WAIT_REASONS = (Reason.CLAIMED, Reason.BACKING_OFF)
@@ -88,7 +93,7 @@ def preview_uninstall(config: Config, caller: Caller) -> UninstallPlan | None:
     """Return what an uninstall would do, or None if there is no state. A daemon may be running.
 
     Raises:
-        Undecided, ServiceError: as `remove_installation`.
+        OperatorActionRequiredError, ServiceError: as `remove_installation`.
     """
     with open_runtime(config, "status", caller) as runtime:
         return _make_plan(runtime, caller, allow_daemon=True)
@@ -106,10 +111,12 @@ def remove_installation(
 
     Raises:
         CancelledError: `confirm` returned False.
-        Undecided: a daemon is running, the state belongs to another installation, or a Vault
-            capability is missing.
+        OperatorActionRequiredError: a daemon is running, the state belongs to another
+            installation, or a Vault capability is missing.
         RotatorError: a request failed, or an old key could not be removed yet.
     """
+    # Only the removal uses a writable runtime. A read-only runtime never creates the installation
+    # document, which would leave new state behind.
     with open_runtime(config, "status", caller) as runtime:
         plan = _make_plan(runtime, caller, allow_daemon=False)
     callbacks.on_plan(plan)
@@ -123,6 +130,11 @@ def remove_installation(
 
 
 def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> UninstallPlan | None:
+    """Read the stored state and return the uninstall plan, or None if there is no state.
+
+    Raises:
+        OperatorActionRequiredError: as `remove_installation`.
+    """
     config = runtime.config
     liveness, description = read_last_run(runtime.ledgers, config.rules) or (None, "")
     if (
@@ -178,7 +190,7 @@ def _list_documents(store: LedgerStore) -> tuple[str, ...]:
 
 
 def _read_ledgers(store: LedgerStore, documents: Iterable[str], workers: int) -> dict[str, Ledger]:
-    """Return the readable ledgers among some documents, by target."""
+    """Return the readable ledgers among the given documents, by target."""
     folder = ledger_document_name("")
     targets = [name.removeprefix(folder) for name in documents if name.startswith(folder)]
     records = map_in_threads(
@@ -196,6 +208,7 @@ def _read_ledgers(store: LedgerStore, documents: Iterable[str], workers: int) ->
 def _execute_plan(
     runtime: Runtime, plan: UninstallPlan, caller: Caller, callbacks: UninstallCallbacks
 ) -> None:
+    """Remove the old keys that are due, report the remaining ones, then remove all documents."""
     context, workers = runtime.context(), runtime.config.daemon.workers
     runtime.audit_start(context)
     audit_command(context, "uninstall", None, current_operator())
@@ -223,7 +236,11 @@ def _execute_plan(
 def _remove_old_keys(
     context: Context, workers: int, caller: Caller, callbacks: UninstallCallbacks
 ) -> None:
-    """Disable and delete due old keys, by treating every target as removed from the configuration."""
+    """Disable and delete the old keys that are due, by treating every target as unconfigured.
+
+    Raises:
+        RotatorError: a key could not be removed yet, and a later attempt may succeed.
+    """
     context.fleet.configure(())
     result = resync(
         context, (), map_targets=lambda work, items: map_in_threads(workers, work, items)
