@@ -1,7 +1,7 @@
-"""Names that a release exported in ``__all__``, and that have since been moved or renamed.
+"""Aliases for names that a release exported in ``__all__`` and that were later moved or renamed.
 
-A package keeps its released names importable with ``__getattr__ = released_names(__name__)``.
-The target module is imported on first use, so that the aliases add nothing to start-up time.
+A package keeps its released names importable with ``__getattr__ = released_names(__name__)``. The
+target module is imported on first use, so that the aliases add nothing to startup time.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ ALIASES: Mapping[str, Mapping[str, str]] = {
         "settings_of": "rotator.wiring.runtime.build_planner_settings",
     },
 }
-"""For each module, the released name and the current location of what it names."""
+"""For each module, a map from each released name to the dotted path of the current object."""
 
 MEMBER_ALIASES: Mapping[str, Mapping[str, str]] = {
     "rotator.daemon.controller.state.DaemonState": {
@@ -103,7 +103,7 @@ MEMBER_ALIASES: Mapping[str, Mapping[str, str]] = {
         "with_members": "load_targets",
     },
 }
-"""For each exported class, the released and the current name of each renamed member."""
+"""For each exported class, a map from the released to the current name of each renamed member."""
 
 
 def released_names(module: str) -> Callable[[str], Any]:
@@ -123,5 +123,6 @@ def released_names(module: str) -> Callable[[str], Any]:
 
 
 def _import(path: str) -> Any:
+    """Import and return the object at a dotted path such as ``package.module.name``."""
     module, _, name = path.rpartition(".")
     return getattr(import_module(module), name)

@@ -1,7 +1,8 @@
-"""The configuration: one TOML file, checked as a whole before anything starts.
+"""Configuration: one TOML file that is validated completely before anything starts.
 
-`load` returns frozen values, or raises one error with every problem and its line. It reads no
-secret and opens no connection; `SecretResolver` reads a secret when it is needed.
+`load` returns an immutable `Config`, or raises a single error that lists every problem with its
+line number. Loading reads no secrets and opens no connections. The file only refers to secrets, and
+`SecretResolver` reads each secret when it is needed.
 """
 
 from __future__ import annotations

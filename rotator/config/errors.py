@@ -1,4 +1,4 @@
-"""Problems of a configuration: where each one is, what is wrong, and what would be right."""
+"""Configuration problems: conversion from pydantic's errors, and formatting with line numbers."""
 
 from __future__ import annotations
 
@@ -51,12 +51,13 @@ TableT = TypeVar("TableT", bound=ConfigTable)
 
 @dataclass(frozen=True, slots=True)
 class ConfigProblem:
-    """One thing that is wrong.
+    """A validation error or a warning about one key of the configuration.
 
     Attributes:
-        path: the key's place in the document.
-        message: what is wrong and what would be right. It must not contain a secret.
-        is_warning: whether the configuration can be used as it is.
+        path: the location of the key in the TOML document.
+        message: what is wrong and how to fix it. The message must not contain a secret.
+        is_warning: marks a problem from `validate_table` that does not make the configuration
+            invalid.
     """
 
     path: KeyPath
@@ -65,22 +66,27 @@ class ConfigProblem:
 
 
 def format_problems(problems: Sequence[ConfigProblem], document: str, file: str) -> tuple[str, ...]:
-    """Return one line for each problem, ``FILE:LINE: KEY: MESSAGE``, in the file's order."""
+    """Return one ``FILE:LINE: KEY: MESSAGE`` line for each distinct problem, in file order.
+
+    Args:
+        document: the text of the TOML file, in which the line numbers are looked up.
+        file: the file name to print.
+    """
     if not problems:
-        return ()  # to find the lines takes as long as all else
-    lines = index_key_lines(document)
-    placed = [(find_line(lines, problem.path), problem) for problem in problems]
-    placed.sort(key=lambda pair: (pair[0] or 0, [str(part) for part in pair[1].path]))
-    told = (
+        return ()  # Indexing the lines would double the time that it takes to load a valid file.
+    key_lines = index_key_lines(document)
+    located = [(find_line(key_lines, problem.path), problem) for problem in problems]
+    located.sort(key=lambda pair: (pair[0] or 0, [str(part) for part in pair[1].path]))
+    formatted = (
         f"{file}{f':{line}' if line else ''}: {format_key_path(problem.path)}: {problem.message}"
-        for line, problem in placed
+        for line, problem in located
     )
-    # No message contains a value, but somebody may have used a secret as a key.
-    return tuple(dict.fromkeys(redact_bytes(line.encode()).decode() for line in told))
+    # Messages avoid quoting values, but a secret may have been pasted in as a TOML key.
+    return tuple(dict.fromkeys(redact_bytes(line.encode()).decode() for line in formatted))
 
 
 def format_key_path(path: KeyPath) -> str:
-    """Return a path as text, such as ``target[2].key.limit``."""
+    """Format the location of a key, such as ``target[2].key.limit``."""
     text = ""
     for part in path:
         if isinstance(part, int):
@@ -91,10 +97,11 @@ def format_key_path(path: KeyPath) -> str:
     return text
 
 
-def unknown_key_problem(path: KeyPath, known: Iterable[str]) -> ConfigProblem:
-    known = sorted(known)
-    question = format_suggestion(str(path[-1]), known) or f"known here: {', '.join(known)}"
-    return ConfigProblem(path, f"unknown key; {question}")
+def unknown_key_problem(path: KeyPath, known_keys: Iterable[str]) -> ConfigProblem:
+    """Build the problem for an unknown key. Suggest a similar key, or else list the valid keys."""
+    known_keys = sorted(known_keys)
+    hint = format_suggestion(str(path[-1]), known_keys) or f"known here: {', '.join(known_keys)}"
+    return ConfigProblem(path, f"unknown key; {hint}")
 
 
 def validate_table(
@@ -105,29 +112,35 @@ def validate_table(
     *,
     drop_invalid_values: bool = False,
 ) -> TableT | None:
-    """Return a table as its model, or None if it cannot be used. Add its problems to the list.
+    """Validate a TOML table against its model, and append the table's problems to `problems`.
 
-    If only some keys are unknown, the table is returned without them, so that later checks find
-    other mistakes as well. With `spare_bad_values`, the same goes for keys with a wrong value.
+    Args:
+        path: the location of the table in the document.
+        drop_invalid_values: treat a key with an invalid value like an unknown key.
+
+    Returns:
+        The model instance, or None if the table is unusable. If the only problems are unknown keys,
+            the table is returned without those keys, so that the cross-checks can still find other
+            errors in the same run.
     """
     try:
         return model.model_validate(value)
     except ValidationError as error:
         details = error.errors(include_url=False, include_input=False)
-    problems.extend(_convert_pydantic_error(each, model, path) for each in details)
-    if not drop_invalid_values and any(each["type"] != "extra_forbidden" for each in details):
+    problems.extend(_convert_pydantic_error(detail, model, path) for detail in details)
+    if not drop_invalid_values and any(detail["type"] != "extra_forbidden" for detail in details):
         return None
-    rest = value
-    for each in details:
-        rest = _copy_without_key(rest, _strip_union_tags(each["loc"]))
+    valid_part = value
+    for detail in details:
+        valid_part = _copy_without_key(valid_part, _strip_union_tags(detail["loc"]))
     try:
-        return model.model_validate(rest)
+        return model.model_validate(valid_part)
     except ValidationError:
         return None
 
 
 def iter_table_models(annotation: object) -> Iterator[type[ConfigTable]]:
-    """Yield the models in an annotation, however deep."""
+    """Yield every `ConfigTable` subclass in a type annotation, including nested type arguments."""
     if isinstance(annotation, type) and issubclass(annotation, ConfigTable):
         yield annotation
     for argument in get_args(annotation):
@@ -137,32 +150,39 @@ def iter_table_models(annotation: object) -> Iterator[type[ConfigTable]]:
 def _convert_pydantic_error(
     details: ErrorDetails, model: type[ConfigTable], path: KeyPath
 ) -> ConfigProblem:
+    """Convert one pydantic error in the table at `path` to a problem in rotator's own wording."""
     location = _strip_union_tags(details["loc"])
-    full = (*path, *location)
-    kind, context = details["type"], details.get("ctx", {})
-    if kind == "missing":
-        example = _EXAMPLES_BY_KEY.get(str(full[-1]))
-        return ConfigProblem(full, "is required" + (f", as in {example}" if example else ""))
-    if kind == "extra_forbidden":
+    full_path = (*path, *location)
+    error_type, context = details["type"], details.get("ctx", {})
+    if error_type == "missing":
+        example = _EXAMPLES_BY_KEY.get(str(full_path[-1]))
+        return ConfigProblem(full_path, "is required" + (f", as in {example}" if example else ""))
+    if error_type == "extra_forbidden":
         tables = _find_table_models(model, location[:-1])
-        if any(full[-1] in each.without_effect for each in tables):
-            return ConfigProblem(full, "has no effect any more: remove it", is_warning=True)
-        return unknown_key_problem(full, {key for each in tables for key in each.model_fields})
-    if kind == "union_tag_invalid":
-        known = context["expected_tags"].replace("'", '"')
-        return ConfigProblem(full, f"has an unknown method: use one of {known}")
-    if kind == "literal_error":
-        return ConfigProblem(full, f"must be {context['expected']}".replace("'", '"'))
-    told = (
-        _MESSAGES_BY_ERROR_TYPE[kind].format_map(context)
-        if kind in _MESSAGES_BY_ERROR_TYPE
+        if any(full_path[-1] in table.without_effect for table in tables):
+            return ConfigProblem(full_path, "has no effect any more: remove it", is_warning=True)
+        return unknown_key_problem(
+            full_path, {key for table in tables for key in table.model_fields}
+        )
+    if error_type == "union_tag_invalid":
+        methods = context["expected_tags"].replace("'", '"')
+        return ConfigProblem(full_path, f"has an unknown method: use one of {methods}")
+    if error_type == "literal_error":
+        return ConfigProblem(full_path, f"must be {context['expected']}".replace("'", '"'))
+    message = (
+        _MESSAGES_BY_ERROR_TYPE[error_type].format_map(context)
+        if error_type in _MESSAGES_BY_ERROR_TYPE
         else details["msg"]
     )
-    return ConfigProblem(full, told)
+    return ConfigProblem(full_path, message)
 
 
 def _strip_union_tags(location: tuple[str | int, ...]) -> KeyPath:
-    """Remove what pydantic adds to a place. It is no key of the document."""
+    """Convert pydantic's error location to a key path in the document.
+
+    pydantic inserts the tag of a union member (such as the auth method) and a ``[key]`` marker into
+    the location. Neither is a key in the document.
+    """
     if location[:1] == ("auth",) and len(location) > 1:
         location = ("auth", *location[2:])
     if location[:2] == ("auth", "role_id"):
@@ -173,25 +193,25 @@ def _strip_union_tags(location: tuple[str | int, ...]) -> KeyPath:
 
 
 def _copy_without_key(value: object, location: KeyPath) -> object:
-    """Return a copy of a table without the key at a place."""
+    """Return a copy of a table without the key at `location`, which may be in a nested table."""
     if isinstance(value, dict) and location and location[0] in value:
         key = location[0]
         inner = value[key]
-        rest = {name: each for name, each in value.items() if name != key}
+        copy = {name: item for name, item in value.items() if name != key}
         if len(location) > 1 and isinstance(inner, dict):
-            rest[key] = _copy_without_key(inner, location[1:])
-        return rest
+            copy[key] = _copy_without_key(inner, location[1:])
+        return copy
     return value
 
 
 def _find_table_models(model: type[ConfigTable], location: KeyPath) -> list[type[ConfigTable]]:
-    """Return the tables that can be at a place inside a table."""
+    """Return the models that a table at `location` inside `model` can have. A union has several."""
     tables = [model]
     for part in location:
         if isinstance(part, str):
-            fields = [each.model_fields[part] for each in tables if part in each.model_fields]
-            if fields:  # otherwise it is the name of one of several tables
+            fields = [table.model_fields[part] for table in tables if part in table.model_fields]
+            if fields:  # Otherwise the part is a user-chosen name, as in [group.plan.NAME].
                 tables = [
-                    found for field in fields for found in iter_table_models(field.annotation)
+                    nested for field in fields for nested in iter_table_models(field.annotation)
                 ]
     return tables

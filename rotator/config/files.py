@@ -1,4 +1,4 @@
-"""Reads files of which we do not know what they are."""
+"""Bounded, non-blocking reads of user-supplied paths, which may name any kind of file."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from contextlib import suppress
 from pathlib import Path
 
 MAX_SECRET_BYTES = 64 * 1024
-"""The most bytes that a file with one secret may have."""
+"""The maximum size of a file that contains one secret."""
 
 
-def read_regular_file(path: Path, most: int) -> bytes:
-    """Return the content of a regular file.
+def read_regular_file(path: Path, max_bytes: int) -> bytes:
+    """Return the content of a regular file of at most `max_bytes` bytes.
 
-    A pipe without a writer would block the program, and ``/dev/zero`` would fill its memory.
-
-    Args:
-        most: bytes that it may have.
+    Other kinds of file are rejected, because a pipe without a writer would block the process and
+    ``/dev/zero`` would exhaust its memory.
 
     Raises:
-        OSError: it is not a regular file, is longer, or cannot be read.
+        OSError: the path is not a regular file, or the file is too large or unreadable.
     """
+    # O_NONBLOCK keeps the open of a pipe from blocking. The type is checked on the open
+    # descriptor, so the path cannot be swapped between the check and the read.
     flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NOCTTY | os.O_NONBLOCK
     with open(os.open(path, flags), "rb") as file:  # noqa: PTH123 - a descriptor has no path
         mode = os.fstat(file.fileno()).st_mode
@@ -31,24 +31,25 @@ def read_regular_file(path: Path, most: int) -> bytes:
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
         if not stat.S_ISREG(mode):
             raise OSError(errno.EINVAL, "is a pipe or a device: name a regular file")
-        content = file.read(most + 1)
-    if len(content) > most:
-        raise OSError(errno.EFBIG, f"is longer than {most} bytes")
+        content = file.read(max_bytes + 1)
+    if len(content) > max_bytes:
+        raise OSError(errno.EFBIG, f"is longer than {max_bytes} bytes")
     return content
 
 
 def describe_read_error(path: Path, error: OSError) -> tuple[str, ...]:
-    """Say why a file cannot be read, and in a second line what to type if only a right is missing."""
-    told = f"cannot be read: {error.strerror or type(error).__name__}"
+    """Return why a file is unreadable and, for a permission error, a second line with the fix."""
+    reason = f"cannot be read: {error.strerror or type(error).__name__}"
     if not isinstance(error, PermissionError):
-        return (told,)
-    user = os.geteuid()
-    told += f" for user {user}"
-    with suppress(OSError):  # its folder may be closed, too
-        told += f"; it belongs to user {path.stat().st_uid}"
-    account = "type the command as root, or with the account of the service"
-    return told, f"{account}; if this is that account: `chown {user} {shlex.quote(str(path))}`"
+        return (reason,)
+    uid = os.geteuid()
+    reason += f" for user {uid}"
+    with suppress(OSError):  # The parent directory may be inaccessible too.
+        reason += f"; it belongs to user {path.stat().st_uid}"
+    advice = "type the command as root, or with the account of the service"
+    return reason, f"{advice}; if this is that account: `chown {uid} {shlex.quote(str(path))}`"
 
 
 def read_secret(path: Path) -> bytes:
+    """Return the content of a secret file. Raises `OSError` like `read_regular_file`."""
     return read_regular_file(path, MAX_SECRET_BYTES)

@@ -1,4 +1,4 @@
-"""Writes a first configuration, for a person to go on editing."""
+"""Renders the initial configuration file that `rotator init` writes for the operator to edit."""
 
 from __future__ import annotations
 
@@ -49,21 +49,20 @@ _LIMIT_EXAMPLE = '# key = { limit = 50.0, limit_reset = "monthly" }    # in US d
 
 @dataclass(frozen=True, slots=True)
 class InitialConfig:
-    """What the configuration says.
+    """The settings of a generated configuration file.
 
     Attributes:
         instance: the name of the installation.
-        management_key: where it is.
-        address: of Vault.
-        token: where Vault's token is.
-        state: where rotator keeps its own data.
-        audit: the file of the audit trail.
-        targets: in order.
-        base_url: of OpenRouter's API if it is not the usual one.
-        namespace: of Vault, or None.
-        ca_cert: the authorities to trust for Vault, or None.
-        client_cert, client_key, tls_server_name, proxy: the settings of these names in ``[vault]``, or None.
-        notes: sentences for the reader.
+        management_key: the reference to the management key.
+        address: the URL of Vault.
+        token: the reference to the Vault token.
+        state: the Vault path under which rotator stores its state.
+        audit: the path of the audit trail.
+        targets: the targets and groups, in the order in which they are written.
+        base_url: the URL of the OpenRouter API, or None for the default.
+        namespace, ca_cert, client_cert, client_key, tls_server_name, proxy: the ``[vault]``
+            settings with these names. None omits the setting.
+        notes: remarks for the operator, which are written as comments.
     """
 
     instance: str
@@ -83,45 +82,50 @@ class InitialConfig:
     notes: tuple[str, ...] = ()
 
 
-def render_config(first: InitialConfig) -> str:
-    """Return the configuration as TOML."""
-    more = {
-        "namespace": first.namespace,
-        "ca_cert": first.ca_cert,
-        "client_cert": first.client_cert,
-        "client_key": first.client_key,
-        "tls_server_name": first.tls_server_name,
-        "proxy": first.proxy,
+def render_config(config: InitialConfig) -> str:
+    """Return the text of the configuration file."""
+    optional_vault_settings = {
+        "namespace": config.namespace,
+        "ca_cert": config.ca_cert,
+        "client_cert": config.client_cert,
+        "client_key": config.client_key,
+        "tls_server_name": config.tls_server_name,
+        "proxy": config.proxy,
     }
-    head = _HEADER_TEMPLATE.format(
-        instance=_render_string(first.instance),
-        base_url=f"base_url = {_render_string(first.base_url)}\n"
-        if first.base_url is not None
+    header = _HEADER_TEMPLATE.format(
+        instance=_render_string(config.instance),
+        base_url=f"base_url = {_render_string(config.base_url)}\n"
+        if config.base_url is not None
         else "",
-        management_key=_render_secret_source(first.management_key),
-        address=_render_string(first.address),
-        vault_more="".join(f"{key} = {_render_value(it)}\n" for key, it in more.items() if it),
-        token=_render_secret_source(first.token),
-        state=_render_string(first.state),
-        audit=_render_string(first.audit),
+        management_key=_render_secret_source(config.management_key),
+        address=_render_string(config.address),
+        vault_more="".join(
+            f"{key} = {_render_value(value)}\n"
+            for key, value in optional_vault_settings.items()
+            if value
+        ),
+        token=_render_secret_source(config.token),
+        state=_render_string(config.state),
+        audit=_render_string(config.audit),
     )
-    notes = [line for note in first.notes for line in _render_comment(note)]
-    tables = ("\n".join(_render_target(each)) for each in first.targets)
-    found = ["\n".join(["# What `rotator init` found:", *notes])] if notes else []
-    return "\n\n".join([head.rstrip("\n"), *found, *tables]) + "\n"
+    notes = [line for note in config.notes for line in _render_comment(note)]
+    tables = ("\n".join(_render_target(target)) for target in config.targets)
+    note_section = ["\n".join(["# What `rotator init` found:", *notes])] if notes else []
+    return "\n\n".join([header.rstrip("\n"), *note_section, *tables]) + "\n"
 
 
-def is_configurable(place: KeyLocation) -> bool:
-    """Tell whether a configuration can name a secret and its field."""
+def is_configurable(location: KeyLocation) -> bool:
+    """Return whether a secret's path and field can be written in a configuration unchanged."""
     try:
-        return parsers.parse_vault_path(place.secret) == place.secret and bool(
-            parsers.parse_single_line(place.field)
+        return parsers.parse_vault_path(location.secret) == location.secret and bool(
+            parsers.parse_single_line(location.field)
         )
     except ValueError:
         return False
 
 
 def _render_target(target: ProposedTarget) -> Iterator[str]:
+    """Yield the lines of one ``[[target]]`` table, or of a ``[[group]]`` if it has customers."""
     yield "[[group]]" if target.members else "[[target]]"
     for note in target.notes:
         yield from _render_comment(note)
@@ -138,40 +142,47 @@ def _render_target(target: ProposedTarget) -> Iterator[str]:
 
 
 def _render_existing_limit(key: IssuedKey, *, is_group: bool) -> Iterator[str]:
-    """Yield a key's limit as comments. As a setting, it would revert an emergency limit from the console.
+    """Yield the limit that a key already has at OpenRouter, as a commented-out setting.
 
-    The periodic limit of a recovered group is the exception: it came from the lost configuration, and
-    without it every new customer would get an unlimited key.
+    An active setting would revert a limit that an operator later lowers in the OpenRouter console
+    during an emergency. The periodic limit of a recovered group is the exception and is written as
+    an active setting: that limit came from the lost configuration, and without it every new
+    customer would get an unlimited key.
     """
     is_remainder = key.limit_reset is None and parse_marker(key.name) is not None
-    # A successor gets only what its predecessors have left, and the key does not show the total.
+    # A key that rotator created has only the part of a lifetime limit that earlier keys left
+    # unspent, so the key does not reveal the total.
     amount = "TOTAL" if is_remainder else str(key.limit)
     byok = ", include_byok_in_limit = true" * key.include_byok_in_limit
     setting = f"key = {{ limit = {amount}, limit_reset = {_render_string(key.limit_reset or NEVER_RESETS)}{byok} }}"
     if is_group and key.limit_reset is not None:
         yield setting
         return
-    whose = "One customer's key" if is_group else "Its key"
-    found = f"{whose} has this limit at OpenRouter."
+    subject = "One customer's key" if is_group else "Its key"
+    observation = f"{subject} has this limit at OpenRouter."
     if is_remainder:
-        found = (
-            f"{whose} has a lifetime limit, which may be only what earlier keys left unspent. "
+        observation = (
+            f"{subject} has a lifetime limit, which may be only what earlier keys left unspent. "
             "Replace TOTAL with the full lifetime limit in US dollars."
         )
     effect = "A configured limit overrides the console and survives rotations."
     if is_group:
         effect += " Without it, new customers have no limit."
-    yield from _render_comment(f"{found} {effect}")
+    yield from _render_comment(f"{observation} {effect}")
     yield f"# {setting}"
 
 
 def _render_comment(sentence: str) -> list[str]:
-    """Return a sentence as comments. Nothing in it ends a line, and a command stays in one."""
-    whole = _INLINE_CODE_PATTERN.sub(
-        lambda found: found[0].replace(" ", "\0"), escape_control_characters(sentence)
+    """Wrap a sentence into TOML comment lines, without splitting a command in backticks.
+
+    Control characters are escaped, so that the text cannot end the comment and inject a setting.
+    """
+    # NUL stands in for the spaces inside backticks, so that `wrap` does not break there.
+    protected = _INLINE_CODE_PATTERN.sub(
+        lambda match: match[0].replace(" ", "\0"), escape_control_characters(sentence)
     )
     lines = wrap(
-        whole,
+        protected,
         _COMMENT_WIDTH,
         initial_indent="# ",
         subsequent_indent="#   ",
@@ -188,10 +199,11 @@ def _render_value(value: object) -> str:
 
 
 def _render_secret_source(source: SecretSource) -> str:
+    """Render a secret reference as an inline table, such as ``{ file = "/run/secrets/key" }``."""
     pairs: Iterable[tuple[str, object]] = source.model_dump(exclude_none=True).items()
     return "{ " + ", ".join(f"{kind} = {_render_string(value)}" for kind, value in pairs) + " }"
 
 
 def _render_string(value: object) -> str:
-    """Return text as TOML. A JSON string is one if all of it can be printed."""
+    """Quote a value as a TOML string. A JSON string is valid TOML if all of it is printable."""
     return json.dumps(str(value), ensure_ascii=False)

@@ -1,4 +1,4 @@
-"""Reads the configuration: one file in, one frozen value or every problem out."""
+"""Loads the configuration file into an immutable `Config`, or reports all of its problems."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ from rotator.config.targets import (
     PolicyTable,
     TargetTable,
 )
-from rotator.config.toml_positions import KeyPath as Place
+from rotator.config.toml_positions import KeyPath
 from rotator.core.customers.group import Group, groups_sharing_field
 from rotator.core.target import RotationPolicy, Target
 from rotator.errors import ConfigurationError
 from rotator.redaction import redact_bytes
 
 MAX_CONFIG_BYTES = 4 * 1024 * 1024
-"""The most bytes that the file may have: enough for about twenty thousand targets."""
+"""The maximum size of the file, which is enough for about 20,000 targets."""
 
 _MAX_KEY_DOTS = 20
 _KEY_SEGMENT_PATTERN = r"""(?:[\w-]+|"(?:[^"\\\n]|\\.)*"|'[^'\n]*')"""
@@ -56,14 +56,16 @@ _DEEP_KEY_PATTERN = re.compile(
     rf"(?:^|[\[{{,])[ \t]*(?:{_KEY_SEGMENT_PATTERN}[ \t]*\.[ \t]*){{{_MAX_KEY_DOTS + 1}}}",
     re.MULTILINE,
 )
-# `tomllib` needs quadratic time for a key with many parts.
+"""Matches a dotted key with too many segments, which `tomllib` parses in quadratic time."""
 
 _ESSENTIAL_KEYS = frozenset({"instance", "openrouter", "vault", "audit"})
+"""The top-level keys that every command needs. Lenient loading never skips an error in them."""
 
 _TABLES_DROPPED_AS_A_UNIT = frozenset({"target", "group", "hook", "policy"})
-# Tables that a mistake leaves out as a whole.
+"""The tables for which lenient loading drops the whole entry, not only the invalid setting."""
 
 _RULE_TABLES = ("target", "group", "policy")
+"""The tables that `Config.rules` is a digest of."""
 
 _ERROR_POSITION_PATTERN = re.compile(r"at line (\d+), column (\d+)")
 _VALUE_SYNTAX_HINT = "a value is text in quotes, a number such as 50.0, true or false"
@@ -72,21 +74,23 @@ _WORLD_READABLE_BIT = 0o004
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """The whole configuration, checked.
+    """The complete, validated configuration.
 
     Attributes:
-        instance: part of the name of every key.
-        vault: where secrets and rotator's own state are.
-        log: what goes to standard error.
-        notify: who is told what needs attention, or None.
-        targets: in the file's order.
-        groups: templates for more targets, whose members are in Vault.
-        hooks: in the file's order.
-        source: the file.
-        sha256: of the file's bytes, 64 hex digits.
-        rules: a digest of its targets, groups and policies. The rest may differ from machine to machine.
-        warnings: what may be a mistake, one line each.
-        ignored: mistakes, one line each; the tables with them were left out.
+        instance: the name of the installation, which is part of the name of every key.
+        vault: the connection to Vault, which stores the secrets and rotator's state.
+        http: the settings of the HTTP server, or None if the server is off.
+        log: the settings of the log on standard error.
+        notify: the notification settings, or None if there is no ``[notify]`` table.
+        targets: the configured targets, in file order.
+        groups: the templates for customers' targets. The customer lists are in the store.
+        hooks: the hooks, in file order.
+        source: the path of the file.
+        sha256: the SHA-256 of the file's bytes, as 64 hex digits.
+        rules: a digest of the targets, groups and policies only. Processes compare it to detect
+            that they use different configurations; the other settings may differ between machines.
+        warnings: one line for each setting that is valid but probably unintended.
+        ignored: one line for each error that lenient loading skipped by dropping the entry.
     """
 
     instance: str
@@ -108,17 +112,20 @@ class Config:
 
 
 def _hash_document(document: object) -> str:
-    told = json.dumps(document, sort_keys=True, default=str)
-    return hashlib.sha256(told.encode()).hexdigest()[:16]
+    """Return a short digest of parsed TOML that does not depend on key order or formatting."""
+    canonical = json.dumps(document, sort_keys=True, default=str)
+    return hashlib.sha256(canonical.encode()).hexdigest()[:16]
 
 
 class TopLevelTable(ConfigTable):
-    """The keys above the first table."""
+    """The settings that precede the first table of the file."""
 
     instance: Name
-    """Part of the name of every key that rotator creates. Two installations with one OpenRouter account
-    need different names. If you change it, rotator [asks
-    why](operations.md#i-restored-moved-or-copied-vault)."""
+    """The name of this installation, which is part of the name of every key that rotator creates.
+    Two installations that share an OpenRouter account need different names. If you change the name,
+    rotator [asks you why](operations.md#i-restored-moved-or-copied-vault) before it changes any
+    key.
+    """
 
 
 TABLE_MODELS: dict[str, type[ConfigTable]] = {
@@ -134,127 +141,143 @@ TABLE_MODELS: dict[str, type[ConfigTable]] = {
     "group": GroupTable,
     "hook": HookTable,
 }
-"""The model of each table."""
+"""The model of each top-level table, by the table's name."""
 
 
 def load(path: Path, *, forgiving: bool = False) -> Config:
-    """Return the configuration in a file.
+    """Read and validate a configuration file.
 
     Args:
-        forgiving: leave out targets, policies and settings that are wrong, if the rest can be used.
+        forgiving: load leniently. Invalid targets, groups, hooks, policies and optional settings
+            are dropped and listed in `Config.ignored`, so that an unrelated typo cannot block an
+            emergency command.
 
     Raises:
-        ConfigurationError: it cannot be read or used; has every problem with its line.
+        ConfigurationError: the file is unreadable or invalid. The error lists every problem with
+            its line number.
     """
     try:
         content = read_regular_file(path, MAX_CONFIG_BYTES)
     except OSError as error:
-        reason, *to_do = describe_read_error(path, error)
-        raise ConfigurationError((f"{path}: {reason}", *to_do)) from None
+        reason, *advice = describe_read_error(path, error)
+        raise ConfigurationError((f"{path}: {reason}", *advice)) from None
     return parse(content, path, forgiving=forgiving)
 
 
 def parse(content: bytes, source: Path, *, forgiving: bool = False) -> Config:
-    """Return the configuration in some bytes. Messages name `source` as its file.
+    """Parse and validate the content of a configuration file.
+
+    Args:
+        source: the path that messages name as the file.
+        forgiving: as for `load`.
 
     Raises:
-        ConfigurationError: it cannot be used; has every problem with its line.
+        ConfigurationError: the content is invalid. The error lists every problem with its line
+            number.
     """
     try:
-        written = content.decode("utf-8-sig")  # editors on Windows may put a mark before the text
+        text = content.decode("utf-8-sig")  # Editors on Windows may add a byte order mark.
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
-        told = f"{source}:{line}: is not UTF-8 text: save the file as UTF-8"
-        raise ConfigurationError((told,)) from None
+        message = f"{source}:{line}: is not UTF-8 text: save the file as UTF-8"
+        raise ConfigurationError((message,)) from None
     try:
-        _reject_deep_keys(written, source)
-        document = tomllib.loads(written)
+        _reject_deep_keys(text, source)
+        document = tomllib.loads(text)
     except (ValueError, RecursionError) as error:
-        raise ConfigurationError((f"{source}{_describe_syntax_error(written, error)}",)) from None
+        raise ConfigurationError((f"{source}{_describe_syntax_error(text, error)}",)) from None
     try:
-        reading = _ConfigBuilder(document)
-        problems = reading.problems
-        while forgiving and reading.problems and _drop_invalid_entries(document, reading.problems):
-            reading = _ConfigBuilder(document)
-        config = reading.build(source, hashlib.sha256(content).hexdigest())
+        builder = _ConfigBuilder(document)
+        problems = builder.problems
+        # Dropping an entry can invalidate another (a target that uses a dropped policy), so
+        # repeat until the rest is valid. Only the original problems are reported.
+        while forgiving and builder.problems and _drop_invalid_entries(document, builder.problems):
+            builder = _ConfigBuilder(document)
+        config = builder.build(source, hashlib.sha256(content).hexdigest())
     except RecursionError:
-        told = f"{source}: is nested too deeply: no setting is deeper than three tables"
-        raise ConfigurationError((told,)) from None
+        message = f"{source}: is nested too deeply: no setting is deeper than three tables"
+        raise ConfigurationError((message,)) from None
     if config is None:
-        raise ConfigurationError(format_problems(problems, written, str(source)))
+        raise ConfigurationError(format_problems(problems, text, str(source)))
     return replace(
         config,
-        warnings=format_problems(list(reading.warnings()), written, str(source)),
-        ignored=format_problems(problems, written, str(source)),
+        warnings=format_problems(list(builder.warnings()), text, str(source)),
+        ignored=format_problems(problems, text, str(source)),
     )
 
 
-def _describe_syntax_error(written: str, error: Exception) -> str:
-    """Return where a text is not TOML, and why."""
+def _describe_syntax_error(text: str, error: Exception) -> str:
+    """Return the part of a TOML syntax error that follows the file name: line, cause and hint."""
     if not isinstance(error, tomllib.TOMLDecodeError):
         return f": is not TOML: {type(error).__name__}"
-    reason, found = str(error), _ERROR_POSITION_PATTERN.search(str(error))
-    if found is None:
+    reason, position = str(error), _ERROR_POSITION_PATTERN.search(str(error))
+    if position is None:
         return f": is not TOML: {reason}"
-    line, column = map(int, found.groups())
-    wrong = written.split("\n")[line - 1][column - 1 : column]
-    if not wrong.isascii():  # from a web page or a word processor, and it may look right
-        reason += f"; the character there is a {unicodedata.name(wrong, 'strange one')}"
+    line, column = map(int, position.groups())
+    character = text.split("\n")[line - 1][column - 1 : column]
+    if not character.isascii():  # Pasted from a web page, it may look like ASCII.
+        reason += f"; the character there is a {unicodedata.name(character, 'strange one')}"
     elif reason.startswith(("Invalid value", "Expected newline")):
         reason += f"; {_VALUE_SYNTAX_HINT}"
     return f":{line}: is not TOML: {reason}"
 
 
 def _drop_invalid_entries(document: dict[str, Any], problems: list[ConfigProblem]) -> bool:
-    """Take what is wrong out of a document: whole targets and policies, else single settings.
+    """Remove the entries that have problems from a parsed document, in place.
+
+    A target, group, hook or policy is removed as a whole. In any other table, only the invalid
+    setting is removed, so that its default applies.
 
     Returns:
-        Whether that helps. It does not if one of the tables is wrong that every command needs:
-        with a default in their place, rotator would look for its state in the wrong place.
+        Whether anything was removed. Nothing is removed if an essential table is invalid or may be
+            misspelled, because with a default in its place rotator would use the wrong state or
+            audit trail.
     """
     tables = {str(problem.path[0]) for problem in problems}
     if tables & _ESSENTIAL_KEYS or (
         tables - TABLE_MODELS.keys() and not document.keys() >= _ESSENTIAL_KEYS
     ):
         return False
-    left_out = False
+    dropped = False
     for problem in problems:
-        place = problem.path[:2] if problem.path[0] in _TABLES_DROPPED_AS_A_UNIT else problem.path
+        path = problem.path[:2] if problem.path[0] in _TABLES_DROPPED_AS_A_UNIT else problem.path
         table: Any = document
-        for key in place[:-1]:
+        for key in path[:-1]:
             table = table.get(key) if isinstance(table, dict) else None
-        last: Any = place[-1]
+        last_key: Any = path[-1]
         if isinstance(table, list):
-            left_out |= table[last] is not None
-            table[last] = None  # the others keep their number
+            dropped |= table[last_key] is not None
+            table[last_key] = None  # A placeholder, so that later entries keep their index.
         elif isinstance(table, dict):
-            left_out |= table.pop(last, None) is not None
-    return left_out
+            dropped |= table.pop(last_key, None) is not None
+    return dropped
 
 
-def _reject_deep_keys(written: str, source: Path) -> None:
-    """Refuse a key with so many parts that `tomllib` would need for ever."""
-    if found := _DEEP_KEY_PATTERN.search(written):
-        line = written.count("\n", 0, found.end()) + 1
-        told = f"a key has more than {_MAX_KEY_DOTS} dots; if they are part of a name, put it in quotes"
-        raise ConfigurationError((f"{source}:{line}: {told}",))
+def _reject_deep_keys(text: str, source: Path) -> None:
+    """Raise `ConfigurationError` for a key with so many segments that `tomllib` would hang."""
+    if match := _DEEP_KEY_PATTERN.search(text):
+        line = text.count("\n", 0, match.end()) + 1
+        message = f"a key has more than {_MAX_KEY_DOTS} dots; if they are part of a name, put it in quotes"
+        raise ConfigurationError((f"{source}:{line}: {message}",))
 
 
 def _sibling_group_names(groups: Iterable[Group], group: Group) -> tuple[str, ...]:
-    return tuple(each.name for each in groups_sharing_field(groups, group) if each is not group)
+    """Return the names of the other groups that serve keys in the same secret path and field."""
+    return tuple(other.name for other in groups_sharing_field(groups, group) if other is not group)
 
 
 class _ConfigBuilder:
-    """One document on its way to a configuration.
+    """Validates one parsed TOML document and builds the `Config` from it.
 
-    Each table is read on its own, so that a mistake in one does not hide those in another.
+    The constructor validates each table separately, so that an error in one table does not hide the
+    errors in another, and collects all errors in `problems`.
     """
 
     def __init__(self, document: dict[str, Any]) -> None:
         self.problems: list[ConfigProblem] = []
         self._document = document
-        head = {key: value for key, value in document.items() if key == "instance"}
-        self._top_level = validate_table(TopLevelTable, head, (), self.problems)
+        top_level = {key: value for key, value in document.items() if key == "instance"}
+        self._top_level = validate_table(TopLevelTable, top_level, (), self.problems)
         self._openrouter = self._read_table(OpenRouterConfig, "openrouter")
         self._vault = self._read_table(VaultConfig, "vault")
         self._daemon = self._read_table(DaemonConfig, "daemon", {})
@@ -268,11 +291,12 @@ class _ConfigBuilder:
         self._targets = self._read_table_array(TargetTable, "target")
         self._groups = self._read_table_array(GroupTable, "group")
         self._hooks = self._read_table_array(HookTable, "hook")
-        self._schema_warnings = [each for each in self.problems if each.is_warning]
-        self.problems = [each for each in self.problems if not each.is_warning]
+        self._schema_warnings = [problem for problem in self.problems if problem.is_warning]
+        self.problems = [problem for problem in self.problems if not problem.is_warning]
         self._run_cross_checks()
 
     def build(self, source: Path, sha256: str) -> Config | None:
+        """Return the configuration, or None if validation found errors."""
         if (
             self.problems
             or self._top_level is None
@@ -283,7 +307,9 @@ class _ConfigBuilder:
             or self._log is None
         ):
             return None
-        policies = {name: each for name, each in self._build_policies().items() if each is not None}
+        policies = {
+            name: policy for name, policy in self._build_policies().items() if policy is not None
+        }
         groups = tuple(
             table.to_group(policies, is_primary=self._is_primary_group(index))
             for index, table in self._groups.items()
@@ -301,7 +327,8 @@ class _ConfigBuilder:
                 table.to_target(policies[table.policy]) for table in self._targets.values()
             ),
             groups=tuple(
-                replace(each, sibling_names=_sibling_group_names(groups, each)) for each in groups
+                replace(group, sibling_names=_sibling_group_names(groups, group))
+                for group in groups
             ),
             hooks=tuple(self._hooks.values()),
             source=source,
@@ -310,19 +337,23 @@ class _ConfigBuilder:
         )
 
     def _is_primary_group(self, index: int) -> bool:
-        """Tell whether customers' settings count for a group.
+        """Return whether the customers' own settings, such as limits, apply in a group.
 
-        Not if one above it was left out, which may be the first that follows them: an emergency must
-        not give them for their second key what they have for their first.
+        They apply only in the first group that uses a customer list. If lenient loading dropped an
+        earlier group, that group may have been the first, so the result is False. Otherwise an
+        emergency command could give a customer's second key the limit that is meant for the first.
         """
-        above = self._document["group"][:index]
-        return None not in above and validation.is_primary_group(self._groups[index], self._groups)
+        earlier_groups = self._document["group"][:index]
+        return None not in earlier_groups and validation.is_primary_group(
+            self._groups[index], self._groups
+        )
 
     def warnings(self) -> Iterator[ConfigProblem]:
+        """Yield the warnings about a configuration that has passed validation."""
         yield from self._schema_warnings
         if not self._targets and not self._groups:
-            told = "there is no [[target]] and no [[group]], so there is nothing to rotate"
-            yield ConfigProblem(("target",), told)
+            message = "there is no [[target]] and no [[group]], so there is nothing to rotate"
+            yield ConfigProblem(("target",), message)
         if self._notify is not None and not self._notify.to:
             yield ConfigProblem(("notify", "to"), "is empty, so no message is sent")
         for name, table in self._policies.items():
@@ -333,8 +364,12 @@ class _ConfigBuilder:
         yield from validation.find_missing_reset_warnings(self._targets)
         yield from validation.find_excessive_limit_warnings("group", self._groups)
         yield from validation.find_group_warnings(self._groups)
-        own = [each.vault.path for _, each in self._iter_secret_sources() if each.vault is not None]
-        yield from validation.find_path_template_warnings(self._groups, own)
+        own_secret_paths = [
+            source.vault.path
+            for _, source in self._iter_secret_sources()
+            if source.vault is not None
+        ]
+        yield from validation.find_path_template_warnings(self._groups, own_secret_paths)
         yield from validation.find_hook_warnings(self._hooks, self._targets, self._groups)
         for path, secret in self._iter_secret_sources():
             if secret.file is not None and _is_world_readable(secret.file):
@@ -345,6 +380,7 @@ class _ConfigBuilder:
     def _read_table(
         self, model: type[TableT], key: str, default: dict[str, Any] | None = None
     ) -> TableT | None:
+        """Validate one top-level table. Without a `default`, a missing table is an error."""
         value = self._document.get(key, default)
         if value is None:
             self.problems.append(ConfigProblem((key,), f"the table [{key}] is required"))
@@ -352,14 +388,18 @@ class _ConfigBuilder:
         return validate_table(model, value, (key,), self.problems)
 
     def _read_policies(self) -> dict[str, PolicyTable | None]:
-        found = self._document.get("policy", {})
+        """Validate the ``[policy.NAME]`` tables. Return them by name, with None if invalid.
+
+        The default policy is included even if the file does not define it.
+        """
+        tables = self._document.get("policy", {})
         policies: dict[str, PolicyTable | None] = {DEFAULT_POLICY_NAME: PolicyTable()}
-        if not isinstance(found, dict):
+        if not isinstance(tables, dict):
             self.problems.append(
                 ConfigProblem(("policy",), f"must be tables such as [policy.{DEFAULT_POLICY_NAME}]")
             )
             return policies
-        for name, value in found.items():
+        for name, value in tables.items():
             if not isinstance(value, dict) and name in PolicyTable.model_fields:
                 message = (
                     f"a policy needs a name: write [policy.{DEFAULT_POLICY_NAME}] above this key"
@@ -374,16 +414,16 @@ class _ConfigBuilder:
         return policies
 
     def _read_table_array(self, model: type[TableT], key: str) -> dict[int, TableT]:
-        """Read an array of tables, and return each by its number."""
-        found = self._document.get(key, [])
-        if not isinstance(found, list):
+        """Validate an array of tables, and return the usable tables by their index in the file."""
+        entries = self._document.get(key, [])
+        if not isinstance(entries, list):
             message = f"must be an array of tables: write [[{key}]], with two brackets"
             self.problems.append(ConfigProblem((key,), message))
             return {}
         tables = {}
-        for index, value in enumerate(found):
+        for index, value in enumerate(entries):
             if value is None:
-                continue  # left out
+                continue  # Dropped by lenient loading.
             table = validate_table(
                 model, value, (key, index), self.problems, drop_invalid_values=True
             )
@@ -392,41 +432,44 @@ class _ConfigBuilder:
         return tables
 
     def _run_cross_checks(self) -> None:
+        """Check for unknown tables, conflicting settings, and secrets pasted into the file."""
         for key in self._document:
             if key not in TABLE_MODELS and key != "instance":
                 self.problems.append(unknown_key_problem((key,), ["instance", *TABLE_MODELS]))
-        refused = {name for name, table in self._policies.items() if table is None}
+        invalid_policies = {name for name, table in self._policies.items() if table is None}
         for name, table in self._policies.items():
             if table is not None:
-                found = list(validation.validate_policy(("policy", name), table))
-                self.problems.extend(found)
-                refused |= {name} if found else set()
+                policy_problems = list(validation.validate_policy(("policy", name), table))
+                self.problems.extend(policy_problems)
+                invalid_policies |= {name} if policy_problems else set()
         if self._top_level and self._vault and self._vault.copy_of == self._top_level.instance:
             message = "is this instance itself: give the copy an `instance` of its own"
             self.problems.append(ConfigProblem(("vault", "copy_of"), message))
         self.problems.extend(
             validation.validate_connections(self._openrouter, self._vault, self._daemon)
         )
-        usable = {
-            name: None if name in refused else policy
+        usable_policies = {
+            name: None if name in invalid_policies else policy
             for name, policy in self._build_policies().items()
         }
         self.problems.extend(
-            validation.validate_targets(self._targets, usable, self._vault, self._openrouter)
+            validation.validate_targets(
+                self._targets, usable_policies, self._vault, self._openrouter
+            )
         )
         self.problems.extend(
-            validation.validate_groups(self._groups, self._targets, usable, self._vault)
+            validation.validate_groups(self._groups, self._targets, usable_policies, self._vault)
         )
         self.problems.extend(
             validation.validate_hooks(
                 self._hooks, has_destinations=bool(self._notify and self._notify.to)
             )
         )
-        told = {problem.path for problem in self.problems}
+        reported_paths = {problem.path for problem in self.problems}
         self.problems.extend(
             ConfigProblem(path, "looks like a secret: do not write it here, refer to it")
             for path, value in _iter_strings(self._document, ())
-            if path not in told and redact_bytes(value.encode()) != value.encode()
+            if path not in reported_paths and redact_bytes(value.encode()) != value.encode()
         )
 
     def _build_policies(self) -> dict[str, RotationPolicy | None]:
@@ -435,21 +478,22 @@ class _ConfigBuilder:
             for name, table in self._policies.items()
         }
 
-    def _iter_secret_sources(self) -> Iterator[tuple[Place, SecretSource]]:
+    def _iter_secret_sources(self) -> Iterator[tuple[KeyPath, SecretSource]]:
+        """Yield the secret references that the warnings inspect, each with its key path."""
         if self._openrouter is not None:
             yield ("openrouter", "management_key"), self._openrouter.management_key
-        # Kubernetes writes a service account's token, and only the pod can read it.
+        # Skip the service account token: Kubernetes sets its mode, and only the pod can read it.
         if self._vault is not None and not isinstance(self._vault.auth, KubernetesAuth):
             yield from validation.iter_auth_sources(self._vault.auth)
         for index, hook in self._hooks.items():
             if hook.secret is not None:
                 yield ("hook", index, "secret"), hook.secret
         if self._notify is not None:
-            yield from ((("notify", "to"), each) for each in self._notify.to)
+            yield from ((("notify", "to"), destination) for destination in self._notify.to)
 
 
-def _iter_strings(value: object, path: Place) -> Iterator[tuple[Place, str]]:
-    """Yield every text in a document with its place."""
+def _iter_strings(value: object, path: KeyPath) -> Iterator[tuple[KeyPath, str]]:
+    """Yield every string value in a parsed document, with its key path."""
     if isinstance(value, str):
         yield path, value
     elif isinstance(value, dict):

@@ -1,7 +1,7 @@
-"""Reads settings that are text.
+"""Parsers for the settings that are written as strings.
 
-Each function raises `ValueError` with one line that says what is allowed. It never repeats the
-text, because somebody may have pasted a secret there.
+Each parser raises `ValueError` with a one-line message that says what is allowed. The messages
+avoid quoting the input, because the operator may have pasted a secret there.
 """
 
 from __future__ import annotations
@@ -33,18 +33,19 @@ _CREDENTIAL_NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
 
 
 def parse_single_line(text: str) -> str:
-    """Return the text if it is one line, not empty, and has no spaces around it."""
+    """Return the text if it is one non-empty printable line without leading or trailing spaces."""
     if not text or not text.isprintable() or text != text.strip():
         raise ValueError("must be one line of text, not empty, without spaces around it")
     return text
 
 
 def strip_quotes(text: str) -> str:
-    """Return a value without one pair of quotes around it, which `docker run --env-file` keeps."""
+    """Remove one pair of surrounding quotes, which `docker run --env-file` leaves in a value."""
     return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
 
 
 def parse_name(text: str) -> str:
+    """Validate the name of an instance, target, group, policy or plan."""
     if not _NAME_PATTERN.fullmatch(text):
         raise ValueError(
             "must be 1 to 63 lower-case letters, digits, dots, underscores and hyphens, "
@@ -63,6 +64,7 @@ def parse_environment_name(text: str) -> str:
 
 
 def parse_credential_name(text: str) -> str:
+    """Validate the name of a systemd credential, as given to ``LoadCredential=``."""
     if not _CREDENTIAL_NAME_PATTERN.fullmatch(text):
         raise ValueError("must be a credential's name as in systemd's LoadCredential=, not a path")
     return text
@@ -76,7 +78,7 @@ def parse_absolute_path(text: str) -> Path:
 
 
 def parse_vault_path(text: str) -> str:
-    """Return ``mount/path`` in one spelling, if Vault takes several for the same secret."""
+    """Validate a ``mount/path`` and normalize it, so that each secret has exactly one spelling."""
     parts = [part for part in parse_single_line(text).split("/") if part not in {"", "."}]
     if ".." in parts:
         raise ValueError('must not contain ".."')
@@ -88,7 +90,7 @@ def parse_vault_path(text: str) -> str:
 
 
 def parse_customer_path_template(text: str) -> str:
-    """Return a path in which one whole part is replaced by a member's id."""
+    """Validate and normalize a path in which exactly one whole segment is ``{member}``."""
     parts = text.split("/")
     if parts.count(CUSTOMER_PLACEHOLDER) != 1 or text.count("{") != 1:
         raise ValueError(
@@ -98,14 +100,15 @@ def parse_customer_path_template(text: str) -> str:
 
 
 def parse_vault_field(text: str) -> SecretRef:
-    path, mark, field = text.rpartition("#")
-    if not mark or not field:
+    """Parse a reference of the form ``mount/path#field``."""
+    path, separator, field = text.rpartition("#")
+    if not separator or not field:
         raise ValueError('must be a path and a field, as in "rotator/root#management_key"')
     return SecretRef(parse_vault_path(path), parse_single_line(field))
 
 
 def parse_auth_mount(text: str) -> str:
-    """Return the path of a login method below ``auth/``, without slashes at its ends."""
+    """Validate and normalize the mount path of a Vault auth method, relative to ``auth/``."""
     parts = [part for part in parse_single_line(text).split("/") if part not in {"", "."}]
     if not parts or ".." in parts:
         raise ValueError('must be the mount\'s path, as in "approle" or "team/approle"')
@@ -117,6 +120,7 @@ def parse_auth_mount(text: str) -> str:
 
 
 def parse_url(text: str) -> str:
+    """Validate an HTTP(S) URL without credentials, query or fragment. Strip trailing slashes."""
     try:
         parts = urlsplit(parse_single_line(text))
         usable = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
@@ -132,6 +136,7 @@ def parse_url(text: str) -> str:
 
 
 def parse_proxy_url(text: str) -> str:
+    """Validate a proxy URL that is written inline, and therefore must not contain a password."""
     if "@" in text:
         raise ValueError(
             "must have no password in it: put the URL into a file or a variable, and write "
@@ -141,20 +146,21 @@ def parse_proxy_url(text: str) -> str:
 
 
 def parse_secure_url(text: str) -> str:
-    """Return an address that a secret may be sent to: over TLS, or on this machine."""
-    found = parse_url(text)
-    if is_unencrypted(found):
+    """Validate a URL to which a secret will be sent: it must use TLS or a loopback address."""
+    url = parse_url(text)
+    if is_unencrypted(url):
         raise ValueError("must begin with https://, since a secret is sent there")
-    return found
+    return url
 
 
 def is_unencrypted(address: str) -> bool:
-    """Tell whether others could read what is sent to an address."""
+    """Return whether a URL would send plain HTTP to another machine."""
     parts = urlsplit(address)
     return parts.scheme == "http" and not is_loopback(parts.hostname or "")
 
 
 def is_loopback(host: str) -> bool:
+    """Return whether a host is ``localhost`` or a loopback IP address. No name is resolved."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -162,7 +168,7 @@ def is_loopback(host: str) -> bool:
 
 
 def parse_listen_address(text: str) -> tuple[str, int]:
-    """Return host and port of ``127.0.0.1:9464`` or ``[::1]:9464``."""
+    """Split an address such as ``127.0.0.1:9464`` or ``[::1]:9464`` into host and port."""
     host, _, port = text.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -176,22 +182,26 @@ def parse_listen_address(text: str) -> tuple[str, int]:
 
 
 def parse_time_zone(text: str) -> ZoneInfo:
+    """Look up an IANA time zone. The error for an unknown name suggests a similar name."""
     try:
         return ZoneInfo(text)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         pass
-    question = format_suggestion(text, available_timezones())
-    raise ValueError(f'must be a time zone\'s name, as in "Europe/Berlin"; {question}'.rstrip("; "))
+    suggestion = format_suggestion(text, available_timezones())
+    raise ValueError(
+        f'must be a time zone\'s name, as in "Europe/Berlin"; {suggestion}'.rstrip("; ")
+    )
 
 
 def parse_window(text: str) -> RotationWindow:
-    found = _WINDOW_PATTERN.fullmatch(text.strip().lower())
-    if not found:
+    """Parse a rotation window such as ``mon-fri 09:00-17:00``. A window may span midnight."""
+    match = _WINDOW_PATTERN.fullmatch(text.strip().lower())
+    if not match:
         raise ValueError(_WINDOW_HELP)
-    days, *numbers = found.groups()
-    first_hour, first_minute, last_hour, last_minute = map(int, numbers)
-    start, end = first_hour * 60 + first_minute, last_hour * 60 + last_minute
-    if first_hour > 23 or end > 24 * 60 or max(first_minute, last_minute) > 59:
+    days, *numbers = match.groups()
+    start_hour, start_minute, end_hour, end_minute = map(int, numbers)
+    start, end = start_hour * 60 + start_minute, end_hour * 60 + end_minute
+    if start_hour > 23 or end > 24 * 60 or max(start_minute, end_minute) > 59:
         raise ValueError(f"times are 00:00 to 24:00, and 24:00 only as an end; {_WINDOW_HELP}")
     if start == end:
         raise ValueError("begin and end are the same; for a whole day write 00:00-24:00")
@@ -199,6 +209,7 @@ def parse_window(text: str) -> RotationWindow:
 
 
 def _parse_weekdays(text: str) -> frozenset[int]:
+    """Parse ``daily``, ``sat,sun`` or a range such as ``fri-mon`` into numbers (Monday is 0)."""
     if text == "daily":
         return frozenset(range(7))
     days: set[int] = set()
@@ -212,8 +223,9 @@ def _parse_weekdays(text: str) -> frozenset[int]:
 
 
 def parse_blackout(text: str) -> Blackout:
+    """Parse a single date, or an inclusive range such as ``2026-12-20/2027-01-05``."""
     parts = text.split("/")
-    if len(parts) > 2 or not all(_DATE_PATTERN.fullmatch(p) for p in parts):
+    if len(parts) > 2 or not all(_DATE_PATTERN.fullmatch(part) for part in parts):
         raise ValueError(_BLACKOUT_HELP)
     try:
         days = [date.fromisoformat(part) for part in parts]
@@ -227,7 +239,7 @@ def parse_blackout(text: str) -> Blackout:
 
 
 def parse_day(text: str) -> datetime:
-    """Return when a day begins, in UTC."""
+    """Parse a ``YYYY-MM-DD`` date and return the start of that day in UTC."""
     if not _DATE_PATTERN.fullmatch(text):
         raise ValueError('must be a day, as in "2027-02-01"')
     try:
@@ -236,10 +248,11 @@ def parse_day(text: str) -> datetime:
         raise ValueError("there is no such day") from None
 
 
-def parse_uuid(text: str, whose: str) -> str:
+def parse_uuid(text: str, resource: str) -> str:
+    """Normalize a UUID. `resource` is what the UUID identifies, for the error message."""
     try:
         return str(uuid.UUID(text))
     except ValueError:
         raise ValueError(
-            f"must be a {whose}'s id, a UUID such as 7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
+            f"must be a {resource}'s id, a UUID such as 7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
         ) from None

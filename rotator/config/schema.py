@@ -1,6 +1,7 @@
-"""The tables of the configuration file, with every key and its default.
+"""Pydantic models of the configuration file's tables, with every setting and its default.
 
-A model checks its own settings. `rotator.config.validation` checks those that depend on each other.
+Each model validates its settings individually. `rotator.config.validation` checks the settings that
+depend on each other, and `rotator.config.targets` has the models for targets and policies.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from rotator.core.target import (
 )
 
 SERVICE_ACCOUNT_TOKEN_PATH = Path("/var/run/secrets/kubernetes.io/serviceaccount/token")
-"""Where Kubernetes puts a pod's own token by default.
+"""The default location of a pod's service account token.
 
 https://kubernetes.io/docs/tasks/configure-pod-container/configure-service-account/
 """
@@ -45,7 +46,7 @@ https://kubernetes.io/docs/tasks/configure-pod-container/configure-service-accou
 MIN_HEARTBEAT_INTERVAL = timedelta(milliseconds=100)
 
 MAX_HEARTBEAT_INTERVAL = timedelta(minutes=1)
-"""The alert on a stuck loop waits for three of these."""
+"""The upper bound exists because the alert for a stuck loop fires after three times this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,22 +67,28 @@ _PARSED_TYPES = (
     ListenAddress,
     type(None),
 )
+"""The types that TOML cannot produce. A value of such a type came from code and is not parsed."""
 
 
-def string_validator(reader: Callable[[str], Any], example: str) -> PlainValidator:
-    """Return a validator that hands text to a reader, and refuses other TOML values."""
+def string_validator(parser: Callable[[str], Any], example: str) -> PlainValidator:
+    """Return a validator that parses a TOML string with `parser` and rejects other TOML types.
 
-    def read(value: object) -> Any:
+    Args:
+        example: a valid value, which the error message shows.
+    """
+
+    def validate(value: object) -> Any:
         if isinstance(value, _PARSED_TYPES):
             return value
         if not isinstance(value, str):
-            raise ValueError(f'must be text in quotes, as in "{example}"')  # noqa: TRY004 - pydantic's way
-        return reader(value)
+            raise ValueError(f'must be text in quotes, as in "{example}"')  # noqa: TRY004 - pydantic expects ValueError
+        return parser(value)
 
-    return PlainValidator(read)
+    return PlainValidator(validate)
 
 
 def _parse_duration_setting(value: str) -> timedelta:
+    """Parse a duration, and make sure that the error message explains the syntax."""
     try:
         return parse_duration(value)
     except ValueError as error:
@@ -98,7 +105,7 @@ def _parse_positive_duration(value: str) -> timedelta:
 
 
 def parse_key_lifetime(value: str) -> timedelta:
-    """Return a duration, or that there is no end."""
+    """Parse `expires_in`: a positive duration, or ``"never"``, which becomes `NO_EXPIRY`."""
     return NO_EXPIRY if value == NEVER_RESETS else _parse_positive_duration(value)
 
 
@@ -110,6 +117,7 @@ def _parse_heartbeat_interval(value: str) -> timedelta:
 
 
 def parse_count_or_percentage(value: object) -> SafetyThreshold:
+    """Parse a safety threshold: a number of targets, or a percentage such as ``"10%"``."""
     help_text = f'must be a share such as "10%", or a number of targets, at least {SafetyThreshold.MIN_COUNT}'
     if (
         isinstance(value, int)
@@ -128,11 +136,12 @@ def parse_count_or_percentage(value: object) -> SafetyThreshold:
 
 
 def parse_dollars(value: object) -> float:
+    """Parse a finite, non-negative amount of US dollars from a TOML number."""
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise ValueError("must be a number of US dollars, as in 50.0")  # noqa: TRY004 - pydantic's way
+        raise ValueError("must be a number of US dollars, as in 50.0")  # noqa: TRY004 - pydantic expects ValueError
     try:
         amount = float(value)
-    except OverflowError:  # a whole number of more than 308 digits
+    except OverflowError:  # An integer with more than 308 digits does not fit into a float.
         amount = inf
     if not isfinite(amount) or amount < 0:
         raise ValueError("must be a finite number of US dollars, zero or more")
@@ -140,10 +149,12 @@ def parse_dollars(value: object) -> float:
 
 
 def _parse_audit_path(value: str) -> Path | None:
+    """Parse the path of the audit trail. ``"-"`` means standard output and becomes None."""
     return None if value == "-" else parsers.parse_absolute_path(value)
 
 
 def normalize_cron(value: str) -> str:
+    """Limit a cron expression's length and collapse its whitespace, without checking syntax."""
     if len(value) > _MAX_CRON_CHARS:
         raise ValueError(
             f"must have at most {_MAX_CRON_CHARS} characters; write */5 instead of a long list"
@@ -162,10 +173,10 @@ VaultPath = Annotated[str, string_validator(parsers.parse_vault_path, "secret/ap
 
 
 class ConfigTable(BaseModel):
-    """One table of the file. Unknown keys are errors, and errors never show a value.
+    """Base class of all tables. Unknown keys are errors, and pydantic's errors omit the input.
 
-    ``make docs`` writes the text below a key into ``docs/configuration.md``. A key without one is as the
-    first of its name.
+    ``make docs`` copies the docstring of each setting into ``docs/configuration.md``. A setting
+    without a docstring refers to the first setting that has the same name.
     """
 
     model_config = ConfigDict(
@@ -173,11 +184,11 @@ class ConfigTable(BaseModel):
     )
 
     without_effect: ClassVar[frozenset[str]] = frozenset()
-    """Keys of earlier releases that do nothing any more. They cause a warning, whatever their value."""
+    """Obsolete keys from earlier releases. They are accepted with any value and cause a warning."""
 
 
 class SecretSource(ConfigTable):
-    """A reference to a secret, never the secret itself. Exactly one key is set."""
+    """A reference to a secret, never the secret itself. Exactly one of the fields is set."""
 
     file: AbsolutePath | None = None
     env: (
@@ -197,7 +208,7 @@ class SecretSource(ConfigTable):
     @classmethod
     def _reject_plaintext(cls, value: object) -> object:
         if not isinstance(value, dict):
-            raise ValueError(  # noqa: TRY004 - pydantic's way
+            raise ValueError(  # noqa: TRY004 - pydantic expects ValueError
                 "must refer to the secret, which does not belong in this file: "
                 '{ file = "/run/secrets/NAME" }, { env = "NAME" } or { credential = "NAME" }'
             )
@@ -205,16 +216,17 @@ class SecretSource(ConfigTable):
 
     @model_validator(mode="after")
     def _require_exactly_one_source(self) -> Self:
-        if len([each for each in self.model_fields_set if getattr(self, each) is not None]) != 1:
+        if len([name for name in self.model_fields_set if getattr(self, name) is not None]) != 1:
             raise ValueError("must have exactly one of file, env, credential and vault")
         return self
 
     def __str__(self) -> str:
-        """Return the reference for messages, such as ``file /run/secrets/key``."""
+        """Describe the reference for messages, such as ``file /run/secrets/key``."""
         return next(f"{kind} {value}" for kind, value in self if value is not None)
 
 
 def _text_or_reference_tag(value: object) -> str:
+    """Select the union member for a setting that is either a string or a secret reference."""
     return "reference" if isinstance(value, dict | SecretSource) else "text"
 
 
@@ -229,9 +241,11 @@ ProxySetting = Annotated[
 
 class TokenAuth(ConfigTable):
     method: Literal["token"]
-    """`"token"`, `"approle"`, `"kubernetes"`, `"jwt"` or `"cert"` (with `vault.client_cert`)."""
+    """The auth method: `"token"`, `"approle"`, `"kubernetes"`, `"jwt"` or `"cert"` (which requires
+    `vault.client_cert`).
+    """
     token: SecretSource
-    """For `token`: a reference to a token that something else renews, such as Vault Agent."""
+    """For `token`: a reference to a token that another program, such as Vault Agent, renews."""
 
 
 class AppRoleAuth(ConfigTable):
@@ -240,13 +254,13 @@ class AppRoleAuth(ConfigTable):
         Annotated[SingleLine, Tag("text")] | Annotated[SecretSource, Tag("reference")],
         Discriminator(_text_or_reference_tag),
     ]
-    """For `approle`: the role id, or a reference to it."""
+    """For `approle`: the role ID, or a reference to it."""
     secret_id: SecretSource
-    """For `approle`: a reference to the secret id."""
+    """For `approle`: a reference to the secret ID."""
     wrapped: StrictBool = False
-    """For `approle`: `secret_id` is a response-wrapping token."""
+    """For `approle`: whether `secret_id` is a response-wrapping token."""
     mount: AuthMount = "approle"
-    """Where the method is mounted under `auth/`."""
+    """The mount path of the auth method, relative to `auth/`."""
 
 
 class KubernetesAuth(ConfigTable):
@@ -254,7 +268,9 @@ class KubernetesAuth(ConfigTable):
     role: SingleLine
     """For `kubernetes`, `jwt` and `cert`: the name of the role. Optional for `cert`."""
     jwt: SecretSource = SecretSource(file=SERVICE_ACCOUNT_TOKEN_PATH)
-    """For `jwt`: a reference to the token, such as a CI system's. `kubernetes` finds the pod's own."""
+    """For `jwt`: a reference to the JWT, for example from a CI system. For `kubernetes`, the
+    default is the pod's service account token.
+    """
     mount: AuthMount = "kubernetes"
 
 
@@ -275,112 +291,146 @@ VaultAuth = TokenAuth | AppRoleAuth | KubernetesAuth | JwtAuth | CertAuth
 
 
 class OpenRouterConfig(ConfigTable):
+    """``[openrouter]``: the connection to OpenRouter, and the rate limits for writes."""
+
     base_url: Url = "https://openrouter.ai/api/v1"
-    """The address of the API."""
+    """The base URL of the OpenRouter API."""
     management_key: SecretSource
     """A reference to the management key."""
     writes_per_minute: Annotated[StrictInt, Field(ge=1, le=6000)] = 30
-    """The most changes to keys in a minute."""
+    """The maximum number of key changes per minute."""
     writes_per_day: Annotated[StrictInt, Field(ge=100)] = 10_000
-    """The most changes in a day (UTC). A rotation takes three. OpenRouter allows an account 10,000, and
-    more if you ask its support. The last tenth is kept for first keys and urgent work. New
-    customers get at most 80 %."""
+    """The maximum number of key changes per day (UTC). A rotation takes three changes. OpenRouter
+    allows 10,000 per account, and its support can raise that quota. The last 10% is reserved for
+    first keys and urgent work, and new customers can use at most 80%.
+    """
     timeout: PositiveDuration = timedelta(seconds=60)
-    """The time limit for one call."""
+    """The timeout for one request."""
     proxy: ProxySetting | None = None
-    """The URL of an HTTP proxy. If it wants a password, a reference to `http://USER:PASSWORD@HOST:PORT`."""
+    """The URL of an HTTP proxy. If the proxy requires a password, use a reference to a secret that
+    contains `http://USER:PASSWORD@HOST:PORT`.
+    """
     ca_cert: AbsolutePath | None = None
-    """A PEM file, or a directory of them, with the only certificate authorities to trust, instead of this machine's."""
+    """A PEM file, or a directory of PEM files, with the CA certificates to trust. They replace the
+    system's trust store.
+    """
     insecure: StrictBool = False
-    """Allows `http://` to other machines. Certificates are always checked."""
+    """Allows `http://` URLs for hosts other than this machine. TLS certificates are always
+    verified.
+    """
 
 
 class VaultConfig(ConfigTable):
+    """``[vault]``: the connection to Vault, the login, and the location of rotator's state."""
+
     address: Url
     """The URL of Vault."""
     state: VaultPath
-    """Where rotator keeps its own data: a KV v2 mount, best one of its own, and a prefix."""
+    """The path under which rotator stores its state: a KV v2 mount, preferably a dedicated one,
+    followed by a prefix.
+    """
     copy_of: Name | None = None
-    """If this Vault is [a copy](operations.md#i-restored-moved-or-copied-vault), the `instance` of
-    the original."""
+    """If this Vault is [a copy](operations.md#i-restored-moved-or-copied-vault) of another, the
+    `instance` name of the original installation.
+    """
     namespace: SingleLine | None = None
     """The namespace, in Vault Enterprise and OpenBao."""
     proxy: ProxySetting | None = None
-    """As for OpenRouter. `address` must be `https://`."""
+    """As for `openrouter.proxy`. With a proxy, `address` must start with `https://`."""
     ca_cert: AbsolutePath | None = None
     client_cert: AbsolutePath | None = None
-    """A PEM file with a client certificate."""
+    """A PEM file with a TLS client certificate."""
     client_key: AbsolutePath | None = None
-    """Its key, if that is in another file."""
+    """The private key of the client certificate, if the key is in a separate file."""
     tls_server_name: SingleLine | None = None
-    """The name in Vault's certificate, if that is not the host of `address`. It is also sent as SNI."""
+    """The host name to verify in Vault's certificate, if it differs from the host in `address`. The
+    name is also sent as SNI.
+    """
     insecure: StrictBool = False
     timeout: PositiveDuration = timedelta(seconds=30)
     auth: Annotated[VaultAuth, Field(discriminator="method")]
-    """How to log in."""
+    """The auth method and credentials with which rotator logs in to Vault."""
 
 
 class DaemonConfig(ConfigTable):
+    """``[daemon]``: polling intervals, concurrency and safety limits."""
+
     without_effect = frozenset({"lease"})
 
     heartbeat: Annotated[timedelta, string_validator(_parse_heartbeat_interval, "15s")] = timedelta(
         seconds=15
     )
-    """How often rotator looks for targets that are due. At most `"1m"`."""
+    """How often the daemon checks for targets that are due. At most `"1m"`."""
     watch: PositiveDuration = timedelta(minutes=1)
-    """How often it looks for what others changed, in the list of the account's keys and in the versions
-    of your secrets. With more than 2,000 keys it does so less often."""
+    """How often the daemon polls the account's key listing and the versions of your secrets for
+    out-of-band changes. With more than 2,000 keys, the daemon polls less often.
+    """
     resync: PositiveDuration = timedelta(hours=1)
-    """How often it compares all keys and secrets with its ledgers."""
+    """How often the daemon compares all keys and secrets with its ledgers."""
     workers: Annotated[StrictInt, Field(ge=1, le=64)] = 8
-    """How many targets it works on at the same time, 1 to 64."""
+    """The number of targets that are processed concurrently, from 1 to 64."""
     claim_timeout: PositiveDuration = timedelta(minutes=5)
-    """If a change takes longer, another process may finish it."""
+    """How long a process's claim on a target lasts. If an operation takes longer, another process
+    may take over and finish it.
+    """
     shutdown_grace: PositiveDuration = timedelta(seconds=30)
-    """How long a stop waits for the current step."""
+    """How long a shutdown waits for steps that are in progress."""
     adopt_over: Duration = timedelta(days=7)
-    """If rotator takes over many overdue keys, it replaces them over this time."""
+    """The period over which rotator spreads the rotations of adopted keys that are already
+    overdue.
+    """
     max_dead: Annotated[SafetyThreshold, PlainValidator(parse_count_or_percentage)] = (
         SafetyThreshold(share=0.1)
     )
-    """If more served keys than this stop working at once, rotator replaces none. A share of all targets, or
-    a number; at least 3."""
+    """If more served keys than this are invalid at the same time, rotator replaces none of them. A
+    percentage of all targets or a number; at least 3.
+    """
 
 
 class HttpConfig(ConfigTable):
+    """``[http]``: the daemon's HTTP server for health checks, metrics and the status page."""
+
     listen: Annotated[
         ListenAddress,
         string_validator(
             lambda value: ListenAddress(*parsers.parse_listen_address(value)), "127.0.0.1:9464"
         ),
     ] = ListenAddress("127.0.0.1", 9464)
-    """Host and port."""
+    """The host and port to listen on."""
     page: StrictBool = False
-    """Shows the status page to everybody who can reach the port, if `listen` is not a loopback address."""
+    """Serves the status page even if `listen` is not a loopback address. Anyone who can reach the
+    port can then view the page.
+    """
     allowances: SecretSource | None = None
-    """The token with which your web application may ask [what a customer has spent](spending.md#show-your-customers-what-they-spent)."""
+    """A reference to the token with which your web application can query
+    [what a customer has spent](spending.md#show-your-customers-what-they-spent).
+    """
 
 
 class AuditConfig(ConfigTable):
-    """A path of None means standard output."""
+    """``[audit]``: the destination of the audit trail. A `path` of None means standard output."""
 
     path: Annotated[
         Path | None, string_validator(_parse_audit_path, "/var/log/rotator/audit.jsonl")
     ] = Path("/var/log/rotator/audit.jsonl")
-    """The file of the audit trail; `"-"` is standard output."""
+    """The path of the audit trail, or `"-"` for standard output."""
 
 
 class NotifyConfig(ConfigTable):
-    """``[notify]``: each receiver is an apprise URL."""
+    """``[notify]``: the destinations of notifications, and how often notifications are sent."""
 
     to: tuple[SecretSource, ...] = ()
-    """References to [apprise URLs](https://github.com/caronc/apprise/wiki), such as `slack://…`."""
+    """The notification destinations: references to
+    [apprise URLs](https://github.com/caronc/apprise/wiki) such as `slack://…`.
+    """
     every: PositiveDuration = timedelta(minutes=1)
-    """The shortest time between two messages."""
+    """The minimum interval between two notifications."""
 
 
 class LogConfig(ConfigTable):
+    """``[log]``: the level and format of the log."""
+
     level: Literal["debug", "info", "warning", "error"] = "info"
     """`"debug"`, `"info"`, `"warning"` or `"error"`. The log goes to standard error."""
     format: Literal["auto", "json", "console"] = "auto"
-    """`"json"`, `"console"`, or `"auto"`: console on a terminal, otherwise JSON."""
+    """`"json"`, `"console"` or `"auto"`, which means console on a terminal and JSON otherwise."""

@@ -1,4 +1,4 @@
-"""Reads the secret that a reference names, each time it is needed, since it may change."""
+"""Resolves secret references. Nothing is cached, because a secret can be replaced at any time."""
 
 from __future__ import annotations
 
@@ -13,107 +13,124 @@ from rotator.errors import ConfigurationError, UnauthorizedError
 from rotator.secret import Secret
 
 CREDENTIALS_DIRECTORY_VARIABLE = "CREDENTIALS_DIRECTORY"
-"""The variable in which systemd names the directory of a service's credentials.
+"""The environment variable that systemd sets to the directory with a service's credentials.
 
 https://systemd.io/CREDENTIALS/
 """
 
 
 class SecretResolver:
-    """Reads secrets from where the configuration says."""
+    """Reads secrets from files, environment variables, systemd credentials and Vault."""
 
     def __init__(
         self,
         environment: Mapping[str, str],
         read_vault: Callable[[SecretRef], Secret | None] = lambda _: None,
     ) -> None:
-        """Take the variables, and what returns a field of a Vault secret, or None if it does not exist."""
+        """Create a resolver.
+
+        Args:
+            environment: the environment variables.
+            read_vault: returns a field of a Vault secret, or None if the field does not exist.
+        """
         self._environment = environment
         self._read_vault = read_vault
 
     def read(self, source: SecretSource, setting: str) -> Secret:
-        """Return the secret that a reference names, without one final newline, and without quotes around it.
+        """Read the secret that a reference points to.
 
-        Of a text with a key of OpenRouter in it, such as ``NAME="sk-or-…"``, that is the key.
+        One trailing newline and surrounding quotes are removed. If the text contains an OpenRouter
+        key, as in ``NAME="sk-or-…"``, only the key is returned.
 
         Args:
-            setting: the setting's name, for messages, such as ``openrouter.management_key``.
+            setting: the name of the setting for error messages, such as
+                ``openrouter.management_key``.
 
         Raises:
-            ConfigurationError: there is no usable secret. The message never contains it.
+            ConfigurationError: the secret is missing, unreadable or malformed. The message never
+                contains the secret.
         """
-        told, environment = f"{setting}: {source}", self._environment
+        label, environment = f"{setting}: {source}", self._environment
         if source.vault is not None:
-            found = self._read_vault(source.vault)
-            if found is None:
-                raise ConfigurationError((f"{told}: does not exist",))
-            text = found.reveal()
+            value = self._read_vault(source.vault)
+            if value is None:
+                raise ConfigurationError((f"{label}: does not exist",))
+            text = value.reveal()
         elif source.env is not None:
             if source.env not in environment:
                 hint = "set this environment variable before you start rotator; sudo passes none on"
-                raise ConfigurationError((f"{told}: is not set: {hint}",))
+                raise ConfigurationError((f"{label}: is not set: {hint}",))
             text = environment[source.env]
         else:
-            text = _read_secret_text(_resolve_file_path(source, told, environment), told)
+            text = _read_secret_text(_resolve_file_path(source, label, environment), label)
         text = strip_quotes(
             Secret(text.removesuffix("\n").removesuffix("\r")).extract_key().reveal()
         )
         if not text:
-            raise ConfigurationError((f"{told}: is empty",))
+            raise ConfigurationError((f"{label}: is empty",))
         if (
             not text.isascii()
             or not text.isprintable()
             or " " in text
             or len(text) > MAX_SECRET_BYTES
         ):
-            # It would break the HTTP header, and the library's error would show the secret.
-            why = "contains spaces, line breaks or other characters that no key or token has"
-            raise ConfigurationError((f"{told}: {why}",))
+            # Such a value is invalid in an HTTP header, and the HTTP client's error would quote it.
+            reason = "contains spaces, line breaks or other characters that no key or token has"
+            raise ConfigurationError((f"{label}: {reason}",))
         return Secret(text)
 
     def reader(self, source: SecretSource, setting: str) -> Callable[[], Secret]:
-        """Return a function that reads a credential for Vault, or raises `UnauthorizedError`."""
+        """Return a function that reads a Vault login credential each time it is called.
+
+        The function raises `UnauthorizedError` if the credential is unreadable, so that callers
+        handle the failure like a rejected login.
+        """
 
         def read() -> Secret:
             try:
                 return self.read(source, setting)
             except ConfigurationError as error:
-                why = str(error)
-            raise UnauthorizedError("vault", "log in", why)
+                reason = str(error)
+            raise UnauthorizedError("vault", "log in", reason)
 
         return read
 
     def stamp(self, *sources: SecretSource) -> Callable[[], object]:
-        """Return a function whose answer changes when one of the files is replaced."""
+        """Return a function whose result changes whenever one of the referenced files changes."""
         return lambda: tuple(_file_stamp(source, self._environment) for source in sources)
 
 
 def _file_stamp(source: SecretSource, env: Mapping[str, str]) -> object:
-    """Follow links, because Kubernetes replaces the link. None if there is no file."""
+    """Return the identity, modification time and size of a secret's file, or None if it has none.
+
+    Symbolic links are followed, because Kubernetes updates a mounted secret by replacing a link.
+    """
     try:
-        found = _resolve_file_path(source, "", env).stat()
+        file_stat = _resolve_file_path(source, "", env).stat()
     except (ConfigurationError, OSError):
         return None
-    return found.st_dev, found.st_ino, found.st_mtime_ns, found.st_size
+    return file_stat.st_dev, file_stat.st_ino, file_stat.st_mtime_ns, file_stat.st_size
 
 
-def _resolve_file_path(source: SecretSource, told: str, env: Mapping[str, str]) -> Path:
+def _resolve_file_path(source: SecretSource, label: str, env: Mapping[str, str]) -> Path:
+    """Return the path of a file or systemd credential reference. `label` prefixes the error."""
     if source.file is not None:
         return source.file
-    folder = env.get(CREDENTIALS_DIRECTORY_VARIABLE)
-    if not folder or source.credential is None:
+    directory = env.get(CREDENTIALS_DIRECTORY_VARIABLE)
+    if not directory or source.credential is None:
         hint = (
             "was this started by systemd? /usr/local/sbin/rotator runs a command with its secrets"
         )
-        raise ConfigurationError((f"{told}: {CREDENTIALS_DIRECTORY_VARIABLE} is not set: {hint}",))
-    return Path(folder) / source.credential
+        raise ConfigurationError((f"{label}: {CREDENTIALS_DIRECTORY_VARIABLE} is not set: {hint}",))
+    return Path(directory) / source.credential
 
 
-def _read_secret_text(file: Path, told: str) -> str:
+def _read_secret_text(file: Path, label: str) -> str:
+    """Read a secret file as UTF-8, or raise `ConfigurationError` with `label` as the prefix."""
     try:
         return read_secret(file).decode()
     except OSError as error:
-        reason, *to_do = describe_read_error(file, error)
-        raise ConfigurationError((f"{told}: {reason}", *to_do)) from None
+        reason, *advice = describe_read_error(file, error)
+        raise ConfigurationError((f"{label}: {reason}", *advice)) from None
     except UnicodeDecodeError:
-        raise ConfigurationError((f"{told}: is not text",)) from None
+        raise ConfigurationError((f"{label}: is not text",)) from None

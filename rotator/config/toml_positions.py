@@ -1,6 +1,6 @@
-"""Finds the line of each key in a TOML file, which `tomllib` does not tell.
+"""Finds the line number of each key in a TOML document, which `tomllib` does not report.
 
-`tomllib` has accepted the document before, so this scanner does not check anything.
+The scanner does not validate anything, because `tomllib` has already parsed the document.
 """
 
 from __future__ import annotations
@@ -12,30 +12,30 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 KeyPath = tuple[str | int, ...]
-"""Keys and indexes from the top of the document, such as ``("target", 2, "name")``."""
+"""The keys and array indexes that lead to a value, such as ``("target", 2, "name")``."""
 
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
 _BARE_VALUE = re.compile(r"[^,\]}#\n]*")
 _MAX_KEY_DEPTH = 100
-# Parts of a key. The path of each one is stored.
+"""The most segments in a dotted key. Each prefix is stored, so memory use is quadratic."""
 
 _WHITESPACE_OR_COMMENT = re.compile(r"(?:[ \t\r\n]|#[^\n]*)*")
 
 
 def index_key_lines(document: str) -> Mapping[KeyPath, int]:
-    """Return the line, counted from 1, of each table, key and array element.
+    """Map each table, key and array element to its line number, counted from 1.
 
-    The line of a table is that of its first header or dotted key. If the scanner gets lost, it returns
-    what it has found so far.
+    The line of a table is the line of its first header or dotted key. If the scanner meets syntax
+    that it cannot handle, the result contains the lines that it has found up to that point.
     """
     scanner = _TomlScanner(document.replace("\r\n", "\n"))
     with suppress(IndexError, ValueError, RecursionError):
-        scanner.document()
+        scanner.scan_document()
     return scanner.lines
 
 
 def find_line(lines: Mapping[KeyPath, int], path: KeyPath) -> int | None:
-    """Return the line of a path, or of the nearest thing around it that has one."""
+    """Return the line of a key path, or of its closest ancestor that is in the document."""
     for length in range(len(path), 0, -1):
         if path[:length] in lines:
             return lines[path[:length]]
@@ -43,86 +43,93 @@ def find_line(lines: Mapping[KeyPath, int], path: KeyPath) -> int | None:
 
 
 class _TomlScanner:
+    """Recursive-descent scanner that records the first line of each key path in `lines`.
+
+    Each ``_scan_*`` method consumes one syntax element and leaves `offset` just after it.
+    """
+
     def __init__(self, text: str) -> None:
         self.text = text
-        self.at = 0
+        self.offset = 0
         self.lines: dict[KeyPath, int] = {}
-        self._line_starts = [0, *(found.end() for found in re.finditer("\n", text))]
-        self._table_array_lengths: dict[
-            KeyPath, int
-        ] = {}  # how many tables each array of tables has so far
+        self._line_starts = [0, *(newline.end() for newline in re.finditer("\n", text))]
+        # The number of tables scanned so far in each array of tables.
+        self._table_array_lengths: dict[KeyPath, int] = {}
 
-    def document(self) -> None:
+    def scan_document(self) -> None:
         table: KeyPath = ()
         while self._peek_token():
-            if self.text.startswith("[[", self.at):
+            if self.text.startswith("[[", self.offset):
                 table = self._scan_header("[[", "]]")
-            elif self.text[self.at] == "[":
+            elif self.text[self.offset] == "[":
                 table = self._scan_header("[", "]")
             else:
                 self._scan_key_value(table)
 
     def _peek_token(self) -> str:
-        """Skip blanks, newlines and comments. Return the next character, or ""."""
-        found = _WHITESPACE_OR_COMMENT.match(self.text, self.at)
-        self.at = found.end() if found else self.at
-        return self.text[self.at : self.at + 1]
+        """Skip whitespace and comments, then return the next character, or "" at the end."""
+        match = _WHITESPACE_OR_COMMENT.match(self.text, self.offset)
+        self.offset = match.end() if match else self.offset
+        return self.text[self.offset : self.offset + 1]
 
     def _expect(self, token: str) -> None:
+        """Consume `token` after optional whitespace, or raise `ValueError`."""
         self._peek_token()
-        if not self.text.startswith(token, self.at):
+        if not self.text.startswith(token, self.offset):
             raise ValueError(token)
-        self.at += len(token)
+        self.offset += len(token)
 
-    def _record_line(self, path: KeyPath, at: int) -> None:
-        self.lines.setdefault(path, bisect_right(self._line_starts, at))
+    def _record_line(self, path: KeyPath, offset: int) -> None:
+        self.lines.setdefault(path, bisect_right(self._line_starts, offset))
 
     def _scan_header(self, opening: str, closing: str) -> KeyPath:
-        at = self.at
+        """Consume a ``[table]`` or ``[[array]]`` header and return the path of the new table."""
+        start = self.offset
         self._expect(opening)
         keys = self._scan_dotted_key()
         self._expect(closing)
         path: KeyPath = ()
         for depth, key in enumerate(keys):
             path += (key,)
-            self._record_line(path, at)
+            self._record_line(path, start)
             if opening == "[[" and depth == len(keys) - 1:
                 self._table_array_lengths[path] = self._table_array_lengths.get(path, 0) + 1
             if path in self._table_array_lengths:
                 path += (self._table_array_lengths[path] - 1,)
-                self._record_line(path, at)
+                self._record_line(path, start)
         return path
 
     def _scan_key_value(self, table: KeyPath) -> None:
         self._peek_token()
-        at = self.at
+        start = self.offset
         path = table
         for key in self._scan_dotted_key():
             path += (key,)
-            self._record_line(path, at)
+            self._record_line(path, start)
         self._expect("=")
         self._scan_value(path)
 
     def _scan_dotted_key(self) -> list[str]:
         keys = [self._scan_key()]
         while self._peek_token() == ".":
-            self.at += 1
+            self.offset += 1
             if len(keys) == _MAX_KEY_DEPTH:
                 raise ValueError("too deep")
             keys.append(self._scan_key())
         return keys
 
     def _scan_key(self) -> str:
+        """Consume one bare or quoted key segment and return it unquoted."""
         quote = self._peek_token()
         if quote and quote in "\"'":
-            start = self.at
+            start = self.offset
             self._scan_string()
-            return str(tomllib.loads(f"key = {self.text[start : self.at]}")["key"])
-        found = _BARE_KEY.match(self.text, self.at)
-        if not found:
+            return str(tomllib.loads(f"key = {self.text[start : self.offset]}")["key"])
+        match = _BARE_KEY.match(self.text, self.offset)
+        if not match:
             raise ValueError("no key")
-        self.at = found.end()
-        return found.group()
+        self.offset = match.end()
+        return match.group()
 
     def _scan_value(self, path: KeyPath) -> None:
         first = self._peek_token()
@@ -133,21 +140,21 @@ class _TomlScanner:
         elif first in {'"', "'"}:
             self._scan_string()
         else:
-            found = _BARE_VALUE.match(self.text, self.at)
-            self.at = found.end() if found else self.at
+            match = _BARE_VALUE.match(self.text, self.offset)
+            self.offset = match.end() if match else self.offset
 
     def _scan_array(self, path: KeyPath) -> None:
         self._expect("[")
         index = 0
         while self._peek_token() != "]":
-            start = self.at
+            start = self.offset
             self._record_line((*path, index), start)
             self._scan_value((*path, index))
-            if self.at == start:
+            if self.offset == start:
                 raise ValueError("no value")
             index += 1
             if self._peek_token() == ",":
-                self.at += 1
+                self.offset += 1
         self._expect("]")
 
     def _scan_inline_table(self, path: KeyPath) -> None:
@@ -155,18 +162,18 @@ class _TomlScanner:
         while self._peek_token() != "}":
             self._scan_key_value(path)
             if self._peek_token() == ",":
-                self.at += 1
+                self.offset += 1
         self._expect("}")
 
     def _scan_string(self) -> None:
-        quote = self.text[self.at]
-        closing = quote * 3 if self.text.startswith(quote * 3, self.at) else quote
-        self.at += len(closing)
-        while not self.text.startswith(closing, self.at):
-            escaped = quote == '"' and self.text[self.at] == "\\"
-            self.at += 2 if escaped else 1
-            if self.at > len(self.text):
+        quote = self.text[self.offset]
+        closing = quote * 3 if self.text.startswith(quote * 3, self.offset) else quote
+        self.offset += len(closing)
+        while not self.text.startswith(closing, self.offset):
+            escaped = quote == '"' and self.text[self.offset] == "\\"
+            self.offset += 2 if escaped else 1
+            if self.offset > len(self.text):
                 raise ValueError("no end")
-        self.at += len(closing)
-        while len(closing) == 3 and self.text.startswith(quote, self.at):
-            self.at += 1  # a multi-line string may end in one or two quotes of its own
+        self.offset += len(closing)
+        while len(closing) == 3 and self.text.startswith(quote, self.offset):
+            self.offset += 1  # The content of a multi-line string may end in one or two quotes.

@@ -1,6 +1,7 @@
-"""Checks that concern more than one setting.
+"""Validation that involves more than one setting.
 
-They ask the planner's own functions about times, so they refuse what would really happen.
+The ``validate_*`` functions yield errors, and the ``find_*_warnings`` functions yield warnings.
+Schedules are checked with the planner's own functions, so validation and rotation cannot disagree.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from rotator.core.customers.group import CUSTOMER_PLACEHOLDER
 from rotator.core.customers.settings import DEFAULT
 from rotator.core.formatting import format_suggestion
 from rotator.core.keys.model import MAX_LIMIT_USD
-from rotator.core.scheduling.durations import format_duration as _say
+from rotator.core.scheduling.durations import format_duration
 from rotator.core.scheduling.schedule import (
     compute_max_rotation_interval,
     find_next_cron_time,
@@ -40,25 +41,26 @@ from rotator.core.scheduling.windows import find_next_opening, is_window_open, i
 from rotator.core.target import NOTIFY_HOOK, RotationPolicy, SecretRef
 
 VAULT_DEFAULT_MAX_VERSIONS = 10
-"""How many versions of a secret Vault keeps by default."""
+"""The number of versions of a secret that Vault keeps by default."""
 
 MIN_CLAIM_TIMEOUT_FACTOR = 4
-"""A claim must last at least this many calls of the slower service."""
+"""`daemon.claim_timeout` must be at least this many times the longer request timeout."""
 
 
 def validate_policy(path: KeyPath, table: PolicyTable) -> Iterator[ConfigProblem]:
+    """Yield the errors in one policy: an invalid schedule, or contradictory settings."""
     if table.cron is not None and "every" in table.model_fields_set:
         yield ConfigProblem((*path, "cron"), "every is set too: keep one of the two")
     if table.drain.deadline < table.drain.quiet_for:
-        given = "deadline" if "deadline" in table.drain.model_fields_set else "quiet_for"
+        explicit_key = "deadline" if "deadline" in table.drain.model_fields_set else "quiet_for"
         yield ConfigProblem(
-            (*path, "drain", given),
-            f"deadline ({_say(table.drain.deadline)}) is shorter than quiet_for "
-            f"({_say(table.drain.quiet_for)}): make deadline longer",
+            (*path, "drain", explicit_key),
+            f"deadline ({format_duration(table.drain.deadline)}) is shorter than quiet_for "
+            f"({format_duration(table.drain.quiet_for)}): make deadline longer",
         )
     policy = table.to_policy()
     try:
-        nominal = get_rotation_period(policy)
+        period = get_rotation_period(policy)
     except ValueError as error:
         yield ConfigProblem((*path, "cron"), f'{error}; as in "0 3 1 * *"')
         return
@@ -68,7 +70,7 @@ def validate_policy(path: KeyPath, table: PolicyTable) -> Iterator[ConfigProblem
     except ValueError as error:
         yield ConfigProblem((*path, "blackouts"), f"{error}: make them shorter")
         return
-    yield from _validate_policy_durations(path, table, policy, nominal)
+    yield from _validate_policy_durations(path, table, policy, period)
     if policy.cron is not None and policy.windows and not _has_cron_time_in_window(policy):
         yield ConfigProblem(
             (*path, "windows"),
@@ -78,38 +80,45 @@ def validate_policy(path: KeyPath, table: PolicyTable) -> Iterator[ConfigProblem
 
 
 def _validate_policy_durations(
-    path: KeyPath, table: PolicyTable, policy: RotationPolicy, nominal: timedelta
+    path: KeyPath, table: PolicyTable, policy: RotationPolicy, period: timedelta
 ) -> Iterator[ConfigProblem]:
-    """Yield durations that do not fit the time between two rotations."""
-    said = f"every ({_say(nominal)})" if policy.cron is None else f"cron's period ({_say(nominal)})"
-    if policy.jitter >= nominal:
-        yield ConfigProblem((*path, "jitter"), f"must be shorter than {said}")
-    elif policy.cron is not None and policy.jitter + policy.min_age >= nominal:
+    """Yield an error if `jitter`, `min_age` or `max_age` conflicts with the rotation period."""
+    period_text = (
+        f"every ({format_duration(period)})"
+        if policy.cron is None
+        else f"cron's period ({format_duration(period)})"
+    )
+    if policy.jitter >= period:
+        yield ConfigProblem((*path, "jitter"), f"must be shorter than {period_text}")
+    elif policy.cron is not None and policy.jitter + policy.min_age >= period:
         key = "min_age" if "min_age" in table.model_fields_set or not policy.jitter else "jitter"
         yield ConfigProblem(
             (*path, key),
-            f"min_age ({_say(policy.min_age)}) and jitter ({_say(policy.jitter)}) together must be "
-            f"shorter than {said}, or cron times are skipped: set a shorter min_age",
+            f"min_age ({format_duration(policy.min_age)}) and jitter ({format_duration(policy.jitter)}) together must be "
+            f"shorter than {period_text}, or cron times are skipped: set a shorter min_age",
         )
     elif policy.cron is None and "min_age" in table.model_fields_set:
-        if policy.min_age > nominal:
-            yield ConfigProblem((*path, "min_age"), f"must not be longer than {said}")
-        elif policy.min_age > nominal - policy.jitter:
-            yield ConfigProblem((*path, "min_age"), f"must not be longer than {said} less jitter")
-    if policy.max_age is not None and policy.max_age < nominal:
-        yield ConfigProblem((*path, "max_age"), f"must not be shorter than {said}")
+        if policy.min_age > period:
+            yield ConfigProblem((*path, "min_age"), f"must not be longer than {period_text}")
+        elif policy.min_age > period - policy.jitter:
+            yield ConfigProblem(
+                (*path, "min_age"), f"must not be longer than {period_text} less jitter"
+            )
+    if policy.max_age is not None and policy.max_age < period:
+        yield ConfigProblem((*path, "max_age"), f"must not be shorter than {period_text}")
 
 
 def _has_cron_time_in_window(policy: RotationPolicy) -> bool:
-    """Tell if any cron time, delayed by up to the jitter, is inside a window."""
-    weekly = replace(policy, blackouts=())
+    """Return whether any cron time, delayed by up to the jitter, falls inside a window."""
+    without_blackouts = replace(policy, blackouts=())
     if any(
-        find_next_opening(weekly, moment) <= moment + policy.jitter
-        for moment in sample_cron_times(policy)
+        find_next_opening(without_blackouts, cron_time) <= cron_time + policy.jitter
+        for cron_time in sample_cron_times(policy)
     ):
         return True
-    # If cron has many times a day, the sample does not reach every weekday.
-    days = (date(2024, 1, 1) + timedelta(days=each) for each in range(366))
+    # If the expression fires many times a day, the sample does not cover every weekday, so
+    # check each window of a whole year.
+    days = (date(2024, 1, 1) + timedelta(days=offset) for offset in range(366))
     return any(
         find_next_cron_time(policy, start - policy.jitter - timedelta(microseconds=1)) < end
         for day in days
@@ -118,17 +127,19 @@ def _has_cron_time_in_window(policy: RotationPolicy) -> bool:
 
 
 def find_policy_warnings(path: KeyPath, table: PolicyTable) -> Iterator[ConfigProblem]:
+    """Warn about an `every` below one hour, and about jitter that can overshoot a window."""
     policy = table.to_policy()
-    if policy.every and policy.every < policy.min_age:  # that is refused if min_age is set
-        told = (
+    # This compares with the default min_age: with an explicit one, validation has already failed.
+    if policy.every and policy.every < policy.min_age:
+        message = (
             "is less than an hour: m means minutes, and a month is 30d. If you mean it, set min_age"
         )
-        yield ConfigProblem((*path, "every"), told)
+        yield ConfigProblem((*path, "every"), message)
     if policy.cron is None or not policy.windows or not policy.jitter:
         return
     if any(
-        is_window_open(policy, moment) and not is_window_open(policy, moment + policy.jitter)
-        for moment in sample_cron_times(policy)
+        is_window_open(policy, cron_time) and not is_window_open(policy, cron_time + policy.jitter)
+        for cron_time in sample_cron_times(policy)
     ):
         yield ConfigProblem(
             (*path, "jitter"),
@@ -140,6 +151,10 @@ def find_policy_warnings(path: KeyPath, table: PolicyTable) -> Iterator[ConfigPr
 def validate_connections(
     openrouter: OpenRouterConfig | None, vault: VaultConfig | None, daemon: DaemonConfig | None
 ) -> Iterator[ConfigProblem]:
+    """Yield the errors in the TLS, proxy, login and timeout settings of OpenRouter and Vault.
+
+    An argument is None if its table failed validation. The checks that need it are skipped.
+    """
     if openrouter is not None:
         yield from _validate_encryption(
             ("openrouter", "base_url"), openrouter.base_url, openrouter.insecure
@@ -174,19 +189,19 @@ def validate_connections(
             yield ConfigProblem(
                 (name, "proxy"), "cannot come from Vault: use file, env or credential"
             )
-    timeouts = [each.timeout for each in (openrouter, vault) if each is not None]
+    timeouts = [service.timeout for service in (openrouter, vault) if service is not None]
     if daemon is not None and timeouts:
-        least = MIN_CLAIM_TIMEOUT_FACTOR * max(timeouts)
-        if daemon.claim_timeout < least:
+        minimum = MIN_CLAIM_TIMEOUT_FACTOR * max(timeouts)
+        if daemon.claim_timeout < minimum:
             yield ConfigProblem(
                 ("daemon", "claim_timeout"),
-                f"must be at least {_say(least)}, four times the longer of openrouter.timeout and "
+                f"must be at least {format_duration(minimum)}, four times the longer of openrouter.timeout and "
                 "vault.timeout",
             )
 
 
 def iter_auth_sources(auth: VaultAuth) -> Iterator[tuple[KeyPath, SecretSource]]:
-    """Yield the references to secrets in Vault's login."""
+    """Yield the secret references in ``vault.auth``, each with its key path."""
     for key in type(auth).model_fields:
         value = getattr(auth, key)
         if isinstance(value, SecretSource):
@@ -194,6 +209,7 @@ def iter_auth_sources(auth: VaultAuth) -> Iterator[tuple[KeyPath, SecretSource]]
 
 
 def _validate_encryption(path: KeyPath, url: str, insecure: bool) -> Iterator[ConfigProblem]:  # noqa: FBT001
+    """Reject a plain HTTP URL for another machine, unless `insecure` is set."""
     if not insecure and is_unencrypted(url):
         yield ConfigProblem(
             path,
@@ -207,33 +223,34 @@ def validate_targets(
     vault: VaultConfig | None,
     openrouter: OpenRouterConfig | None,
 ) -> Iterator[ConfigProblem]:
-    """Yield what is wrong with targets, each and together.
+    """Yield the errors in targets: duplicate names or secrets, reserved paths and bad policies.
 
     Args:
-        targets: by their index in the file.
-        policies: by name, None if one could not be read.
-        vault: None if it could not be read.
-        openrouter: the same.
+        targets: the target tables, by their index in the file.
+        policies: the policies by name, with None for an invalid policy.
+        vault: the ``[vault]`` table, or None if it is invalid.
+        openrouter: the ``[openrouter]`` table, or None if it is invalid.
     """
-    names: dict[str, int] = {}
-    places: dict[SecretRef, str] = {}
+    index_by_name: dict[str, int] = {}
+    owner_by_secret: dict[SecretRef, str] = {}
     if openrouter is not None and openrouter.management_key.vault is not None:
-        places[openrouter.management_key.vault] = "openrouter.management_key"
+        owner_by_secret[openrouter.management_key.vault] = "openrouter.management_key"
     for index, table in targets.items():
         path: KeyPath = ("target", index)
-        if table.name in names:
+        if table.name in index_by_name:
             yield ConfigProblem(
-                (*path, "name"), f"target[{names[table.name]}] has the same name: choose another"
+                (*path, "name"),
+                f"target[{index_by_name[table.name]}] has the same name: choose another",
             )
-        names.setdefault(table.name, index)
-        place = SecretRef(table.secret, table.field)
-        if place in places:
+        index_by_name.setdefault(table.name, index)
+        secret_ref = SecretRef(table.secret, table.field)
+        if secret_ref in owner_by_secret:
             yield ConfigProblem(
                 (*path, "secret"),
-                f"is the same secret and field as {places[place]}: "
+                f"is the same secret and field as {owner_by_secret[secret_ref]}: "
                 "give each its own secret or field",
             )
-        places.setdefault(place, f"target[{index}]")
+        owner_by_secret.setdefault(secret_ref, f"target[{index}]")
         yield from _validate_outside_state_path((*path, "secret"), table.secret, vault)
         yield from _validate_policy_reference(path, table.policy, table.key, policies)
 
@@ -244,29 +261,29 @@ def validate_groups(
     policies: Mapping[str, RotationPolicy | None],
     vault: VaultConfig | None,
 ) -> Iterator[ConfigProblem]:
-    """Yield what is wrong with groups, each and together; the arguments are as above."""
-    names = {table.name: f"target[{index}]" for index, table in targets.items()}
-    places: dict[str, int] = {}
+    """Yield the errors in groups and their plans. The arguments are as for `validate_targets`."""
+    owner_by_name = {table.name: f"target[{index}]" for index, table in targets.items()}
+    first_group_by_list: dict[str, int] = {}
     for index, table in groups.items():
         path: KeyPath = ("group", index)
-        if table.name in names:
+        if table.name in owner_by_name:
             yield ConfigProblem(
-                (*path, "name"), f"{names[table.name]} has the same name: choose another"
+                (*path, "name"), f"{owner_by_name[table.name]} has the same name: choose another"
             )
-        names.setdefault(table.name, f"group[{index}]")
-        for members in table.members:
-            yield from _validate_outside_state_path((*path, "members"), members, vault)
-            other = places.setdefault(members, index)
+        owner_by_name.setdefault(table.name, f"group[{index}]")
+        for list_path in table.members:
+            yield from _validate_outside_state_path((*path, "members"), list_path, vault)
+            other = first_group_by_list.setdefault(list_path, index)
             if groups[other].members != table.members:
-                told = (
-                    f"group[{other}] has {members}, too: two groups may follow the same members, but then "
+                message = (
+                    f"group[{other}] has {list_path}, too: two groups may follow the same members, but then "
                     "all of them"
                 )
-                yield ConfigProblem((*path, "members"), told)
+                yield ConfigProblem((*path, "members"), message)
         yield from _validate_outside_state_path((*path, "secret"), table.secret, vault)
-        before, after = table.secret.split(CUSTOMER_PLACEHOLDER)
-        inside = (*(each.secret for each in targets.values()), *table.members)
-        if any(_matches_path_template(each, before, after) for each in inside):
+        prefix, suffix = table.secret.split(CUSTOMER_PLACEHOLDER)
+        reserved_paths = (*(target.secret for target in targets.values()), *table.members)
+        if any(_matches_path_template(reserved, prefix, suffix) for reserved in reserved_paths):
             yield ConfigProblem(
                 (*path, "secret"),
                 "a target's secret or the members' own could be that of a member: choose a path "
@@ -282,8 +299,8 @@ def validate_groups(
 
 
 def is_primary_group(group: GroupTable, groups: Mapping[int, GroupTable]) -> bool:
-    """Tell whether a group is the first that follows its members."""
-    return next(each for each in groups.values() if each.members == group.members) is group
+    """Return whether a group is the first in the file that uses its customer lists."""
+    return next(other for other in groups.values() if other.members == group.members) is group
 
 
 def _validate_customer_plans(
@@ -293,34 +310,38 @@ def _validate_customer_plans(
     *,
     is_primary: bool,
 ) -> Iterator[ConfigProblem]:
+    """Yield the errors in a group's plans. Only a primary group may have plans."""
     if group.plan and not is_primary:
-        told = "counts only in the first group that follows these members: move the plans there"
-        yield ConfigProblem((*path, "plan"), told)
+        message = "counts only in the first group that follows these members: move the plans there"
+        yield ConfigProblem((*path, "plan"), message)
     for name, plan in group.plan.items():
-        place: KeyPath = (*path, "plan", name)
+        plan_path: KeyPath = (*path, "plan", name)
         limit = plan.limit or 0.0
         if group.max_limit is not None and limit > group.max_limit:
-            told = f"must not be more than the group's max_limit, {group.max_limit:g}"
-            yield ConfigProblem((*place, "limit"), told)
+            message = f"must not be more than the group's max_limit, {group.max_limit:g}"
+            yield ConfigProblem((*plan_path, "limit"), message)
         elif MAX_LIMIT_USD < limit < inf:
-            told = 'must be below 1,000,000 US dollars, or "unlimited"'
-            yield ConfigProblem((*place, "limit"), told)
+            message = 'must be below 1,000,000 US dollars, or "unlimited"'
+            yield ConfigProblem((*plan_path, "limit"), message)
         if plan.prepaid and (plan.limit, plan.limit_reset) != (None, None):
-            told = "does not go with a limit of the plan: customers with it have one of their own"
-            yield ConfigProblem((*place, "prepaid"), told)
+            message = (
+                "does not go with a limit of the plan: customers with it have one of their own"
+            )
+            yield ConfigProblem((*plan_path, "prepaid"), message)
         if name == DEFAULT:
             yield ConfigProblem(
-                place, "means no plan in a customer's settings: choose another name"
+                plan_path, "means no plan in a customer's settings: choose another name"
             )
         if plan.policy is not None:
             yield from _validate_policy_reference(
-                path, plan.policy, group.key, policies, reference_path=(*place, "policy")
+                path, plan.policy, group.key, policies, reference_path=(*plan_path, "policy")
             )
 
 
 def validate_hooks(
     hooks: Mapping[int, HookTable], *, has_destinations: bool
 ) -> Iterator[ConfigProblem]:
+    """Reject a signing secret on a hook without a URL, and a notify hook without destinations."""
     for index, table in hooks.items():
         if (
             isinstance(table.call, tuple) or table.call == NOTIFY_HOOK
@@ -337,25 +358,27 @@ def find_hook_warnings(
     targets: Mapping[int, TargetTable],
     groups: Mapping[int, GroupTable],
 ) -> Iterator[ConfigProblem]:
-    names = {each.name for each in targets.values()}
+    """Warn about a hook's pattern that matches no target and no group."""
+    names = {target.name for target in targets.values()}
     for index, hook in hooks.items() if targets or groups else ():
         for pattern in hook.targets:
-            customers = (
-                fnmatchcase(each.name, pattern.partition("/")[0]) for each in groups.values()
+            group_matches = (
+                fnmatchcase(group.name, pattern.partition("/")[0]) for group in groups.values()
             )
-            if not any(fnmatchcase(name, pattern) for name in names) and not any(customers):
+            if not any(fnmatchcase(name, pattern) for name in names) and not any(group_matches):
                 yield ConfigProblem(("hook", index, "targets"), f"no target is called {pattern!r}")
 
 
-def _matches_path_template(path: str, before: str, after: str) -> bool:
-    """Tell whether a path is the group's, with some member's id in it."""
-    middle = path.removeprefix(before).removesuffix(after)
-    return path == f"{before}{middle}{after}" and "/" not in middle
+def _matches_path_template(path: str, prefix: str, suffix: str) -> bool:
+    """Return whether a path equals ``prefix + CUSTOMER + suffix`` for some customer name."""
+    segment = path.removeprefix(prefix).removesuffix(suffix)
+    return path == f"{prefix}{segment}{suffix}" and "/" not in segment
 
 
 def _validate_outside_state_path(
     path: KeyPath, secret: str, vault: VaultConfig | None
 ) -> Iterator[ConfigProblem]:
+    """Reject a secret path that is under `vault.state`."""
     if vault is not None and f"{secret}/".startswith(f"{vault.state}/"):
         yield ConfigProblem(
             path,
@@ -366,44 +389,50 @@ def _validate_outside_state_path(
 
 def _validate_policy_reference(
     path: KeyPath,
-    named: str,
+    policy_name: str,
     key: KeyTable,
     policies: Mapping[str, RotationPolicy | None],
     *,
     reference_path: KeyPath | None = None,
 ) -> Iterator[ConfigProblem]:
-    """Refuse a policy that there is not, and keys that would expire while they are still used."""
-    if named not in policies:
-        question = format_suggestion(named, policies) or f"add [policy.{named}]"
+    """Reject an unknown policy name, and an `expires_in` that is too short for the policy.
+
+    Args:
+        path: the key path of the target or group.
+        reference_path: the key path of the `policy` setting, if it is not directly under `path`.
+    """
+    if policy_name not in policies:
+        hint = format_suggestion(policy_name, policies) or f"add [policy.{policy_name}]"
         yield ConfigProblem(
-            reference_path or (*path, "policy"), f'there is no policy "{named}"; {question}'
+            reference_path or (*path, "policy"), f'there is no policy "{policy_name}"; {hint}'
         )
-    policy = policies.get(named)
+    policy = policies.get(policy_name)
     if policy is None or key.expires_in is None:
         return
-    gap = compute_max_rotation_interval(policy)
-    needed = gap + policy.grace + policy.drain.deadline
-    if key.expires_in <= needed:
+    interval = compute_max_rotation_interval(policy)
+    time_in_use = interval + policy.grace + policy.drain.deadline
+    if key.expires_in <= time_in_use:
         yield ConfigProblem(
             (*path, "key", "expires_in"),
-            f"must be longer than {_say(needed)}, or a key expires while it is still used: that is "
-            f"the longest time between rotations ({_say(gap)}), grace ({_say(policy.grace)}) and "
-            f"drain.deadline ({_say(policy.drain.deadline)}) together",
+            f"must be longer than {format_duration(time_in_use)}, or a key expires while it is still used: that is "
+            f"the longest time between rotations ({format_duration(interval)}), grace ({format_duration(policy.grace)}) and "
+            f"drain.deadline ({format_duration(policy.drain.deadline)}) together",
         )
 
 
 def find_target_warnings(targets: Mapping[int, TargetTable]) -> Iterator[ConfigProblem]:
-    fields = Counter(table.secret for table in targets.values())
+    """Warn about a secret that too many targets share, and about ``data/`` after the mount."""
+    targets_per_secret = Counter(table.secret for table in targets.values())
     for index, table in targets.items():
-        if (count := fields.pop(table.secret, 0)) > VAULT_DEFAULT_MAX_VERSIONS:
+        if (count := targets_per_secret.pop(table.secret, 0)) > VAULT_DEFAULT_MAX_VERSIONS:
             yield ConfigProblem(
                 ("target", index, "secret"),
                 f"{count} targets share this secret, and Vault keeps only {VAULT_DEFAULT_MAX_VERSIONS} versions "
                 "of it by default, so old keys may never be removed: "
                 "give each target a secret of its own",
             )
-        mount, first, *rest = table.secret.split("/")
-        if first == "data" and rest:
+        mount, first_segment, *rest = table.secret.split("/")
+        if first_segment == "data" and rest:
             yield ConfigProblem(
                 ("target", index, "secret"),
                 f'has "data/" after the mount; if you copied it from the HTTP API, '
@@ -414,7 +443,10 @@ def find_target_warnings(targets: Mapping[int, TargetTable]) -> Iterator[ConfigP
 def find_excessive_limit_warnings(
     kind: str, tables: Mapping[int, TargetTable] | Mapping[int, GroupTable]
 ) -> Iterator[ConfigProblem]:
-    """Yield the limits that OpenRouter refuses. Earlier releases took them, so they stop no start."""
+    """Warn about limits above OpenRouter's maximum. `kind` is ``"target"`` or ``"group"``.
+
+    These are not errors, because earlier releases accepted such limits.
+    """
     for index, table in tables.items():
         if (table.key.limit or 0.0) > MAX_LIMIT_USD:
             yield ConfigProblem(
@@ -424,30 +456,36 @@ def find_excessive_limit_warnings(
 
 
 def find_missing_reset_warnings(targets: Mapping[int, TargetTable]) -> Iterator[ConfigProblem]:
-    """Say once that limits without a period are not the same for each key."""
-    open_ = [
+    """Yield one warning for all targets that have a `limit` but no `limit_reset`.
+
+    The period of such a limit is ambiguous, because it is inherited from the existing key.
+    """
+    without_reset = [
         index for index, table in targets.items() if table.key.limit and not table.key.limit_reset
     ]
-    if open_:
-        others = f", as {len(open_) - 1} more" if open_[1:] else ""
+    if without_reset:
+        others = f", as {len(without_reset) - 1} more" if without_reset[1:] else ""
         yield ConfigProblem(
-            ("target", open_[0], "key", "limit"),
+            ("target", without_reset[0], "key", "limit"),
             f"has no limit_reset{others}: a first key has the limit for life, and a key that has a "
             'period keeps it; write limit_reset = "never", "daily", "weekly" or "monthly"',
         )
 
 
 def find_group_warnings(groups: Mapping[int, GroupTable]) -> Iterator[ConfigProblem]:
-    places: dict[tuple[str, str], int] = {}
+    """Warn about groups that share a secret path, and about customers who could get no limit."""
+    first_group_by_secret: dict[tuple[str, str], int] = {}
     for index, table in groups.items():
-        if (same := places.setdefault((table.secret, table.field), index)) != index:
+        if (
+            first_index := first_group_by_secret.setdefault((table.secret, table.field), index)
+        ) != index:
             yield ConfigProblem(
                 ("group", index, "secret"),
-                f"is that of group[{same}], so a name in both is one customer with one key, who can move "
+                f"is that of group[{first_index}], so a name in both is one customer with one key, who can move "
                 "from one group to the other; if they are two, choose another secret",
             )
-        own = not table.plan or any(each.prepaid for each in table.plan.values())
-        if table.max_limit is None and is_primary_group(table, groups) and own:
+        has_individual_limits = not table.plan or any(plan.prepaid for plan in table.plan.values())
+        if table.max_limit is None and is_primary_group(table, groups) and has_individual_limits:
             yield ConfigProblem(
                 ("group", index, "max_limit"),
                 f"is not set, so everybody who may write to {table.members[0]} can give a customer any limit, "
@@ -461,16 +499,20 @@ def find_group_warnings(groups: Mapping[int, GroupTable]) -> Iterator[ConfigProb
 
 
 def find_path_template_warnings(
-    groups: Mapping[int, GroupTable], own: Iterable[str]
+    groups: Mapping[int, GroupTable], own_secret_paths: Iterable[str]
 ) -> Iterator[ConfigProblem]:
-    """Warn of a customer's name that would lead to another group's list, or to a secret of rotator's own."""
-    lists = [each for table in groups.values() for each in table.members]
+    """Warn if a group's path template matches another group's customer list or rotator's secrets.
+
+    Args:
+        own_secret_paths: the Vault paths of rotator's own secrets, such as the management key.
+    """
+    list_paths = [list_path for table in groups.values() for list_path in table.members]
     for index, table in groups.items():
-        before, after = table.secret.split(CUSTOMER_PLACEHOLDER)
-        for path in dict.fromkeys((*lists, *own)):
-            if _matches_path_template(path, before, after) and path not in table.members:
-                told = (
+        prefix, suffix = table.secret.split(CUSTOMER_PLACEHOLDER)
+        for path in dict.fromkeys((*list_paths, *own_secret_paths)):
+            if _matches_path_template(path, prefix, suffix) and path not in table.members:
+                message = (
                     f"also fits {path}, so an application that may read its customers' keys can read that, and a "
                     "customer's key can be written there: choose a path that only the group uses"
                 )
-                yield ConfigProblem(("group", index, "secret"), told)
+                yield ConfigProblem(("group", index, "secret"), message)

@@ -1,4 +1,4 @@
-"""Connects everything: from a configuration to the ports that the engine needs."""
+"""Composition root: builds the adapters that the engine needs from a configuration."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""rotator's own secrets: the management key, and the credentials for Vault.
+"""rotator's own credentials: the management key, the Vault login and proxy passwords.
 
-They are read each time they are needed, so a new one is used at once.
+Credentials are read when they are used, so a replaced credential takes effect without a restart.
 """
 
 from __future__ import annotations
@@ -25,25 +25,23 @@ from rotator.ports import Clock
 from rotator.secret import Secret
 
 COMMANDS_WITHOUT_OPENROUTER = frozenset({"status", "hold", "release"})
-"""Commands that send nothing to OpenRouter, and so need no management key."""
+"""The commands that send no requests to OpenRouter, and therefore need no management key."""
 
 MANAGEMENT_KEY_CACHE_SECONDS = 300.0
-"""After so many seconds a management key in Vault is read again."""
+"""How long a management key that is stored in Vault is cached."""
 
 
-def build_vault_login(config: Config, references: SecretResolver) -> LoginMethod:
-    """Return the login that a table of the configuration describes."""
+def build_vault_login(config: Config, resolver: SecretResolver) -> LoginMethod:
+    """Build the Vault login method that ``vault.auth`` describes."""
     auth = config.vault.auth
     match auth:
         case TokenAuth():
-            token = references.reader(auth.token, "vault.auth.token")
-            return TokenLogin(
-                token, references.stamp(auth.token), rejected_token_advice(auth.token)
-            )
+            token = resolver.reader(auth.token, "vault.auth.token")
+            return TokenLogin(token, resolver.stamp(auth.token), rejected_token_advice(auth.token))
         case AppRoleAuth():
-            return _build_approle_login(auth, references, config.vault.namespace)
+            return _build_approle_login(auth, resolver, config.vault.namespace)
         case KubernetesAuth() | JwtAuth():
-            jwt = references.reader(auth.jwt, "vault.auth.jwt")
+            jwt = resolver.reader(auth.jwt, "vault.auth.jwt")
             return JwtLogin(auth.method, auth.role, jwt, auth.mount)
         case CertAuth():
             return CertLogin(auth.role, auth.mount)
@@ -52,7 +50,7 @@ def build_vault_login(config: Config, references: SecretResolver) -> LoginMethod
 
 
 def rejected_token_advice(source: SecretSource) -> str:
-    """Return what to do about a rejected Vault token. rotator reads no other source than this one."""
+    """Return how to replace a rejected Vault token, in the only source that rotator reads."""
     if source.file is not None and source.file.name == ".vault-token":
         return (
             f"rotator reads the token from {source.file}: run `vault login` (or `bao login`) again. "
@@ -68,54 +66,61 @@ def rejected_token_advice(source: SecretSource) -> str:
 
 
 def _build_approle_login(
-    auth: AppRoleAuth, references: SecretResolver, namespace: str | None
+    auth: AppRoleAuth, resolver: SecretResolver, namespace: str | None
 ) -> AppRoleLogin:
     sources = [auth.secret_id]
     if isinstance(auth.role_id, SecretSource):
         sources.append(auth.role_id)
-        role_id = references.reader(auth.role_id, "vault.auth.role_id")
+        role_id = resolver.reader(auth.role_id, "vault.auth.role_id")
     else:
-        plain = Secret(auth.role_id)
-        role_id = lambda: plain  # noqa: E731 - one of two
+        inline_role_id = Secret(auth.role_id)
+        role_id = lambda: inline_role_id  # noqa: E731 - the other branch assigns it too
     return AppRoleLogin(
         role_id,
-        references.reader(auth.secret_id, "vault.auth.secret_id"),
+        resolver.reader(auth.secret_id, "vault.auth.secret_id"),
         auth.mount,
-        references.stamp(*sources),
+        resolver.stamp(*sources),
         SecretIdUnwrapper(namespace) if auth.wrapped else None,
     )
 
 
 class ManagementKeyProvider:
-    """Reads the management key before each call.
+    """Callable that supplies the management key for each request to OpenRouter.
 
-    If it is in Vault, each read costs a call. So it is remembered for a while, unless OpenRouter refuses
-    it.
+    A key in a file or an environment variable is read every time. A key in Vault is cached, because
+    each read costs a request. The cache is bypassed while OpenRouter rejects the key, so that a
+    replacement is picked up immediately.
     """
 
     def __init__(
-        self, source: SecretSource, references: SecretResolver, gate: RateLimiter, clock: Clock
+        self,
+        source: SecretSource,
+        resolver: SecretResolver,
+        rate_limiter: RateLimiter,
+        clock: Clock,
     ) -> None:
         self._source = source
-        self._resolver = references
-        self._rate_limiter = gate
+        self._resolver = resolver
+        self._rate_limiter = rate_limiter
         self._clock = clock
         self._cached: tuple[Secret, float] | None = None
 
     def __call__(self) -> Secret:
-        """Return the key.
+        """Return the management key.
 
         Raises:
-            Unauthorised: it cannot be read.
-            Transient: it is in Vault, which does not answer now.
+            UnauthorizedError: the key cannot be read.
+            TransientError: the key is stored in Vault, and Vault is unavailable.
         """
-        kept, now = self._cached, self._clock.monotonic()
+        # Worker threads call this without a lock. The key and its timestamp are one tuple that is
+        # read once, so the worst outcome of a race is a redundant read from Vault.
+        cached, now = self._cached, self._clock.monotonic()
         if (
-            kept is not None
+            cached is not None
             and self._rate_limiter.blocked_reason() is None
-            and now - kept[1] < MANAGEMENT_KEY_CACHE_SECONDS
+            and now - cached[1] < MANAGEMENT_KEY_CACHE_SECONDS
         ):
-            return kept[0]
+            return cached[0]
         try:
             key = self._resolver.read(self._source, "openrouter.management_key")
         except (ConfigurationError, RejectedError) as error:
@@ -126,54 +131,61 @@ class ManagementKeyProvider:
 
 
 def resolve_proxy_url(
-    proxy: str | SecretSource | None, references: SecretResolver, setting: str
+    proxy: str | SecretSource | None, resolver: SecretResolver, setting: str
 ) -> str | None:
-    """Return the URL of a proxy, with the password if a reference has one.
+    """Return a proxy's URL, reading it from its secret reference if the setting is a reference.
 
     Raises:
         ConfigurationError: the reference cannot be read.
     """
-    return references.read(proxy, setting).reveal() if isinstance(proxy, SecretSource) else proxy
+    return resolver.read(proxy, setting).reveal() if isinstance(proxy, SecretSource) else proxy
 
 
 def credential_sources(config: Config) -> tuple[tuple[str, SecretSource], ...]:
-    """Return the references to what rotator itself logs in with, with the names of the settings."""
-    found = [("openrouter.management_key", config.openrouter.management_key)]
+    """Return the setting name and reference of each secret needed to reach OpenRouter and Vault."""
+    sources = [("openrouter.management_key", config.openrouter.management_key)]
     for name, proxy in (("openrouter", config.openrouter.proxy), ("vault", config.vault.proxy)):
         if isinstance(proxy, SecretSource):
-            found.append((f"{name}.proxy", proxy))
-    found += (
+            sources.append((f"{name}.proxy", proxy))
+    sources += (
         (format_key_path(path), source) for path, source in iter_auth_sources(config.vault.auth)
     )
-    return tuple(found)
+    return tuple(sources)
 
 
 def on_demand_secret_sources(config: Config) -> tuple[tuple[str, SecretSource], ...]:
-    """Return the references that are read only once there is something to sign or to tell."""
-    found = [("hook.secret", each.secret) for each in config.hooks if each.secret is not None]
+    """Return the setting name and reference of each secret for hooks, notifications and HTTP.
+
+    These secrets are not needed to connect, so they are read only when they are used.
+    """
+    sources = [("hook.secret", hook.secret) for hook in config.hooks if hook.secret is not None]
     if config.notify is not None:
-        found += [("notify.to", each) for each in config.notify.to]
+        sources += [("notify.to", destination) for destination in config.notify.to]
     if config.http is not None and config.http.allowances is not None:
-        found.append(("http.allowances", config.http.allowances))
-    return tuple(found)
+        sources.append(("http.allowances", config.http.allowances))
+    return tuple(sources)
 
 
-def validate_credential_sources(config: Config, references: SecretResolver, mode: str) -> None:
-    """Read each reference once, to find mistakes before anything is sent.
+def validate_credential_sources(config: Config, resolver: SecretResolver, mode: str) -> None:
+    """Read the credentials that a command needs, so that errors are reported before any request.
 
-    The daemon does not mind a missing file, because an agent may write it later.
+    References to Vault are skipped. The daemon also skips files, because an agent such as Vault
+    Agent may write them after the daemon has started.
+
+    Args:
+        mode: the name of the command.
 
     Raises:
-        ConfigurationError: some cannot be read; has all of them.
+        ConfigurationError: at least one credential is unreadable. The error lists all of them.
     """
     problems: list[str] = []
     for setting, source in credential_sources(config):
         unused = source is config.openrouter.management_key and mode in COMMANDS_WITHOUT_OPENROUTER
-        comes_later = mode == "run" and source.env is None
-        if unused or comes_later or source.vault is not None:
+        may_appear_later = mode == "run" and source.env is None
+        if unused or may_appear_later or source.vault is not None:
             continue
         try:
-            references.read(source, setting)
+            resolver.read(source, setting)
         except ConfigurationError as error:
             problems += error.problems
     if problems:

@@ -1,4 +1,4 @@
-"""Connects everything: from a configuration to the ports that the engine needs."""
+"""Builds the `Runtime`: the clients, stores and shared state that one command or daemon uses."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from rotator.events import Event
 
 READ_ONLY_COMMANDS = frozenset({"plan", "status", "check", "keys", "spend"})
-"""Commands that change nothing, and so need no audit trail."""
+"""The commands that change nothing, and therefore do not open the audit trail."""
 
 
 def new_id() -> str:
@@ -66,7 +66,7 @@ def new_id() -> str:
 
 
 class ReadOnlyAuditSink:
-    """The audit trail of a command that changes nothing."""
+    """The audit sink of read-only commands. It rejects every event, so audited writes fail."""
 
     def append(self, event: Event) -> str:
         raise AuditUnavailableError(f"a command that changes nothing cannot record {event.name}")
@@ -82,7 +82,7 @@ class ReadOnlyAuditSink:
 
 
 def build_planner_settings(config: Config, targets: int) -> PlannerSettings:
-    """Return the settings that decisions depend on, for as many targets."""
+    """Build the planner's settings. `targets` is the number of targets, which scales `max_dead`."""
     daemon = config.daemon
     return PlannerSettings(
         claim_timeout=daemon.claim_timeout,
@@ -93,18 +93,30 @@ def build_planner_settings(config: Config, targets: int) -> PlannerSettings:
 
 
 def _run_in_parallel(
-    threads: int, work: Callable[[Target], None], targets: Iterable[Target], seconds: float | None
+    threads: int, work: Callable[[Target], None], targets: Iterable[Target], timeout: float | None
 ) -> None:
+    """Call `work` for each target in a thread pool, and wait for at most `timeout` seconds.
+
+    At the timeout, calls that have not started are canceled, and running calls continue in the
+    background. Exceptions from `work` are discarded.
+    """
     pool = ThreadPoolExecutor(threads, thread_name_prefix="look")
     try:
-        wait([pool.submit(work, target) for target in targets], timeout=seconds)
+        wait([pool.submit(work, target) for target in targets], timeout=timeout)
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
 
 
 @dataclass(frozen=True, slots=True)
 class Runtime:
-    """Everything that was opened for one command. `close` closes it."""
+    """The clients, stores and shared state of one command or daemon. Call `close` when done.
+
+    Attributes:
+        mode: the name of the command.
+        stopping: returns whether the process has been asked to shut down.
+        holder: the unique name of this process in claims and audit events.
+        wait_budget: how much longer an emergency command may wait. Unlimited for other commands.
+    """
 
     config: Config
     mode: str
@@ -124,46 +136,55 @@ class Runtime:
     holder: str
     wait_budget: WaitBudget = field(default_factory=WaitBudget)
     started_contexts: list[Context] = field(default_factory=list)
-    """With what it was recorded that the process started, until it is recorded that it stops."""
+    """The context with which `process.start` was audited. Empty before that and after
+    `audit_stop`.
+    """
 
     def context(self, *, asks: bool = True) -> Context:
-        """Return the ports and the shared state. This reads from Vault which installation it is.
+        """Read the installation record from the store, and return the engine's context for it.
 
-        If there is none yet, a command that changes nothing gets a placeholder.
+        If the record does not exist yet, a read-only command gets a placeholder installation, and
+        any other command creates the record.
 
         Args:
-            asks: False if a person says right now whose the account's keys are.
+            asks: if False, a command that is not read-only gets the placeholder without reading the
+                store. This is for callers that must work while the store is unavailable or the
+                ownership of the keys is unresolved, such as `rotator adopt --all`.
 
         Raises:
-            Undecided: only a person knows whose keys these are.
-            ServiceError: the installation cannot be read or created.
+            OperatorActionRequiredError: an operator must decide which installation owns the keys.
+            ServiceError: the installation record cannot be read or created.
         """
         if self.mode in READ_ONLY_COMMANDS:
-            found, question = preview_installation(self.ledgers, self.installation_config())
-            return replace(self._build_context(found), operator_question=question)
+            installation, question = preview_installation(self.ledgers, self.installation_config())
+            return replace(self._build_context(installation), operator_question=question)
         return self._build_context(self._open_installation() if asks else PLACEHOLDER_INSTALLATION)
 
     def _open_installation(self) -> Installation:
-        runs = self.mode.startswith("run")
+        """Read or create the installation record. Only `run` adds a missing instance name to it."""
+        is_run_command = self.mode.startswith("run")
         return open_installation(
             self._build_context(PLACEHOLDER_INSTALLATION),
             self.installation_config(),
-            may_write_name=runs,
+            may_write_name=is_run_command,
         )
 
     def identity(self) -> ProcessIdentity:
-        """Return who is acting, as Vault says now.
+        """Re-read the installation record, and return the current identity of this process.
 
         Raises:
-            Undecided, ServiceError: as `context`.
+            OperatorActionRequiredError, ServiceError: as for `context`.
         """
         return self._build_identity(self._open_installation())
 
     def question(self, context: Context, account: AccountListing | None) -> str | None:
-        """Return what only a person can answer before any key is changed, or None.
+        """Return the question that an operator must answer before any key is changed, or None.
+
+        If there is no installation record yet, this predicts whether creating the record would
+        raise such a question. Nothing is written.
 
         Args:
-            account: a listing of its keys, if one was made.
+            account: the account's key listing, or None if the keys have not been listed.
         """
         if account is not None and context.identity.installation == PLACEHOLDER_INSTALLATION.id:
             try:
@@ -173,19 +194,21 @@ class Runtime:
                     account.started_at,
                     PLACEHOLDER_INSTALLATION.id,
                 )
-            except OperatorActionRequiredError as undecided:
-                return str(undecided)
+            except OperatorActionRequiredError as error:
+                return str(error)
         return context.operator_question
 
     def installation_config(self) -> InstallationConfig:
-        """Return what the configuration says of the installation."""
+        """Return the settings that identify this installation, and the workspaces that it uses."""
         config = self.config
-        keys = (*(each.key for each in config.targets), *(each.key for each in config.groups))
-        named = frozenset(key.workspace_id for key in keys if key.workspace_id is not None)
-        return InstallationConfig(config.instance, config.vault.copy_of, config.vault.state, named)
+        keys = (*(target.key for target in config.targets), *(group.key for group in config.groups))
+        workspaces = frozenset(key.workspace_id for key in keys if key.workspace_id is not None)
+        return InstallationConfig(
+            config.instance, config.vault.copy_of, config.vault.state, workspaces
+        )
 
     def _build_context(self, installation: Installation) -> Context:
-        """Return the ports and the shared state for an installation."""
+        """Assemble the engine's context for an installation. This sends no requests."""
         ledgers: LedgerStore = self.ledgers
         if installation.copied_from is not None:
             ledgers = CopiedLedgerStore(ledgers, installation.id)
@@ -219,14 +242,18 @@ class Runtime:
     def load_targets(
         self, context: Context, tell: Callable[[str], None] | None = None
     ) -> tuple[Context, tuple[Target, ...]]:
-        """Look for the members of groups, and return all targets, with the context for so many.
+        """Sync the customer lists, and register all configured and customer targets with the fleet.
 
         Args:
-            tell: is told of a group that cannot be read. Its members are missing then: a leaked
-                key of another target must not wait for them. Without it, that is an error.
+            tell: receives a warning if a customer list is unreadable. That list's customers are
+                then omitted, so that they cannot delay the response to another target's leaked key.
+                Without this callback, the error is raised.
+
+        Returns:
+            The context with its settings scaled to the number of targets, and all targets.
 
         Raises:
-            ServiceError, AuditUnavailable: as `Groups.follow`.
+            ServiceError, AuditUnavailableError: as for `CustomerRegistry.sync`.
         """
         try:
             self.customers.sync(context)
@@ -235,13 +262,15 @@ class Runtime:
                 raise
             tell(f"left out the customers of a group: {error}")
         targets = (*self.config.targets, *self.customers.targets())
+        # While the set of targets is incomplete, routine retirement disables and deletes no old
+        # keys, because a missing target may still serve one of them.
         self.fleet.configure(
             targets, complete=not self.config.ignored and self.customers.is_fully_loaded()
         )
         return replace(context, settings=build_planner_settings(self.config, len(targets))), targets
 
     def audit_start(self, context: Context) -> None:
-        """Write into the audit trail that this process started."""
+        """Append the `process.start` event to the audit trail."""
         from rotator.events import Phase, ProcessStart, Result
 
         event = ProcessStart(
@@ -257,9 +286,10 @@ class Runtime:
         self.started_contexts.append(context)
 
     def audit_stop(self, context: Context) -> None:
-        """Write into the audit trail that this process stops."""
+        """Append the `process.stop` event, after saving the write count if that is large."""
         from rotator.events import Phase, ProcessStop, Result
 
+        # Clear first, so that cleanup code does not try again if the audit write fails.
         self.started_contexts.clear()
         if context.rate_limiter.unsynced_writes()[1] >= MIN_WRITES_TO_SYNC:
             sync_write_count(context)
@@ -272,7 +302,7 @@ class Runtime:
     def close(self) -> None:
         self.issuer.close()
         self.vault.close()
-        if hasattr(self.audit, "close"):  # a file
+        if hasattr(self.audit, "close"):  # Only file-backed sinks need closing.
             self.audit.close()
 
 
@@ -285,27 +315,33 @@ def create_runtime(
     output: BinaryIO | None = None,
     emergency: Callable[[AuditUnavailableError], None] | None = None,
 ) -> Runtime:
-    """Open what a command needs. Nothing is sent yet.
+    """Create the clients and open the audit trail for a command. No request is sent yet.
 
     Args:
-        mode: the command's name.
-        stopping: tells if the process was asked to stop.
-        clock: the system's by default.
-        output: takes the audit trail instead of standard output, if the configuration says so.
-        emergency: given if keys must be stopped although the audit file fails. It is told when the events
-            begin to go to standard error.
+        mode: the name of the command.
+        stopping: returns whether the process has been asked to shut down.
+        clock: defaults to the system clock.
+        output: replaces standard output as the audit stream, if `audit.path` is ``"-"``.
+        emergency: marks an emergency command, which has a limited wait budget and must disable keys
+            even if the audit file fails. The callback receives the error when audit events start
+            going to standard error instead.
 
     Raises:
-        ConfigurationError: a certificate, an address or a reference cannot be used.
-        AuditUnavailable: the audit file cannot be opened.
+        ConfigurationError: a certificate, an address or a secret reference is unusable.
+        AuditUnavailableError: the audit file cannot be opened.
     """
     clock = clock or SystemClock()
-    patience = WaitBudget(clock.monotonic, EMERGENCY_WAIT_SECONDS if emergency is not None else inf)
+    wait_budget = WaitBudget(
+        clock.monotonic, EMERGENCY_WAIT_SECONDS if emergency is not None else inf
+    )
     fleet = Fleet.for_targets(config.targets, complete=not config.ignored)
-    allowed = config.openrouter
-    gate = RateLimiter(clock, allowed.writes_per_minute, stopping, allowed.writes_per_day)
-    groups = CustomerRegistry(config.groups, writable=mode not in READ_ONLY_COMMANDS)
-    own = SecretResolver(os.environ)  # what is needed to reach Vault does not come from there
+    openrouter = config.openrouter
+    rate_limiter = RateLimiter(
+        clock, openrouter.writes_per_minute, stopping, openrouter.writes_per_day
+    )
+    customers = CustomerRegistry(config.groups, writable=mode not in READ_ONLY_COMMANDS)
+    # This resolver cannot read from Vault, because it supplies what is needed to reach Vault.
+    local_resolver = SecretResolver(os.environ)
     vault = VaultClient(
         VaultSettings(
             address=config.vault.address,
@@ -314,31 +350,33 @@ def create_runtime(
             client_cert=config.vault.client_cert,
             client_key=config.vault.client_key,
             tls_server_name=config.vault.tls_server_name,
-            proxy=partial(resolve_proxy_url, config.vault.proxy, own, "vault.proxy"),
+            proxy=partial(resolve_proxy_url, config.vault.proxy, local_resolver, "vault.proxy"),
             timeout=config.vault.timeout,
         ),
-        build_vault_login(config, own),
+        build_vault_login(config, local_resolver),
         clock,
-        threads=config.daemon.workers + 4,  # the start's, the resync's, a reload's
-        patience=patience,
+        threads=config.daemon.workers + 4,  # Extra threads for startup, resync and reload.
+        patience=wait_budget,
     )
     store = VaultSecretStore(vault)
-    references = SecretResolver(
-        os.environ, lambda where: store.read_reference(where.path, where.field)
+    resolver = SecretResolver(
+        os.environ, lambda secret_ref: store.read_reference(secret_ref.path, secret_ref.field)
     )
-    if mode != "check":
-        validate_credential_sources(config, references, mode)
+    if mode != "check":  # `check` reports unreadable credentials among its own results.
+        validate_credential_sources(config, resolver, mode)
     issuer = OpenRouterIssuer(
         OpenRouterSettings(
             base_url=config.openrouter.base_url,
             timeout=config.openrouter.timeout,
-            proxy=partial(resolve_proxy_url, config.openrouter.proxy, own, "openrouter.proxy"),
+            proxy=partial(
+                resolve_proxy_url, config.openrouter.proxy, local_resolver, "openrouter.proxy"
+            ),
             ca_cert=config.openrouter.ca_cert,
         ),
-        ManagementKeyProvider(config.openrouter.management_key, references, gate, clock),
+        ManagementKeyProvider(config.openrouter.management_key, resolver, rate_limiter, clock),
         clock,
     )
-    notifier = _build_notifier(config, references)
+    notifier = _build_notifier(config, resolver)
     return Runtime(
         config=config,
         mode=mode,
@@ -349,21 +387,21 @@ def create_runtime(
         issuer=issuer,
         audit=ReadOnlyAuditSink()
         if mode in READ_ONLY_COMMANDS
-        else _open_audit_trail(config, clock, output, emergency, patience),
+        else _open_audit_trail(config, clock, output, emergency, wait_budget),
         fleet=fleet,
-        rate_limiter=gate,
-        customers=groups,
-        hooks=_build_hooks(config, references, notifier),
+        rate_limiter=rate_limiter,
+        customers=customers,
+        hooks=_build_hooks(config, resolver, notifier),
         notifier=notifier,
         stopping=stopping,
-        secret_resolver=references,
+        secret_resolver=resolver,
         holder=_new_holder_name(),
-        wait_budget=patience,
+        wait_budget=wait_budget,
     )
 
 
 def _build_hooks(
-    config: Config, references: SecretResolver, notifier: Notifier | None
+    config: Config, resolver: SecretResolver, notifier: Notifier | None
 ) -> ConfiguredHooks:
     return ConfiguredHooks(
         tuple(
@@ -372,7 +410,7 @@ def _build_hooks(
                 targets=table.targets,
                 timeout=table.timeout.total_seconds(),
                 call=table.call,
-                secret=partial(references.read, table.secret, "hook.secret")
+                secret=partial(resolver.read, table.secret, "hook.secret")
                 if table.secret is not None
                 else None,
                 clock=SystemClock(),
@@ -383,15 +421,15 @@ def _build_hooks(
     )
 
 
-def _build_notifier(config: Config, references: SecretResolver) -> Notifier | None:
+def _build_notifier(config: Config, resolver: SecretResolver) -> Notifier | None:
     table = config.notify
     if table is None:
         return None
-    return Notifier(lambda: [references.read(each, "notify.to") for each in table.to])
+    return Notifier(lambda: [resolver.read(destination, "notify.to") for destination in table.to])
 
 
 def _new_holder_name() -> str:
-    """Return a unique name for this process."""
+    """Return a unique name for this process: host name, process ID and a random suffix."""
     host = re.sub(r"[^A-Za-z0-9.-]", "-", socket.gethostname())[:63] or "host"
     return f"{host}-{os.getpid()}-{secrets.token_hex(4)}"
 
@@ -401,8 +439,9 @@ def _open_audit_trail(
     clock: Clock,
     output: BinaryIO | None,
     emergency: Callable[[AuditUnavailableError], None] | None,
-    patience: WaitBudget,
+    wait_budget: WaitBudget,
 ) -> AuditSink:
+    """Open the configured audit stream or file. For an emergency, fall back to standard error."""
     from rotator.adapters.audit import EmergencyAuditTrail, FileAuditTrail, StreamAuditTrail
 
     if config.audit.path is None:
@@ -415,6 +454,6 @@ def _open_audit_trail(
             clock=clock,
             stream=sys.stderr.buffer,
             tell=emergency,
-            patience=patience,
+            patience=wait_budget,
         )
     return FileAuditTrail(config.audit.path, instance=config.instance, clock=clock)

@@ -1,4 +1,4 @@
-"""Opens OpenRouter for `rotator selftest`, which needs neither ledgers nor an audit trail."""
+"""OpenRouter access for `rotator selftest`, which needs neither ledgers nor an audit trail."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ from rotator.wiring.runtime import create_runtime
 
 
 def load_openrouter_access(config: Config) -> tuple[OpenRouterSettings, Secret]:
-    """Return the configured way to OpenRouter, and the management key.
+    """Return the OpenRouter connection settings and the management key.
 
-    The key is read once, so that deleting the test keys never depends on Vault.
+    The key is read only once, so that deleting the test keys never depends on Vault.
 
     Raises:
         ConfigurationError, ServiceError: the management key cannot be read.
     """
-    table, references = config.openrouter, SecretResolver(os.environ)
+    table, resolver = config.openrouter, SecretResolver(os.environ)
     settings = OpenRouterSettings(
         base_url=table.base_url,
         timeout=table.timeout,
-        proxy=partial(resolve_proxy_url, table.proxy, references, "openrouter.proxy"),
+        proxy=partial(resolve_proxy_url, table.proxy, resolver, "openrouter.proxy"),
         ca_cert=table.ca_cert,
     )
     setting = "openrouter.management_key"
     if table.management_key.vault is None:
-        return settings, references.read(table.management_key, setting)
-    with closing(create_runtime(config, mode="keys")) as services:
-        return settings, services.secret_resolver.read(table.management_key, setting)
+        return settings, resolver.read(table.management_key, setting)
+    with closing(create_runtime(config, mode="keys")) as runtime:
+        return settings, runtime.secret_resolver.read(table.management_key, setting)

@@ -1,4 +1,4 @@
-"""What can be opened without a configuration, by a person's own credentials."""
+"""Wiring for commands that run with only a management key, without a configuration file."""
 
 from __future__ import annotations
 
@@ -22,24 +22,27 @@ _WRITES_PER_MINUTE = 60
 
 
 def create_standalone_issuer(key: Secret, base_url: str) -> OpenRouterIssuer:
+    """Create an OpenRouter client that authenticates with the given management key."""
     return OpenRouterIssuer(OpenRouterSettings(base_url=base_url), lambda: key, SystemClock())
 
 
 class _UnconfiguredStore:
-    def read(self, *given: Any, **_: Any) -> NoReturn:
-        raise RejectedError("vault", f"read {given[0]}", "there is no configuration that names one")
+    """Stands in for both the secret store and the ledger store, and rejects every call."""
+
+    def read(self, *args: Any, **_: Any) -> NoReturn:
+        raise RejectedError("vault", f"read {args[0]}", "there is no configuration that names one")
 
     metadata = write = names = read
 
 
 def create_standalone_context(issuer: KeyIssuer) -> Context:
-    """Return the ports for switching keys off, without Vault. The audit trail is on standard output."""
-    clock, vault = SystemClock(), _UnconfiguredStore()
+    """Build a context for disabling keys without a store. Audit events go to standard output."""
+    clock, store = SystemClock(), _UnconfiguredStore()
     return Context(
         clock=clock,
         issuer=issuer,
-        secrets=vault,
-        ledgers=vault,
+        secrets=store,
+        ledgers=store,
         audit=StreamAuditTrail(sys.stdout.buffer, instance=_PLACEHOLDER_INSTANCE, clock=clock),
         identity=ProcessIdentity(_PLACEHOLDER_INSTANCE, "", _PLACEHOLDER_INSTANCE),
         settings=PlannerSettings(timedelta(minutes=5), timedelta(), 0),

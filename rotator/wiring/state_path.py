@@ -1,4 +1,4 @@
-"""Chooses where a first configuration keeps rotator's own data in Vault."""
+"""Chooses the `vault.state` path and the instance name for the configuration that `init` writes."""
 
 from __future__ import annotations
 
@@ -29,14 +29,15 @@ _MAX_PROBED_PREFIXES = 50
 
 @dataclass(frozen=True, slots=True)
 class StateLocation:
-    """Where rotator keeps its own data.
+    """The location of an existing or a new installation's state in Vault.
 
     Attributes:
-        prefix: the setting `vault.state`.
-        instance: the setting `instance`.
-        installation: what is there already, or None.
-        other_prefixes: prefixes of other installations in this Vault.
-        writable: whether there is an engine for it in which our token may write.
+        prefix: the value for `vault.state`.
+        instance: the value for `instance`.
+        installation: the installation that already exists there, or None.
+        other_prefixes: the state paths of other installations in the same Vault.
+        writable: False if the token cannot write to any mount, so that `prefix` is only a
+            suggestion.
     """
 
     prefix: str
@@ -47,68 +48,82 @@ class StateLocation:
 
 
 def find_existing_state(
-    vault: VaultClient, mounts: Collection[str], seen: Iterable[str], keys: Collection[IssuedKey]
+    vault: VaultClient,
+    mounts: Collection[str],
+    known_prefixes: Iterable[str],
+    keys: Collection[IssuedKey],
 ) -> StateLocation | None:
-    """Return the installation that this Vault has; of several, the one with most keys.
+    """Find an existing installation in Vault. If there are several, pick the one with most keys.
 
     Args:
-        vault: with a token that may read it.
-        mounts: of the KV engines of version 2.
-        seen: prefixes under which a search saw a document of that name.
-        keys: the account's. Their names say what the installations are called.
+        mounts: the KV v2 mounts, in which the default state paths are probed.
+        known_prefixes: further paths, under which a search has found an installation record.
+        keys: the account's keys, whose names identify their instance and installation.
 
     Raises:
-        ServiceError: Vault does not answer.
+        ServiceError: Vault is unavailable.
     """
     markers = [marker for key in keys if (marker := parse_marker(key.name)) is not None]
-    names = dict.fromkeys(marker.instance for marker in markers)
-    usual = (f"{DEFAULT_MOUNT}/{name}" for name in names if DEFAULT_MOUNT in mounts)
-    asked = chain((f"{mount}/{DEFAULT_MOUNT}" for mount in mounts), usual)
-    found: dict[str, Installation] = {}
-    for prefix in dict.fromkeys((*seen, *list(asked)[:_MAX_PROBED_PREFIXES])):
+    instance_names = dict.fromkeys(marker.instance for marker in markers)
+    dedicated_prefixes = (
+        f"{DEFAULT_MOUNT}/{name}" for name in instance_names if DEFAULT_MOUNT in mounts
+    )
+    candidates = chain((f"{mount}/{DEFAULT_MOUNT}" for mount in mounts), dedicated_prefixes)
+    installations: dict[str, Installation] = {}
+    for prefix in dict.fromkeys((*known_prefixes, *list(candidates)[:_MAX_PROBED_PREFIXES])):
         with suppress(RejectedError):
-            there = read_installation(VaultLedgerStore(vault, prefix))
-            if there is not None:
-                found[prefix] = there
-    if not found:
+            installation = read_installation(VaultLedgerStore(vault, prefix))
+            if installation is not None:
+                installations[prefix] = installation
+    if not installations:
         return None
-    uses = Counter(marker.installation for marker in markers)
-    prefix = max(found, key=lambda each: uses[found[each].id])
-    others = tuple(each for each in found if each != prefix)
+    key_counts = Counter(marker.installation for marker in markers)
+    prefix = max(installations, key=lambda candidate: key_counts[installations[candidate].id])
+    others = tuple(candidate for candidate in installations if candidate != prefix)
     return StateLocation(
-        prefix, _resolve_instance_name(found[prefix], markers), found[prefix], others
+        prefix,
+        _resolve_instance_name(installations[prefix], markers),
+        installations[prefix],
+        others,
     )
 
 
 def find_writable_mounts(vault: VaultClient, mounts: Collection[str]) -> tuple[str, ...]:
-    """Return the engines in which our token may keep a new installation, the best first.
+    """Return the mounts in which the token can create rotator's state, the dedicated mount first.
+
+    If the token is not allowed to look up its own capabilities, every mount is assumed to be
+    writable.
 
     Raises:
-        ServiceError: Vault does not answer.
+        ServiceError: Vault is unavailable.
     """
-    usable = sorted(filter(_is_valid_mount, mounts), key=lambda each: (each != DEFAULT_MOUNT, each))
+    usable = sorted(
+        filter(_is_valid_mount, mounts), key=lambda mount: (mount != DEFAULT_MOUNT, mount)
+    )
     documents = {
-        each: f"{each}/data/{_state_folder_name(each, DEFAULT_INSTANCE)}/{INSTALLATION_DOCUMENT}"
-        for each in usable
+        mount: f"{mount}/data/{_state_folder_name(mount, DEFAULT_INSTANCE)}/{INSTALLATION_DOCUMENT}"
+        for mount in usable
     }
-    rights = vault.capabilities(documents.values()) if documents else {}
+    capabilities = vault.capabilities(documents.values()) if documents else {}
     return tuple(
         mount
         for mount, document in documents.items()
-        if rights is None or rights[document] >= {"create", "update"} or "root" in rights[document]
+        if capabilities is None
+        or capabilities[document] >= {"create", "update"}
+        or "root" in capabilities[document]
     )
 
 
 def choose_new_state(
     mounts: Collection[str], secrets: Collection[str], keys: Collection[IssuedKey], now: datetime
 ) -> StateLocation:
-    """Return a place for a new installation, outside of the targets' secrets.
+    """Choose an unused instance name, and a state path that contains none of the targets' secrets.
 
     Args:
-        mounts: engines in which our token may write, the best first.
-        secrets: the targets'.
-        keys: the account's. Their names say which instances there are.
-        now: for which of them still work.
+        mounts: the writable mounts, in order of preference.
+        secrets: the paths of the targets' secrets.
+        keys: the account's keys. An instance name is taken if a valid key carries it.
+        now: the time at which the validity of the keys is evaluated.
     """
     instance = next(
         name
@@ -117,21 +132,23 @@ def choose_new_state(
     )
     for mount in mounts:
         for prefix in _numbered_candidates(f"{mount}/{_state_folder_name(mount, instance)}"):
-            if not any(f"{each}/".startswith(f"{prefix}/") for each in secrets):
+            if not any(f"{secret}/".startswith(f"{prefix}/") for secret in secrets):
                 return StateLocation(prefix, instance)
     return StateLocation(f"{DEFAULT_MOUNT}/{instance}", instance, writable=False)
 
 
 def _state_folder_name(mount: str, instance: str) -> str:
-    """Return what our data is called in an engine: one of rotator's own is for several instances."""
+    """Return the state's folder: the instance name in the dedicated mount, else ``rotator``."""
     return instance if mount == DEFAULT_MOUNT else DEFAULT_MOUNT
 
 
 def _numbered_candidates(name: str) -> Iterable[str]:
+    """Return the infinite sequence ``name``, ``name-2``, ``name-3`` and so on."""
     return chain([name], (f"{name}-{number}" for number in count(2)))
 
 
 def _is_valid_mount(mount: str) -> bool:
+    """Return whether a mount's name can be used in a configured path unchanged."""
     try:
         return parse_vault_path(f"{mount}/x") == f"{mount}/x"
     except ValueError:
@@ -139,6 +156,6 @@ def _is_valid_mount(mount: str) -> bool:
 
 
 def _resolve_instance_name(installation: Installation, markers: Iterable[KeyMarker]) -> str:
-    """Return what an installation is called. One of the first releases says so only in its keys."""
-    ours = (each.instance for each in markers if each.installation == installation.id)
-    return installation.instance or next(ours, DEFAULT_INSTANCE)
+    """Return an installation's instance name. Early releases recorded it only in the key names."""
+    names = (marker.instance for marker in markers if marker.installation == installation.id)
+    return installation.instance or next(names, DEFAULT_INSTANCE)

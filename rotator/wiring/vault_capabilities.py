@@ -1,4 +1,4 @@
-"""What rotator needs to be allowed in Vault. `check` and `vault-policy` both use this."""
+"""The Vault capabilities that rotator needs, which `check` verifies and `vault-policy` prints."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from dataclasses import dataclass, replace
 from rotator.adapters.vault import MountedPath
 from rotator.config import Config
 from rotator.core.customers.group import CUSTOMER_PLACEHOLDER, Group
-from rotator.core.keys.installation import INSTALLATION_DOCUMENT as INSTALLATION
+from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.engine.context import ledger_document_name
 from rotator.engine.customers.store import roster_document_name
-from rotator.engine.storage.usage_reports import CURRENT_REPORT_NAME
-from rotator.engine.storage.usage_reports import spend_document_name as spending_document
-from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT as WRITES
+from rotator.engine.storage.usage_reports import CURRENT_REPORT_NAME, spend_document_name
+from rotator.engine.storage.write_quota import WRITE_COUNT_DOCUMENT
 
 READ_CAPABILITIES = ("read",)
 WRITE_CAPABILITIES = ("create", "read", "update")
@@ -24,26 +23,26 @@ OWN_TOKEN_CAPABILITIES = (
     ("auth/token/revoke-self", ("update",)),
     ("sys/capabilities-self", ("update",)),
 )
-"""For the token itself: how long it lives, renewing it, giving it back, and (for `check`) its rights.
+"""The capabilities to look up, renew and revoke rotator's token, and to query its capabilities.
 
-Vault's ``default`` policy allows these too, but not every token has it.
+Vault's ``default`` policy grants them too, but not every token has that policy.
 """
 
 
 OWN_TOKEN_PURPOSE = ("own token",)
 DATA_FOLDER_PURPOSE = ('is "data/" in a path a folder, or copied from Vault\'s API',)
-"""The purposes of rights without which rotator works, too."""
+"""Rules whose only purpose is one of these two are optional: rotator works without them."""
 
 
 @dataclass(frozen=True, slots=True)
 class VaultPolicyRule:
-    """What a policy must allow on one path.
+    """The capabilities that a Vault policy must grant on one path.
 
     Attributes:
-        path: as in a policy, such as ``secret/data/apps/billing``.
-        capabilities: the least that all commands together need, in alphabetical order.
-        purposes: what it is for, such as ``target billing-api``.
-        needed_for_read_only: `status`, `plan` and `spend` need to read it.
+        path: the path in policy syntax, such as ``secret/data/apps/billing``.
+        capabilities: the minimum that covers all commands, in alphabetical order.
+        purposes: what needs the rule, such as ``target billing-api``.
+        needed_for_read_only: whether `status`, `plan` and `spend` need to read the path.
     """
 
     path: str
@@ -55,49 +54,55 @@ class VaultPolicyRule:
 def required_rules(
     config: Config, locate: Callable[[str], MountedPath], *, read_only: bool = False
 ) -> tuple[VaultPolicyRule, ...]:
-    """Return what all commands together need, each path once.
+    """Return the least-privilege rules for a configuration, with one rule for each path.
 
     Args:
-        locate: tells where the mount of a path ends.
-        read_only: only what `status`, `plan` and `spend` need.
+        locate: splits a secret's path into its mount and the rest.
+        read_only: return only what `status`, `plan` and `spend` need.
     """
-    found: dict[str, VaultPolicyRule] = {}
-    for right in _iter_rules(config, locate):
+    rules: dict[str, VaultPolicyRule] = {}
+    for rule in _iter_rules(config, locate):
         if not read_only:
-            found[right.path] = _merge_rules(found.get(right.path), right)
-        elif right.needed_for_read_only:
-            found[right.path] = _merge_rules(
-                found.get(right.path), replace(right, capabilities=READ_CAPABILITIES)
+            rules[rule.path] = _merge_rules(rules.get(rule.path), rule)
+        elif rule.needed_for_read_only:
+            rules[rule.path] = _merge_rules(
+                rules.get(rule.path), replace(rule, capabilities=READ_CAPABILITIES)
             )
-    for path in tuple(found):
-        mount, copied, _ = path.partition("/data/data/")
-        if copied:
+    # A configured path with "data/" after the mount may have been copied from Vault's HTTP API.
+    # rotator lists that folder to find out whether the folder really exists.
+    for path in tuple(rules):
+        mount, separator, _ = path.partition("/data/data/")
+        if separator:
             folder = f"{mount}/metadata/data/"
-            found[folder] = VaultPolicyRule(folder, ("list",), DATA_FOLDER_PURPOSE)
-    return tuple(found.values())
+            rules[folder] = VaultPolicyRule(folder, ("list",), DATA_FOLDER_PURPOSE)
+    return tuple(rules.values())
 
 
 def uninstall_rules(
     config: Config, locate: Callable[[str], MountedPath]
 ) -> tuple[VaultPolicyRule, ...]:
-    """Return what `uninstall` needs: also ledgers of targets that have left the configuration."""
-    own, purposes = locate(f"{config.vault.state}/*"), ("uninstall",)
+    """Return the rules for `uninstall`, which lists and deletes everything under `vault.state`.
+
+    That includes the ledgers of targets that are no longer configured.
+    """
+    state, purposes = locate(f"{config.vault.state}/*"), ("uninstall",)
     return (
         *required_rules(config, locate),
-        VaultPolicyRule(own.data, WRITE_CAPABILITIES, purposes),
-        VaultPolicyRule(own.metadata, ("delete", "list"), purposes),
-        VaultPolicyRule(f"{own.mount}/metadata/", ("list",), purposes),
+        VaultPolicyRule(state.data, WRITE_CAPABILITIES, purposes),
+        VaultPolicyRule(state.metadata, ("delete", "list"), purposes),
+        VaultPolicyRule(f"{state.mount}/metadata/", ("list",), purposes),
     )
 
 
 def sign_up_rules(
     group: Group, locate: Callable[[str], MountedPath]
 ) -> tuple[VaultPolicyRule, ...]:
-    """Return what a service needs to add customers.
+    """Return the rules for a sign-up service that adds customers to a group.
 
-    It cannot read who they are. But Vault has no right that only adds fields.
+    The service cannot read the customer list. It can change existing customers, however, because
+    Vault has no capability that only allows adding fields.
     """
-    waits = locate(group.secret.replace(CUSTOMER_PLACEHOLDER, "+")).metadata
+    key_metadata = locate(group.secret.replace(CUSTOMER_PLACEHOLDER, "+")).metadata
     return (
         *(
             VaultPolicyRule(
@@ -113,27 +118,28 @@ def sign_up_rules(
             )
             for path in group.members
         ),
-        VaultPolicyRule(waits, READ_CAPABILITIES, ("see when a key is there; not the key",)),
+        VaultPolicyRule(key_metadata, READ_CAPABILITIES, ("see when a key is there; not the key",)),
     )
 
 
 def spending_reader_rule(config: Config, locate: Callable[[str], MountedPath]) -> VaultPolicyRule:
-    """Return what a service needs to show customers what they spent.
+    """Return the rule for a service that reads the usage report to show customers their spending.
 
-    A long list of customers is in several documents, whose names begin alike.
+    The path ends in a wildcard, because a large report is split into documents with a common
+    prefix.
     """
-    place = locate(f"{config.vault.state}/{spending_document(CURRENT_REPORT_NAME)}").data
+    report_path = locate(f"{config.vault.state}/{spend_document_name(CURRENT_REPORT_NAME)}").data
     return VaultPolicyRule(
-        f"{place}*", READ_CAPABILITIES, ("read what every target and customer spent",)
+        f"{report_path}*", READ_CAPABILITIES, ("read what every target and customer spent",)
     )
 
 
 def peer_ledger_rules(
     config: Config, locate: Callable[[str], MountedPath]
 ) -> tuple[VaultPolicyRule, ...]:
-    """Return what it takes to know the keys of targets that only another configuration names.
+    """Return the rules to list and read all ledgers, including those of unconfigured targets.
 
-    It matters only if that has the same state.
+    The rules matter only if another configuration uses the same `vault.state`.
     """
     ledgers, purposes = (
         locate(f"{config.vault.state}/{ledger_document_name('*')}"),
@@ -144,18 +150,20 @@ def peer_ledger_rules(
     )
 
 
-def _merge_rules(known: VaultPolicyRule | None, right: VaultPolicyRule) -> VaultPolicyRule:
-    if known is None:
-        return right
+def _merge_rules(existing: VaultPolicyRule | None, rule: VaultPolicyRule) -> VaultPolicyRule:
+    """Combine two rules for the same path, keeping the capabilities and purposes of both."""
+    if existing is None:
+        return rule
     return VaultPolicyRule(
-        right.path,
-        tuple(sorted({*known.capabilities, *right.capabilities})),
-        tuple(dict.fromkeys((*known.purposes, *right.purposes))),
-        known.needed_for_read_only or right.needed_for_read_only,
+        rule.path,
+        tuple(sorted({*existing.capabilities, *rule.capabilities})),
+        tuple(dict.fromkeys((*existing.purposes, *rule.purposes))),
+        existing.needed_for_read_only or rule.needed_for_read_only,
     )
 
 
 def _iter_rules(config: Config, locate: Callable[[str], MountedPath]) -> Iterator[VaultPolicyRule]:
+    """Yield a rule for each path that the configuration uses. A path can occur more than once."""
     state = config.vault.state
     for target in config.targets:
         secret, purpose = locate(target.secret.path), (f"target {target.name}",)
@@ -166,7 +174,7 @@ def _iter_rules(config: Config, locate: Callable[[str], MountedPath]) -> Iterato
         )
     for group in config.groups:
         purpose = (f"group {group.name}",)
-        # In a policy, + matches one whole part of a path: any member, also a future one.
+        # In a Vault policy, + matches one path segment, so the rule covers future customers too.
         secret = locate(group.secret.replace(CUSTOMER_PLACEHOLDER, "+"))
         yield VaultPolicyRule(secret.data, WRITE_CAPABILITIES, purpose, needed_for_read_only=False)
         yield VaultPolicyRule(secret.metadata, READ_CAPABILITIES, purpose)
@@ -180,18 +188,24 @@ def _iter_rules(config: Config, locate: Callable[[str], MountedPath]) -> Iterato
                 WRITE_CAPABILITIES,
                 purpose,
             )
-    yield VaultPolicyRule(locate(f"{state}/{INSTALLATION}").data, WRITE_CAPABILITIES, ("state",))
-    yield VaultPolicyRule(locate(f"{state}/{WRITES}").data, WRITE_CAPABILITIES, ("state",))
     yield VaultPolicyRule(
-        locate(f"{state}/{spending_document('+')}").data, WRITE_CAPABILITIES, ("spending",)
+        locate(f"{state}/{INSTALLATION_DOCUMENT}").data, WRITE_CAPABILITIES, ("state",)
     )
-    kept = config.openrouter.management_key.vault
-    if kept is not None:
-        yield VaultPolicyRule(locate(kept.path).data, READ_CAPABILITIES, ("management key",))
+    yield VaultPolicyRule(
+        locate(f"{state}/{WRITE_COUNT_DOCUMENT}").data, WRITE_CAPABILITIES, ("state",)
+    )
+    yield VaultPolicyRule(
+        locate(f"{state}/{spend_document_name('+')}").data, WRITE_CAPABILITIES, ("spending",)
+    )
+    management_key = config.openrouter.management_key.vault
+    if management_key is not None:
+        yield VaultPolicyRule(
+            locate(management_key.path).data, READ_CAPABILITIES, ("management key",)
+        )
     for path, capabilities in OWN_TOKEN_CAPABILITIES:
         yield VaultPolicyRule(path, capabilities, OWN_TOKEN_PURPOSE, needed_for_read_only=False)
     auth = config.vault.auth
     if auth.method == "approle" and not auth.wrapped:
-        # Whoever looks a secret id up must have it.
+        # The wildcard is harmless, because a lookup requires the secret ID itself.
         path = f"auth/{auth.mount}/role/+/secret-id/lookup"
         yield VaultPolicyRule(path, ("update",), OWN_TOKEN_PURPOSE, needed_for_read_only=False)
