@@ -62,7 +62,7 @@ def reload_config(
     diff = apply_targets()
     for warning in new.warnings:
         _log.warning("%s", warning)
-    _log.warning("configuration reloaded: %s", diff)
+    _log.info("configuration reloaded: %s", diff)
     _audit_reload(state, Result.DONE, new.sha256, None)
     return True
 

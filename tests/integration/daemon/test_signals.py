@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import signal
 import sys
 import termios
@@ -58,7 +59,9 @@ def test_sighup_takes_another_configuration_and_sigusr1_rotates(stand: Stand) ->
     process = started(stand)
     stand.write(["billing-api", "another"])
     process.send_signal(signal.SIGHUP)
-    assert "1 targets added, 0 removed, 0 changed" in logged(process, "configuration reloaded")
+    reloaded = logged(process, "configuration reloaded")
+    assert "1 targets added, 0 removed, 0 changed" in reloaded
+    assert json.loads(reloaded)["level"] == "info"
     eventually(lambda: len(stand.issued()) == 2, "the new target has a first key")
     before = stand.served()
     process.send_signal(signal.SIGUSR1)
