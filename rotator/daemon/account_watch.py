@@ -91,7 +91,7 @@ class AccountWatcher:
         try:
             identity = self._read_identity()
         except (ServiceError, OperatorActionRequiredError) as error:
-            _log.warning("cannot find out whose the unexplained keys are: %s", error)
+            _log.warning("failed to check whether untracked keys were adopted: %s", error)
             return context
         if identity.installation != context.identity.installation:
             return context  # never switch installations while running; that takes a restart
@@ -129,7 +129,7 @@ class AccountWatcher:
                 context.rate_limiter.block_writes(str(error))
                 _log.error("all changes are stopped: %s", error)
             else:
-                _log.warning("cannot list the account's keys, trying again: %s", error)
+                _log.warning("failed to list the account's keys, will retry: %s", error)
             if isinstance(error, TransientError) and error.pauses_writes:
                 self._rate_limited_at = started_at
                 self._next_listing_at = started_at + (error.retry_after or 0.0)
@@ -183,7 +183,7 @@ class AccountWatcher:
         )
         if report.listing_error is not None:
             if not state.stop.is_set():
-                _log.warning("the resync is repeated once the account's keys can be listed")
+                _log.warning("resync incomplete, will retry once the account's keys can be listed")
             return
         key_counts = {"listed": report.key_count, "foreign": report.foreign_key_count}
         _log.log(
@@ -195,7 +195,7 @@ class AccountWatcher:
         try:
             state.key_expires_at = context.issuer.whoami_management().expires_at
         except ServiceError as error:
-            _log.warning("cannot find out when the management key expires: %s", error)
+            _log.warning("failed to read the management key's expiry: %s", error)
         state.resynced_at = state.clock.now()
 
     def _resync_all_targets(self, context: Context) -> ResyncReport:
@@ -208,7 +208,7 @@ class AccountWatcher:
         try:
             close_interrupted_intents(context, registry.targets())
         except (ServiceError, AuditUnavailableError) as error:
-            _log.error("cannot settle the audit trail yet: %s", error)
+            _log.error("failed to close interrupted audit intents, will retry: %s", error)
         requests = registry.pending_requests()
 
         resync_report = resync(

@@ -65,7 +65,9 @@ class BackgroundJob:
                 except ShutdownRequestedError:
                     pass  # the change was rejected before it started
                 except Exception as error:  # noqa: BLE001 - the next run may succeed
-                    _log.error("%s in the job %s", type(error).__name__, self._name, exc_info=True)
+                    _log.error(
+                        "unexpected %s in job %s", type(error).__name__, self._name, exc_info=True
+                    )
 
     def _take_run_request(self) -> bool:
         """Consume the pending request and return True, or mark the job as idle and return False."""

@@ -43,13 +43,15 @@ def reload_config(
         _reject_reload(state, error.problems)
         return False
     except Exception as error:  # noqa: BLE001 - the status must show the failed reload
-        _log.error("%s while reading the configuration", type(error).__name__, exc_info=True)
-        _reject_reload(state, (f"a defect of rotator: {type(error).__name__}",))
+        _log.error(
+            "unexpected %s while reading the configuration", type(error).__name__, exc_info=True
+        )
+        _reject_reload(state, (f"internal error: {type(error).__name__}",))
         return False
     if new.sha256 == old.sha256:
         message = (
-            "nothing has changed in %s. Did you change it? In a container, mount its folder: a file"
-            " that is mounted alone stays the old one until a restart"
+            "reload skipped: nothing has changed in %s. In a container, mount the file's directory,"
+            " because a file that is mounted on its own is not updated until a restart"
         )
         _log.warning(message, old.source)
         state.reload_error = None
@@ -100,11 +102,11 @@ def _reject_reload(
     if len(summary) > _MAX_ERROR_CHARS:
         summary = summary[: _MAX_ERROR_CHARS - 1] + "\N{HORIZONTAL ELLIPSIS}"
     if summary == state.reload_error:
-        _log.error("the configuration file is still not valid, for the same reasons")
+        _log.error("reload failed again, for the same reasons")
         return
     state.reload_error = summary
     for problem in problems:
-        _log.error("the configuration stays as it was: %s", problem)
+        _log.error("reload failed, keeping the previous configuration: %s", problem)
     _audit_reload(state, Result.FAILED, new.sha256 if new is not None else None, summary)
 
 

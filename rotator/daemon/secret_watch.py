@@ -95,7 +95,7 @@ class SecretWatchJob(BackgroundJob):
                     self._watch.find_changed_targets(context, path, snapshots) if snapshots else ()
                 )
             except ServiceError as error:  # the next reconcile of these targets reports the failure
-                _log.info("cannot see if a secret has changed: %s", error)
+                _log.info("failed to poll a secret for changes, will retry: %s", error)
                 continue
             for name in changed_targets:
                 self._reconciler.enqueue(name)

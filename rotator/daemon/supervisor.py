@@ -82,7 +82,7 @@ def supervise(daemon: Daemon, signals: SignalQueue) -> None:
     grace_seconds = daemon.state.config.daemon.shutdown_grace.total_seconds()
     # The deadline has a thread of its own, because the shutdown itself may block.
     abort_timer = threading.Timer(
-        grace_seconds, _abort_process, (f"still not stopped after {grace_seconds:.0f} s",)
+        grace_seconds, _abort_process, (f"shutdown timed out after {grace_seconds:.0f} s",)
     )
     abort_timer.daemon = True
     abort_timer.start()
@@ -90,7 +90,7 @@ def supervise(daemon: Daemon, signals: SignalQueue) -> None:
     daemon.stop()
     while daemon.is_changing():
         if signals.wait(_SHUTDOWN_POLL_SECONDS) & frozenset(STOP_SIGNALS):
-            _abort_process("asked to stop a second time")
+            _abort_process("received a second stop signal")
     daemon.close()
     abort_timer.cancel()
 
@@ -137,7 +137,7 @@ def _abort_process(reason: str) -> None:
     """
     # Log from another thread, so that a blocked log stream cannot prevent the exit.
     log_thread = threading.Thread(
-        target=_log.critical, args=("%s: ending the process", reason), daemon=True
+        target=_log.critical, args=("%s: aborting the process", reason), daemon=True
     )
     log_thread.start()
     log_thread.join(_FINAL_LOG_WAIT_SECONDS)

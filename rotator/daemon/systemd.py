@@ -71,7 +71,7 @@ class SystemdNotifier:
                 sender.sendto(text.encode(errors="backslashreplace"), self._address)
         except OSError as error:
             if not self._failure_logged:
-                _log.error("cannot reach systemd: %s", error.strerror or error)
+                _log.error("failed to notify systemd: %s", error.strerror or error)
             self._failure_logged = True
             return False
         self._failure_logged = False

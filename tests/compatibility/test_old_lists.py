@@ -41,7 +41,7 @@ def test_nothing_is_old_before_two_changes_were_seen(
     for change in CHANGES:
         today.do(change)
     vault.write("customers", FIRST)
-    assert "earlier list" in today.run("run", "--once").stderr
+    assert "outdated copy" in today.run("run", "--once").stderr
     assert off(stand) == {"acme", "beta"}
 
 

@@ -424,7 +424,7 @@ class Life:
         except ProcessDeath:
             self._daemon = None
             return
-        if self._untold and not any("earlier list" in each for each in self._daemon.notes()):
+        if self._untold and not any("outdated copy" in each for each in self._daemon.notes()):
             raise BrokenPromiseError(f"nobody is told of the old list of {self._untold}")
         self._untold = ""
 

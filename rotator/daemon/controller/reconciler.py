@@ -176,7 +176,11 @@ class Reconciler:
             try:
                 report = work()
             except Exception as error:  # noqa: BLE001 - one target must not block the others
-                _log.error("%s in the work on the target", type(error).__name__, exc_info=True)
+                _log.error(
+                    "unexpected %s while reconciling the target",
+                    type(error).__name__,
+                    exc_info=True,
+                )
                 report = self._internal_error_report(target, error)
         # The resync's first phase only observes. Its empty report must not replace the last one.
         if report.plan is not None or report.failure is not None:

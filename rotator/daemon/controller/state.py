@@ -158,7 +158,7 @@ class DaemonState:
         if self.context is not None:
             return "Vault" if self.outage is not None else None
         if self.question() is not None:
-            return "a person's answer"
+            return "operator action"
         is_openrouter_error = (
             isinstance(self.startup_error, ServiceError)
             and self.startup_error.service == "openrouter"
@@ -173,9 +173,9 @@ class DaemonState:
         if pending_count := len(self.registry.pending_requests()):
             parts.append(f"{pending_count} waiting to be rotated on request")
         if self.management_key_error() is not None:
-            parts.append("all changes are stopped: OpenRouter refuses the management key")
+            parts.append("all changes are stopped: OpenRouter rejects the management key")
         if self.resync_error is not None:
             parts.append("the last resync failed")
         if self.reload_error is not None:
-            parts.append("the configuration file was changed but is not valid")
+            parts.append("the last configuration reload failed")
         return "; ".join(parts)

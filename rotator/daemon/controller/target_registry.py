@@ -289,7 +289,7 @@ def _log_external_rotation(previous: ReconcileReport | None, current: ReconcileR
     ):
         return
     if served[0] is None or served[0].hash != served[1].hash:
-        message = "target %s: now serves key %s, by a command or another process"
+        message = "target %s: now serves key %s, published by a command or another process"
         _log.info(message, current.target.name, served[1].hash[:12])
 
 

@@ -43,7 +43,7 @@ class VaultOutageDetector:
         with self._lock:
             if self._state.outage is None and (cause := self._probe_outage_cause()) is not None:
                 self._state.outage = Outage(self._state.clock.now(), cause)
-                _log.error("nothing is done until Vault answers again: %s", cause)
+                _log.error("Vault is unavailable, pausing all work: %s", cause)
             error.already_logged = self._state.outage is not None
 
     def check_recovery(self) -> bool:
@@ -52,7 +52,7 @@ class VaultOutageDetector:
         if outage is None or self._probe_outage_cause() is not None:
             return False
         seconds = (self._state.clock.now() - outage.since).total_seconds()
-        _log.warning("Vault answers again, after %s", format_age(seconds))
+        _log.warning("Vault is available again after %s, resuming work", format_age(seconds))
         self._state.outage = None
         return True
 

@@ -165,7 +165,9 @@ class WorkerPool:
                 with self._activity_tracker.track_task(task.name):
                     task.work()
             except Exception as error:  # noqa: BLE001 - the thread serves other targets too
-                _log.error("target %s: %s", task.name, type(error).__name__, exc_info=True)
+                _log.error(
+                    "target %s: unexpected %s", task.name, type(error).__name__, exc_info=True
+                )
             with self._condition:
                 # Free the target and requeue its tasks. After `stop`, the target has no entry.
                 for waiting_task in self._waiting_by_busy_target.pop(task.name, []):

@@ -33,12 +33,12 @@ from rotator.errors import RotatorError, ServiceError
 from rotator.ports import SecretVersion
 
 _GROUP_HAS_PLANS_MESSAGE = (
-    "this group has plans, so a limit, period or policy of its own does not count: give it a plan, or "
-    "a higher limit with --until"
+    "this group has plans, so a customer's own limit, period or policy is ignored: assign a plan, "
+    "or use --until for a temporary limit increase"
 )
 _REMOVED_PLAN_MESSAGE = (
-    "has a plan that is gone from the configuration, so a limit, period or policy of its own does not "
-    "count: add --plan default"
+    "has a plan that is no longer configured, so the customer's own limit, period or policy is "
+    "ignored: add --plan default"
 )
 
 

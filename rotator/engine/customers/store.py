@@ -125,7 +125,11 @@ class CustomerList:
         )
 
     def warnings(self) -> Iterator[RosterWarning]:
-        """Yield warnings if the list is not applied as written, or is nearly full."""
+        """Yield warnings if the list is not applied as written, or is nearly full.
+
+        Release 3 identifies a sent alert by its text. The "missing" and "idle" warnings keep its
+        wording, so that neither release repeats them while both are running.
+        """
         path, result = self.path, self.sync_result
         if result.deferred_stops:
             yield deferred_stops_warning(self.group, result.deferred_stops)
@@ -133,7 +137,7 @@ class CustomerList:
             return  # the list's primary group reports the other warnings, once
         mount, _, secret_path = path.partition("/")
         if self.version and not self.live:
-            message = f"{path} is deleted, so no customer changes; all keys keep working"
+            message = f"{path} is deleted, so customers keep their settings; all keys keep working"
             yield RosterWarning("deleted", message, _format_undelete_command(path, self.version))
         elif result.missing:
             yield RosterWarning(
@@ -145,16 +149,17 @@ class CustomerList:
         if (stale_write := result.roster.stale_write) is not None:
             yield RosterWarning(
                 f"old {stale_write.version}",
-                f"version {stale_write.version} of {path} is an earlier list, and rotator kept the "
-                f"last changes for {format_names(stale_write.customer_ids, _MAX_IDS_IN_MESSAGE)}",
-                f"`vault kv rollback -mount={mount} -version={stale_write.version} {secret_path}` within two days makes it "
-                "count, but takes back later writes. Or make the same change once more",
+                f"version {stale_write.version} of {path} is an outdated copy of the list, so rotator kept the "
+                f"newer settings for {format_names(stale_write.customer_ids, _MAX_IDS_IN_MESSAGE)}",
+                f"`vault kv rollback -mount={mount} -version={stale_write.version} {secret_path}` "
+                "within two days applies that version, but undoes later writes. "
+                "Alternatively, make the same change again",
             )
         if (customer_count := len(result.roster.customers)) > _NEARLY_FULL_CUSTOMER_COUNT:
             yield RosterWarning(
                 "full",
-                f"{path} has {customer_count} customers, and Vault takes few more",
-                "put new ones into another secret, and name both in the group's `members`",
+                f"{path} has {customer_count} customers, and is nearly full",
+                "put new customers into another secret, and name both in the group's `members`",
             )
         if result.overridden_by_plan and self.group.plans:
             yield RosterWarning(
@@ -167,9 +172,9 @@ class CustomerList:
         for plan, customer_ids in _customers_by_removed_plan(self.group, result.roster).items():
             yield RosterWarning(
                 f"plan {plan}",
-                f"the plan {plan} is gone from the configuration, so {format_names(customer_ids, _MAX_IDS_IN_MESSAGE)} keep what it last "
-                "gave",
-                f"add it again, or `rotator member set {customer_ids[0]} --plan {suggested_plan}`",
+                f"the plan {plan} is no longer configured, so its last settings still apply to "
+                f"{format_names(customer_ids, _MAX_IDS_IN_MESSAGE)}",
+                f"add the plan again, or run `rotator member set {customer_ids[0]} --plan {suggested_plan}`",
             )
         capped = [
             customer_id
@@ -180,7 +185,7 @@ class CustomerList:
             yield RosterWarning(
                 "cut",
                 f"{path} asks for more than `max_limit` for {format_names(capped, _MAX_IDS_IN_MESSAGE)}",
-                f"`rotator member list --group {self.group.name}` shows what each gets",
+                f"`rotator member list --group {self.group.name}` shows the effective limits",
             )
         for customer_id, error in list(result.errors.items())[:_MAX_IDS_IN_MESSAGE]:
             is_known = customer_id in result.roster.customers
@@ -192,9 +197,7 @@ class CustomerList:
             )
             yield RosterWarning(f"mistake {display_id}", f"{display_id}: {error}; {consequence}")
         if len(result.errors) > _MAX_IDS_IN_MESSAGE:
-            remainder = (
-                f"{len(result.errors) - _MAX_IDS_IN_MESSAGE} more customers in {path} have mistakes"
-            )
+            remainder = f"{len(result.errors) - _MAX_IDS_IN_MESSAGE} more customers in {path} have invalid settings"
             yield RosterWarning("mistakes", remainder)
 
     def ignored_stop_warnings(self, excluded: Collection[str] = ()) -> Iterator[str]:
@@ -210,7 +213,7 @@ class CustomerList:
         for field_name, customer_ids in by_field.items():
             yield (
                 f"{quote_untrusted(field_name)} in {self.path} seems to stop access for {format_names(customer_ids, _MAX_IDS_IN_MESSAGE)}, "
-                'but rotator follows only "state", so they stay active. To stop a customer, write '
+                'but rotator reads only "state", so they stay active. To stop a customer, write '
                 f'"state": "suspended", or run `rotator member suspend {self.group.name}/{customer_ids[0]}`'
             )
 
@@ -233,8 +236,8 @@ def deferred_stops_warning(group: Group, customer_ids: tuple[str, ...]) -> Roste
     """Return the warning that these customers' stops wait for an operator to release them."""
     return RosterWarning(
         "waiting",
-        f"{format_names(customer_ids, _MAX_IDS_IN_MESSAGE)} would be stopped, but that makes too many within 24 hours, so all their "
-        "keys go on working",
+        f"{format_names(customer_ids, _MAX_IDS_IN_MESSAGE)} would be stopped, but that exceeds "
+        "`max_ended` for 24 hours, so their keys keep working",
         f"`rotator release {group.name}` stops them",
     )
 
@@ -328,7 +331,7 @@ def sync_customer_list(
             context.fleet.document_size.lower_to_consul_limit()
             continue
         return customer_list
-    raise TransientError("vault", f"follow {path}", "other processes keep changing it")
+    raise TransientError("vault", f"sync {path}", "other processes keep changing it")
 
 
 def patch_customer_list(
@@ -350,7 +353,7 @@ def patch_customer_list(
         except CheckAndSetConflictError:  # another writer was first, so merge again
             continue
         return
-    raise TransientError("vault", f"change {path}", "others keep changing it")
+    raise TransientError("vault", f"change {path}", "other writers keep changing it")
 
 
 def read_and_merge_settings(
@@ -552,7 +555,7 @@ def _read_roster(context: Context, group: Group, path: str) -> tuple[LedgerRecor
         if not record.version:
             return record, Roster()
         raise RejectedError(
-            "vault", f"read {name}", "it was deleted: bring it back (vault kv undelete)"
+            "vault", f"read {name}", "it was deleted: restore it with `vault kv undelete`"
         )
     try:
         return record, decode_roster(record.document, record.version)

@@ -26,7 +26,7 @@ class ShutdownBarrier:
         """
         with self._lock:
             if self._closed:
-                raise ShutdownRequestedError("the process ends")
+                raise ShutdownRequestedError("the process is shutting down")
             self._active_changes += 1
         try:
             yield

@@ -53,7 +53,7 @@ def apply_customer_settings(operation: Operation) -> Outcome:
         describe_exhausted_limit(observation.snapshot),
     )
     if served is not None and served.limit_kept:
-        detail = f"its limit is that of the next key: `rotator rotate {target.name}` makes it"
+        detail = f"the limit applies from the next key: run `rotator rotate {target.name}` to apply it now"
     result = check(reconcile(context, target, observation=observation))
     outcome = run_until(operation, None, check) if result is None else result
     return replace(outcome, detail=outcome.detail or detail)

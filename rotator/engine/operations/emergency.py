@@ -70,8 +70,8 @@ _STILL_ENABLED_WARNING = (
 )
 
 _INCOMPLETE_CONFIG_WARNING = (
-    "targets that were left out may still use an old key, which is refused now: "
-    "correct the configuration, then run `rotator status`"
+    "targets that were left out may still use an old key, which is now disabled: "
+    "fix the configuration, then run `rotator status`"
 )
 
 
@@ -344,7 +344,7 @@ def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
         snapshot = observe_with_value(operation.context, operation.target).snapshot
         keys = find_exposed_keys(snapshot)
         if has_unrecorded_replacement(snapshot):
-            explanation = "although Vault serves a replacement"
+            explanation = "although the secret contains a replacement"
         if not keys:
             return outcome
     warning = f"the leaked key was not disabled and may still work, {explanation}"
@@ -354,5 +354,5 @@ def _add_leak_advice(operation: Operation, outcome: Outcome) -> Outcome:
 def _unread_warnings(names: tuple[str, ...]) -> Iterator[str]:
     """Yield a warning about the targets that could not be read in time, if there are any."""
     if names:
-        hint = "`rotator check` says who is refused now"
+        hint = "run `rotator check` to find targets whose key is rejected"
         yield f"could not check {format_names(names)}, which may still use an old key: {hint}"

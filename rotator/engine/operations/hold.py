@@ -39,7 +39,7 @@ def place_hold(operation: Operation, why: str, until: datetime | None = None) ->
             return Outcome(target.name, ResultCode.DONE)
         busy = f"{snapshot.claim.holder} is still finishing a {snapshot.claim.kind}"
         if (gave_up := operation.reason_to_give_up(CLAIM_POLL_SECONDS)) is not None:
-            detail = f"It is on hold, but {busy}: {gave_up}"
+            detail = f"the hold is in place, but {busy}: {gave_up}"
             return Outcome(target.name, ResultCode.FAILED, reason=Reason.CLAIMED, detail=detail)
         operation.report_progress(f"waiting: {busy}")
         operation.sleep(CLAIM_POLL_SECONDS)

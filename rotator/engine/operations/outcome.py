@@ -105,5 +105,5 @@ def describe_blocker(report: ReconcileReport) -> str:
         return report.failure.reason.describe(report.failure.detail)
     plan = report.plan
     if plan is None:
-        return "nothing could be observed"
+        return "the target's state could not be read"
     return plan.findings[0].sentence if plan.findings else plan.reason.meaning

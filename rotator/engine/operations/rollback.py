@@ -123,8 +123,8 @@ def _check_rolled_back(
         if not ledger.served.compromised:
             return confirm_published(operation, report, ledger, old_hash, ResultCode.ROLLED_BACK)
         reconcile(operation.context, operation.target)  # replaces the key, as a daemon would
-        hint = f"`rotator status {operation.name}` says what is served now"
-        detail = f"{key_hash[:12]} is called leaked, and does not stay: {hint}."
+        hint = f"run `rotator status {operation.name}` to see which key is served now"
+        detail = f"{key_hash[:12]} is marked as leaked, so it cannot remain the served key: {hint}."
         return Outcome(operation.name, ResultCode.FAILED, reason=Reason.COMPROMISED, detail=detail)
     if plan is not None and plan.action is None and plan.findings:
         finding = plan.findings[0]

@@ -47,7 +47,9 @@ def check_rotated(operation: Operation, report: ReconcileReport) -> Outcome | No
     # The targets shared one key and one limit. With a key each, they can spend the limit each.
     names = format_names(sorted({operation.name, *others}))
     limit = format_limit(terms.limit, terms.limit_reset)
-    return replace(outcome, detail=f"its limit of {limit} now holds for each of {names}")
+    return replace(
+        outcome, detail=f"its limit of {limit} now applies separately to each of {names}"
+    )
 
 
 def check_blocked(

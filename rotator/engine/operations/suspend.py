@@ -47,7 +47,9 @@ class _DisableByNameFallback:
         except ServiceError as error:
             return error
         if self.has_succeeded:
-            self._operation.report_progress("its keys are off; rotator keeps trying to record that")
+            self._operation.report_progress(
+                "its keys are disabled; still trying to record the suspension"
+            )
         return None
 
 
@@ -73,7 +75,7 @@ def suspend_customer(operation: Operation, *, listed: bool = True, lock: bool = 
     if not listed:
         fallback_error = fallback.run_if_due(immediately=True)
         if not fallback.has_succeeded:
-            detail = "found no key of this name: no list of customers could be read"
+            detail = "no customer list could be read, and no key with this name was found"
             if fallback_error is not None:
                 detail = _keys_may_work_message(str(fallback_error))
             return Outcome(operation.name, ResultCode.FAILED, detail=detail)
@@ -117,7 +119,7 @@ def _suspend_through_ledger(
     if outcome.verdict is not ResultCode.FAILED:
         return outcome
     if fallback.has_succeeded:  # the process that causes the delay finishes the suspension
-        detail = f"its keys are off, and stay off: {outcome.detail}"
+        detail = f"its keys are disabled, and stay disabled: {outcome.detail}"
         return replace(outcome, verdict=ResultCode.ATTENTION, detail=detail)
     return replace(outcome, detail=_keys_may_work_message(outcome.detail))
 
@@ -128,8 +130,8 @@ def _unrecorded_outcome(operation: Operation, cause: str, *, keys_disabled: bool
     if keys_disabled:
         result_code = ResultCode.ATTENTION
         detail = (
-            f"its keys are off, but that is not recorded, so it may get a new one: {cause}. "
-            "Repeat the command once that is mended"
+            f"its keys are disabled, but the suspension is not recorded, so it may get a new key: {cause}. "
+            "Fix that, then run the command again"
         )
     return Outcome(operation.name, result_code, reason=Reason.UNAVAILABLE, detail=detail)
 

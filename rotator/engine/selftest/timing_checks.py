@@ -63,7 +63,7 @@ class _PropagatingChange:
         if response.ok == enabling:
             # Retries or a very slow write rate can delay the lookup so much that it proves nothing.
             if elapsed > allowed + _MAX_POLL_GAP_SECONDS:
-                return self.check.skipped(f"looked too late: the key was {state} {timing}")
+                return self.check.skipped(f"polled too late: the key was {state} {timing}")
             return self.check.passed(f"the key was {state} {timing}")
         if elapsed > allowed + _TOLERANCE_SECONDS:
             return self.check.failed(f"the key was still {state} {timing}")

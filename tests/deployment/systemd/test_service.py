@@ -102,8 +102,10 @@ def test_a_reload_takes_a_good_file_and_keeps_the_old_one_instead_of_a_bad_one(h
     good = home.configure(names)
     home.machine.write("/etc/rotator/config.toml", good + "[[target]]\n")
     home.machine.systemctl("reload", "rotator.service")
-    eventually(lambda: "is not valid" in home.status_line(), "the status says so")
-    assert "the configuration stays as it was" in home.machine.journal()
+    eventually(
+        lambda: "the last configuration reload failed" in home.status_line(), "the status says so"
+    )
+    assert "keeping the previous configuration" in home.machine.journal()
     home.machine.write("/etc/rotator/config.toml", good.replace("rotator/prod", "rotator/other"))
     home.machine.systemctl("reload", "rotator.service")
     eventually(

@@ -130,7 +130,10 @@ def test_a_shared_key_counts_once_also_after_some_have_left_it(stand: Stand, sha
     assert "payroll and search use the key of billing-api" in told
     rotated = " ".join(stand.call("rotate", "payroll", "search").output.split())
     for name in ("payroll", "search"):  # whichever is first still sees the other one
-        assert f"{name}: its limit of $100/month now holds for each of billing-api, " in rotated
+        assert (
+            f"{name}: its limit of $100/month now applies separately to each of billing-api, "
+            in rotated
+        )
     stand.sandbox.account.spend(shared, 9.0)
     stand.sandbox.account.spend(stand.served("search"), 2.0)
     stand.call("run", "--once")

@@ -60,7 +60,7 @@ def test_a_new_configuration_continues_with_all_customers_as_they_are(newcomer: 
     assert group.secret == "secret/keys/{member}/llm"
     told = newcomer.rotator("run", "--once").output
     assert (
-        "the plan pro is gone from the configuration, so beta keep what it last gave: add it"
+        "the plan pro is no longer configured, so its last settings still apply to beta: add the plan"
         in told
     )
     assert newcomer.sandbox.account.all_keys() == before

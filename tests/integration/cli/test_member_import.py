@@ -133,7 +133,7 @@ def test_the_preview_says_who_will_wait_for_a_person(stand: Stand) -> None:
         result = stand.call("member", "import", file, *words)
         assert result.exit_code == code
         assert "cut off" not in result.output
-        assert "c1, c2, c3 would be stopped, but that makes too many" in result.output
+        assert "c1, c2, c3 would be stopped, but that exceeds `max_ended`" in result.output
         assert result.output.count("`rotator release customers`") == 1
 
 

@@ -88,7 +88,7 @@ def test_a_raise_says_what_follows(stand: Stand) -> None:
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (["--limit", "70"], "give it a plan, or a higher limit with --until"),
+        (["--limit", "70"], "assign a plan, or use --until for a temporary limit increase"),
         (["--plan", "gold"], "plan must be one of free, pro"),
         (["--limit", "40", "--until", "friday"], "has a limit of $50 anyway"),
         (["--limit", "70/day", "--until", "friday"], "or a --limit without a period"),

@@ -103,7 +103,7 @@ def test_without_vault_the_key_is_found_by_its_name(customers: Stand, away: str)
     customers.sandbox.vault.sealed = False
     assert off(customers, "acme", "beta") == [True, False]
     assert suspensions(customers) == ["customers/acme"]
-    assert "its keys are off" in result.output
+    assert "its keys are disabled" in result.output
     # One record is enough: the list says it if the ledger cannot.
     assert result.exit_code == (3 if away == "sealed" else 0), result.output
     customers.sandbox.faults.clear()
@@ -131,7 +131,7 @@ def test_a_process_that_hangs_in_a_change_keeps_no_key_on(customers: Stand) -> N
     vault.write(path, {**vault.read(path)["data"], "claim": claim})
     result = customers.call("member", "suspend", "acme", "--timeout", "5s")
     assert result.exit_code == 3, result.output
-    assert "its keys are off, and stay off" in result.output
+    assert "its keys are disabled, and stay disabled" in result.output
     assert off(customers, "acme", "beta") == [True, False]
     assert vault.read("customers")["data"]["acme"] == {"state": "suspended"}
 
@@ -141,7 +141,7 @@ def test_a_name_that_no_list_and_no_key_has_is_refused(customers: Stand) -> None
     customers.sandbox.vault.sealed = True
     result = customers.call("member", "suspend", "acmee", "--timeout", "1s")
     assert result.exit_code == 1
-    assert "found no key of this name" in result.output
+    assert "no key with this name was found" in result.output
 
 
 def test_nobody_is_said_to_be_changed_who_was_not(customers: Stand) -> None:

@@ -60,11 +60,11 @@ def test_a_form_from_before_changes_one_customer_and_nobody_else(
     assert limit(stand, "other") == 5
     assert customers(stand) == {**before, "other": {"state": "active", "plan": "free"}}
     told = " ".join(result.output.split())
-    assert "an earlier list" in told
+    assert "an outdated copy" in told
     assert "for acme, beta, gamma, delta, epsilon:" in told
-    assert "an earlier list" in " ".join(stand.call("status").output.split())
+    assert "an outdated copy" in " ".join(stand.call("status").output.split())
     (note,) = (each for each in stand.document("check")["checks"] if each["warning"])
-    assert note["detail"].partition(" of ")[2].startswith("secret/customers is an earlier list")
+    assert note["detail"].partition(" of ")[2].startswith("secret/customers is an outdated copy")
     assert "`" not in note["detail"]
     assert note["hint"].startswith("`vault kv rollback ")
 
@@ -78,7 +78,7 @@ def test_customers_who_pay_between_two_runs_are_active_again(stand: Stand) -> No
         stand.sandbox.vault.write("customers", {**customers(stand), name: {"state": "active"}})
     result = stand.call("run", "--once")
     assert (result.exit_code, off(stand)) == (0, set())
-    assert "earlier list" not in result.output
+    assert "outdated copy" not in result.output
 
 
 def test_the_same_old_list_counts_the_second_time(stand: Stand, form: dict[str, Any]) -> None:
@@ -88,7 +88,7 @@ def test_the_same_old_list_counts_the_second_time(stand: Stand, form: dict[str, 
     stand.sandbox.vault.write("customers", form)
     stand.call("run", "--once")
     assert (off(stand), limit(stand, "gamma")) == (set(), 50)
-    assert "earlier list" not in stand.call("status").output
+    assert "outdated copy" not in stand.call("status").output
 
 
 def test_the_command_that_is_told_brings_the_old_list_back(

@@ -342,5 +342,5 @@ def test_the_log_of_the_daemon_has_keys_that_a_command_replaced(
     with running(stand) as daemon:
         settled(daemon, "billing-api")
         assert stand.call("rotate", "billing-api").exit_code == 0
-        told = f"target billing-api: now serves key {stand.served()[:12]}, by a command"
+        told = f"target billing-api: now serves key {stand.served()[:12]}, published by a command"
         eventually(lambda: told in caplog.text, "the log says so")

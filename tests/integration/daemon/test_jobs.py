@@ -133,7 +133,7 @@ def test_a_job_survives_an_error_of_its_work(caplog: pytest.LogCaptureFixture) -
     while not done.wait(0.01):
         job.start()
     job.join(30)
-    assert "ValueError in the job work" in caplog.text
+    assert "unexpected ValueError in job work" in caplog.text
 
 
 def test_a_schedule_runs_a_job_once_at_its_time() -> None:

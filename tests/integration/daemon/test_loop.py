@@ -184,13 +184,13 @@ def test_a_token_that_is_not_to_be_had_is_told_of_once_and_looked_for_again(
         clock.shift = timedelta(hours=2)
         beat(daemon, 3)
         clock.shift = timedelta(hours=4)
-        eventually(lambda: "cannot renew the Vault token" in caplog.text, "it is told")
+        eventually(lambda: "failed to renew the Vault token" in caplog.text, "it is told")
         clock.shift = timedelta(hours=5)
         beat(daemon, 3)
         file.write_text(stand.sandbox.vault.add_token(ttl=timedelta(hours=1)))
         clock.shift = timedelta(hours=6)
         eventually(lambda: "logged in to Vault again" in caplog.text, "it is let in")
-    assert caplog.text.count("cannot renew the Vault token") == 1
+    assert caplog.text.count("failed to renew the Vault token") == 1
 
 
 def test_one_targets_failure_holds_up_no_other(stand: Stand) -> None:
@@ -244,7 +244,7 @@ def test_a_clock_that_was_set_makes_it_look_at_every_target_again(
             ),
             "both were looked at again",
         )
-    assert "the clock was set by -30 s" in caplog.text
+    assert "system clock stepped by -30 s" in caplog.text
 
 
 class Hand:
@@ -272,7 +272,7 @@ def test_the_heart_goes_on_beating_when_the_machines_clock_is_set_back(
         settled(daemon, "billing-api")
         hand.step = timedelta(hours=-1)
         beat(daemon, 5)
-    assert "the clock was set by -3600 s" in caplog.text
+    assert "system clock stepped by -3600 s" in caplog.text
 
 
 def test_a_clock_that_is_set_forward_by_years_brings_one_run_and_not_all_that_were_missed(
@@ -295,11 +295,11 @@ def test_with_vault_away_at_the_start_it_waits_and_says_so_once(
 ) -> None:
     stand.sandbox.vault.sealed = True
     with running(stand):
-        eventually(lambda: "cannot reach Vault yet" in caplog.text, "it has said so")
+        eventually(lambda: "failed to reach Vault, will retry" in caplog.text, "it has said so")
         eventually(lambda: stand.sandbox.calls.count("vault") >= 3, "it has tried again")
         stand.sandbox.vault.sealed = False
         eventually(stand.issued, "it goes on by itself")
-    lines = [each for each in caplog.records if "cannot reach Vault" in each.getMessage()]
+    lines = [each for each in caplog.records if "failed to reach Vault" in each.getMessage()]
     assert len(lines) == 1
     assert "sealed" in lines[0].getMessage()
 
@@ -326,7 +326,7 @@ def test_a_new_installation_waits_for_openrouter_and_for_a_person_before_it_make
         eventually(lambda: daemon.state.waits_for() == "OpenRouter", "it says what it waits for")
         stand.sandbox.faults.clear()
         eventually(daemon.state.question, "it asks whose key that is")
-        assert daemon.state.summary() == "waiting for a person's answer"
+        assert daemon.state.summary() == "waiting for operator action"
         assert "`rotator adopt --all`" in caplog.text
         assert len(stand.issued()) == 1
         assert stand.call("adopt", "--all").exit_code == 0

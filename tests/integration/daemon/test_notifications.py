@@ -124,9 +124,9 @@ def test_what_needs_a_person_comes_as_one_message_and_once(
     told.send_new_alerts(context, found("billing", "search"))
     told.send_new_alerts(context, found("billing", "search"))
     (message,) = receiver.messages
-    assert message["title"] == "rotator test: 2 new for a person to look at"
+    assert message["title"] == "rotator test: 2 new alerts"
     assert message["message"] == f"billing, search: {BLOCKED}"
-    assert "people cannot be told" in caplog.text
+    assert "failed to send notification" in caplog.text
     assert "secret-token" not in caplog.text
 
 
@@ -269,7 +269,7 @@ def test_a_message_that_its_receiver_refuses_does_not_hold_up_the_next(
         told.send_new_alerts(context, found("billing", text="What nobody takes. " * 50))
     told.send_new_alerts(context, found("search"))
     refused, after = receiver.messages
-    assert refused["title"] == "rotator test: 1 new for a person to look at"
+    assert refused["title"] == "rotator test: 1 new alert"
     assert "`rotator status`" in refused["message"]
     assert after["message"] == f"search: {BLOCKED}"
 
@@ -343,7 +343,7 @@ def test_a_receiver_that_cannot_be_read_for_a_while_loses_no_message(
     receivers.append(Secret(receiver.url))
     told.send_new_alerts(context, found("billing"))
     assert receiver.messages[0]["message"] == f"billing: {BLOCKED}"
-    assert "people cannot be told, trying again: notify: " in caplog.text
+    assert "failed to send notification, will retry: notify: " in caplog.text
 
 
 def test_many_are_summed_up(context: Context, receiver: Receiver) -> None:
@@ -351,9 +351,9 @@ def test_many_are_summed_up(context: Context, receiver: Receiver) -> None:
     told.send_new_alerts(
         context, {each: AlertSet(NOW, {"failing": f"{each} fails"}) for each in names}
     )
-    assert "... and 480 more: `rotator status`" in receiver.messages[0]["message"]
+    assert "... and 480 more: run `rotator status`" in receiver.messages[0]["message"]
     told.send_new_alerts(context, found(*names))
-    assert receiver.messages[1]["title"] == "rotator test: 500 new for a person to look at"
+    assert receiver.messages[1]["title"] == "rotator test: 500 new alerts"
     assert receiver.messages[1]["message"].endswith(f"c10 and 497 more: {BLOCKED}")
 
 
@@ -426,7 +426,7 @@ def test_a_message_that_fails_changes_no_exit_code(stand: Stand) -> None:
     stand.sandbox.account.set_disabled(str(stand.served("billing")), disabled=True)
     result = stand.call("run", "--once")
     assert result.exit_code == 3
-    assert "people cannot be told" in result.output
+    assert "failed to send notification" in result.output
 
 
 def test_a_test_message_is_sent_by_hand(stand: Stand, receiver: Receiver) -> None:

@@ -116,7 +116,7 @@ def test_a_bad_file_keeps_the_old_configuration_and_says_why_until_it_is_mended(
         assert error is not None
         assert "secret" in error
         assert len(daemon.state.config.targets) == 1
-        assert "the configuration stays as it was" in caplog.text
+        assert "keeping the previous configuration" in caplog.text
         stand.path.write_text(good)
         daemon.reload()
         assert refusal(daemon) is None
@@ -141,7 +141,7 @@ def test_a_defect_in_reading_the_file_is_a_refused_reload_and_no_silence(
         resynced(daemon)
         defects.append(RuntimeError("sk-or-v1-0123456789abcdef"))
         daemon.reload()
-        assert refusal(daemon) == "a defect of rotator: RuntimeError"
+        assert refusal(daemon) == "internal error: RuntimeError"
         defects.clear()
         daemon.reload()
         assert refusal(daemon) is None

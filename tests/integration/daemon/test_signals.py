@@ -127,7 +127,7 @@ def test_a_stop_that_takes_too_long_leaves_the_process_loudly(stand: Stand) -> N
     process.terminate()
     code, err = ended(process)
     assert code == 1
-    assert "still not stopped after" in err
+    assert "shutdown timed out after" in err
 
 
 PATIENT = {"shutdown_grace": "4s", "timeout": "60s", "claim_timeout": "4m"}
@@ -202,7 +202,7 @@ def test_a_second_signal_stops_at_once(stand: Stand) -> None:
     process.terminate()
     code, err = ended(process)
     assert code == 1
-    assert "a second time" in err
+    assert "a second stop signal" in err
 
 
 def test_what_a_second_signal_cut_short_is_settled_by_the_next_start(stand: Stand) -> None:
@@ -237,7 +237,9 @@ def test_a_stop_while_vault_is_away_at_the_start_is_no_failure(stand: Stand) -> 
     stand.sandbox.vault.sealed = True
     process = stand.start("run")
     assert process.stderr is not None
-    assert any("cannot reach Vault yet" in line for line in iter(process.stderr.readline, ""))
+    assert any(
+        "failed to reach Vault, will retry" in line for line in iter(process.stderr.readline, "")
+    )
     process.terminate()
     code, _ = ended(process)
     assert code == 0
@@ -250,7 +252,9 @@ def test_a_daemon_needs_no_file_that_comes_later(stand: Stand) -> None:
     stand.path.write_text(text.replace('{ env = "STAND_VAULT_TOKEN" }', f'{{ file = "{token}" }}'))
     process = stand.start("run")
     assert process.stderr is not None
-    assert any("cannot reach Vault yet" in line for line in iter(process.stderr.readline, ""))
+    assert any(
+        "failed to reach Vault, will retry" in line for line in iter(process.stderr.readline, "")
+    )
     token.write_text(stand.sandbox.vault_token + "\n")
     eventually(stand.issued, "it goes on by itself")
     process.terminate()

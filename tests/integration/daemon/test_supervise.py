@@ -87,7 +87,7 @@ def test_a_daemon_that_hangs_for_long_ends_the_process_loudly(
 ) -> None:
     with pytest.raises(Left, match="1"):
         supervised(Loop(trouble="no heartbeat for 61 s", looks=-1))
-    assert "no heartbeat for 61 s: ending the process" in caplog.text
+    assert "no heartbeat for 61 s: aborting the process" in caplog.text
 
 
 def test_a_daemon_that_was_paused_gets_time_for_its_next_heartbeat() -> None:

@@ -96,7 +96,7 @@ def test_a_service_manager_that_does_not_listen_is_told_of_once(
     systemd = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "nobody")}, SystemClock())
     systemd.notify_ready()
     systemd.ping_watchdog()
-    assert caplog.text.count("cannot reach systemd") == 1
+    assert caplog.text.count("failed to notify systemd") == 1
 
 
 def test_what_the_service_manager_did_not_take_is_said_again(tmp_path: Path) -> None:

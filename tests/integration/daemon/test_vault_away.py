@@ -76,9 +76,9 @@ def test_people_hear_once_that_vault_is_away_and_once_that_it_is_over(
         told.send()
         told.send()
     begun, over = (each["message"] for each in receiver.messages)
-    assert "until Vault answers again" in begun
+    assert "until Vault is available again" in begun
     assert trouble in begun
-    assert over == "Vault answers again, and the work continues"
+    assert over == "Vault is available again, and rotator has resumed work"
 
 
 def test_a_vault_that_comes_and_goes_is_over_once_it_stays(
@@ -98,7 +98,10 @@ def test_a_vault_that_comes_and_goes_is_over_once_it_stays(
         assert len(receiver.messages) == 3
         monkeypatch.setattr(notifications, "_FLAPPING_WINDOW", timedelta())
         told.send()
-    assert ["answers again," in each["message"] for each in receiver.messages] == [False, True] * 2
+    assert ["available again," in each["message"] for each in receiver.messages] == [
+        False,
+        True,
+    ] * 2
 
 
 def test_a_daemon_that_starts_meanwhile_says_so_too(stand: Stand, receiver: Receiver) -> None:

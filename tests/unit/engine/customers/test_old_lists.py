@@ -99,7 +99,7 @@ def test_an_old_list_among_other_writes_is_put_right(
     groups = company.follow_once(*lists)
     assert company.vault.current(LIST) == right
     assert off(groups) == {f"shop/{name}" for name, each in right.items() if each == OFF}
-    assert any("earlier list" in note for note in groups.warnings())
+    assert any("outdated copy" in note for note in groups.warnings())
     before = len(company.vault.paths[LIST])
     company.follow_once()
     assert len(company.vault.paths[LIST]) == before
@@ -165,7 +165,7 @@ def test_of_two_processes_one_puts_it_right_and_both_say_so(company: Company) ->
     for groups in both * 2:
         groups.sync(company.process()[1])
         assert off(groups) == {"shop/acme", "shop/beta"}
-        assert any("earlier list" in note for note in groups.warnings())
+        assert any("outdated copy" in note for note in groups.warnings())
         versions.append(len(company.vault.paths[LIST]))
     assert len(set(versions)) == 1
 
@@ -175,13 +175,13 @@ def test_a_process_that_only_looks_changes_nothing_and_says_the_same(company: Co
     groups = CustomerRegistry([SHOP])
     groups.sync(company.context)
     assert off(groups) == {"shop/acme", "shop/beta"}
-    assert any("earlier list" in note for note in groups.warnings())
+    assert any("outdated copy" in note for note in groups.warnings())
     assert company.vault.current(LIST) == FIRST
 
 
 def test_people_see_it_for_two_days(company: Company) -> None:
     groups = company.follow(FIRST)
-    assert any("earlier list" in note for note in groups.warnings())
+    assert any("outdated copy" in note for note in groups.warnings())
     company.lab.clock.sleep(timedelta(days=2).total_seconds())
     assert groups.sync(company.context)
     assert not list(groups.warnings())
@@ -192,7 +192,7 @@ def test_people_see_it_until_its_customers_have_what_it_says(company: Company) -
     for name, is_seen in (("acme", True), ("beta", False)):
         groups.write_settings(company.context, SHOP, {name: ON}, bypass_stop_limit=True)
         groups.sync(company.context)
-        assert any("earlier list" in note for note in groups.warnings()) is is_seen
+        assert any("outdated copy" in note for note in groups.warnings()) is is_seen
 
 
 def test_a_command_that_brings_several_back_is_no_old_list(company: Company) -> None:

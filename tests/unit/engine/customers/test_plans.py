@@ -97,7 +97,7 @@ def test_two_groups_that_follow_one_list_stop_and_go_together() -> None:
 
     vault.put("secret/shop", {name: {"state": "ended"} for name in CUSTOMERS})
     groups.sync(context)
-    assert len([note for note in groups.warnings() if "too many" in note]) == 2
+    assert len([note for note in groups.warnings() if "exceeds `max_ended`" in note]) == 2
     assert set(groups.release_deferred_stops(context, SHOP)) == set(CUSTOMERS)
     groups.sync(context)
     assert {each.access for name, each in by_name(groups).items() if name not in both} == {

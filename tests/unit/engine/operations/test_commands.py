@@ -598,7 +598,9 @@ def test_a_hold_says_that_it_stands_though_a_change_is_not_finished_in_time() ->
     lab = interrupted()
     outcome = place_hold(given(lab, 20.0), "audit week")
     assert (outcome.verdict, outcome.reason) == (ResultCode.FAILED, Reason.CLAIMED)
-    assert outcome.detail.startswith("It is on hold, but process-1 is still finishing a rotate")
+    assert outcome.detail.startswith(
+        "the hold is in place, but process-1 is still finishing a rotate"
+    )
 
 
 def test_a_release_ends_the_hold_and_makes_one_pass() -> None:
@@ -676,5 +678,5 @@ def test_a_report_without_a_plan_says_that_nothing_was_observed() -> None:
     lab = Lab()
     assert (
         describe_blocker(ReconcileReport(lab.targets[0], lab.clock.now(), None, None))
-        == "nothing could be observed"
+        == "the target's state could not be read"
     )
