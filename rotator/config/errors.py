@@ -23,12 +23,12 @@ _MESSAGES_BY_ERROR_TYPE = {
     "model_attributes_type": "must be a table",
     "tuple_type": "must be an array, in square brackets",
     "bool_type": "must be true or false",
-    "int_type": "must be a whole number",
+    "int_type": "must be an integer",
     "greater_than_equal": "must be at least {ge}",
     "less_than_equal": "must be at most {le}",
     "too_long": "must have at most {max_length} entries",
     "value_error": "{error}",
-    "union_tag_not_found": 'is required with a method, as in {{ method = "approle", ... }}',
+    "union_tag_not_found": 'requires a method, as in {{ method = "approle", ... }}',
 }
 
 _EXAMPLES_BY_KEY = {
@@ -100,7 +100,7 @@ def format_key_path(path: KeyPath) -> str:
 def unknown_key_problem(path: KeyPath, known_keys: Iterable[str]) -> ConfigProblem:
     """Build the problem for an unknown key. Suggest a similar key, or else list the valid keys."""
     known_keys = sorted(known_keys)
-    hint = format_suggestion(str(path[-1]), known_keys) or f"known here: {', '.join(known_keys)}"
+    hint = format_suggestion(str(path[-1]), known_keys) or f"valid keys: {', '.join(known_keys)}"
     return ConfigProblem(path, f"unknown key; {hint}")
 
 
@@ -160,7 +160,9 @@ def _convert_pydantic_error(
     if error_type == "extra_forbidden":
         tables = _find_table_models(model, location[:-1])
         if any(full_path[-1] in table.without_effect for table in tables):
-            return ConfigProblem(full_path, "has no effect any more: remove it", is_warning=True)
+            return ConfigProblem(
+                full_path, "is obsolete and has no effect: remove it", is_warning=True
+            )
         return unknown_key_problem(
             full_path, {key for table in tables for key in table.model_fields}
         )

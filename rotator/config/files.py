@@ -30,10 +30,10 @@ def read_regular_file(path: Path, max_bytes: int) -> bytes:
         if stat.S_ISDIR(mode):
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
         if not stat.S_ISREG(mode):
-            raise OSError(errno.EINVAL, "is a pipe or a device: name a regular file")
+            raise OSError(errno.EINVAL, "is a pipe or a device: use a regular file")
         content = file.read(max_bytes + 1)
     if len(content) > max_bytes:
-        raise OSError(errno.EFBIG, f"is longer than {max_bytes} bytes")
+        raise OSError(errno.EFBIG, f"is larger than {max_bytes} bytes")
     return content
 
 
@@ -46,8 +46,11 @@ def describe_read_error(path: Path, error: OSError) -> tuple[str, ...]:
     reason += f" for user {uid}"
     with suppress(OSError):  # The parent directory may be inaccessible too.
         reason += f"; it belongs to user {path.stat().st_uid}"
-    advice = "type the command as root, or with the account of the service"
-    return reason, f"{advice}; if this is that account: `chown {uid} {shlex.quote(str(path))}`"
+    advice = "run the command as root or as the service account"
+    return (
+        reason,
+        f"{advice}; if you already are the service account: `chown {uid} {shlex.quote(str(path))}`",
+    )
 
 
 def read_secret(path: Path) -> bytes:

@@ -68,7 +68,7 @@ _RULE_TABLES = ("target", "group", "policy")
 """The tables that `Config.rules` is a digest of."""
 
 _ERROR_POSITION_PATTERN = re.compile(r"at line (\d+), column (\d+)")
-_VALUE_SYNTAX_HINT = "a value is text in quotes, a number such as 50.0, true or false"
+_VALUE_SYNTAX_HINT = "a value must be a quoted string, a number such as 50.0, true or false"
 _WORLD_READABLE_BIT = 0o004
 
 
@@ -209,17 +209,17 @@ def parse(content: bytes, source: Path, *, forgiving: bool = False) -> Config:
 def _describe_syntax_error(text: str, error: Exception) -> str:
     """Return the part of a TOML syntax error that follows the file name: line, cause and hint."""
     if not isinstance(error, tomllib.TOMLDecodeError):
-        return f": is not TOML: {type(error).__name__}"
+        return f": invalid TOML: {type(error).__name__}"
     reason, position = str(error), _ERROR_POSITION_PATTERN.search(str(error))
     if position is None:
-        return f": is not TOML: {reason}"
+        return f": invalid TOML: {reason}"
     line, column = map(int, position.groups())
     character = text.split("\n")[line - 1][column - 1 : column]
     if not character.isascii():  # Pasted from a web page, it may look like ASCII.
-        reason += f"; the character there is a {unicodedata.name(character, 'strange one')}"
+        reason += f"; the character there is a {unicodedata.name(character, 'non-ASCII character')}"
     elif reason.startswith(("Invalid value", "Expected newline")):
         reason += f"; {_VALUE_SYNTAX_HINT}"
-    return f":{line}: is not TOML: {reason}"
+    return f":{line}: invalid TOML: {reason}"
 
 
 def _drop_invalid_entries(document: dict[str, Any], problems: list[ConfigProblem]) -> bool:
@@ -355,7 +355,7 @@ class _ConfigBuilder:
             message = "there is no [[target]] and no [[group]], so there is nothing to rotate"
             yield ConfigProblem(("target",), message)
         if self._notify is not None and not self._notify.to:
-            yield ConfigProblem(("notify", "to"), "is empty, so no message is sent")
+            yield ConfigProblem(("notify", "to"), "is empty, so no notifications are sent")
         for name, table in self._policies.items():
             if table is not None:
                 yield from validation.find_policy_warnings(("policy", name), table)
@@ -374,7 +374,7 @@ class _ConfigBuilder:
         for path, secret in self._iter_secret_sources():
             if secret.file is not None and _is_world_readable(secret.file):
                 yield ConfigProblem(
-                    path, f"everybody can read {secret.file}: run chmod o= {secret.file}"
+                    path, f"{secret.file} is world-readable: run `chmod o= {secret.file}`"
                 )
 
     def _read_table(
@@ -443,7 +443,7 @@ class _ConfigBuilder:
                 self.problems.extend(policy_problems)
                 invalid_policies |= {name} if policy_problems else set()
         if self._top_level and self._vault and self._vault.copy_of == self._top_level.instance:
-            message = "is this instance itself: give the copy an `instance` of its own"
+            message = "is the same as `instance`: give the copy a different `instance` name"
             self.problems.append(ConfigProblem(("vault", "copy_of"), message))
         self.problems.extend(
             validation.validate_connections(self._openrouter, self._vault, self._daemon)
@@ -467,7 +467,7 @@ class _ConfigBuilder:
         )
         reported_paths = {problem.path for problem in self.problems}
         self.problems.extend(
-            ConfigProblem(path, "looks like a secret: do not write it here, refer to it")
+            ConfigProblem(path, "looks like a secret: remove it from this file and use a reference")
             for path, value in _iter_strings(self._document, ())
             if path not in reported_paths and redact_bytes(value.encode()) != value.encode()
         )

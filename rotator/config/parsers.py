@@ -26,8 +26,10 @@ _WINDOW_PATTERN = re.compile(
     rf"(daily|(?:{_WEEKDAY_PATTERN})(?:[-,](?:{_WEEKDAY_PATTERN}))*) +([0-9]{{2}}):([0-9]{{2}})-([0-9]{{2}}):([0-9]{{2}})"
 )
 _DATE_PATTERN = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
-_WINDOW_HELP = 'a window is "mon-fri 09:00-17:00", "sat,sun 00:00-24:00" or "daily 22:00-04:00"'
-_BLACKOUT_HELP = 'a blackout is two days, both included, as in "2026-12-20/2027-01-05", or one day'
+_WINDOW_HELP = (
+    'write a window like "mon-fri 09:00-17:00", "sat,sun 00:00-24:00" or "daily 22:00-04:00"'
+)
+_BLACKOUT_HELP = 'write a blackout as one date or an inclusive range, like "2026-12-20/2027-01-05"'
 _ENVIRONMENT_NAME_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _CREDENTIAL_NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
 
@@ -35,7 +37,7 @@ _CREDENTIAL_NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
 def parse_single_line(text: str) -> str:
     """Return the text if it is one non-empty printable line without leading or trailing spaces."""
     if not text or not text.isprintable() or text != text.strip():
-        raise ValueError("must be one line of text, not empty, without spaces around it")
+        raise ValueError("must be one non-empty line of text without leading or trailing spaces")
     return text
 
 
@@ -85,7 +87,7 @@ def parse_vault_path(text: str) -> str:
     if len(parts) < 2:
         raise ValueError('must be a KV v2 mount and a path in it, as in "secret/billing"')
     if any(part != part.strip() or set(part) & set("#?%*+\\") for part in parts):
-        raise ValueError(r"must have no spaces around a slash and none of # ? % * + \ in it")
+        raise ValueError(r"must not contain any of # ? % * + \ or a space next to a slash")
     return "/".join(parts)
 
 
@@ -94,7 +96,8 @@ def parse_customer_path_template(text: str) -> str:
     parts = text.split("/")
     if parts.count(CUSTOMER_PLACEHOLDER) != 1 or text.count("{") != 1:
         raise ValueError(
-            f'must have {CUSTOMER_PLACEHOLDER} as one part of the path, as in "secret/customer-keys/{CUSTOMER_PLACEHOLDER}"'
+            f"must contain {CUSTOMER_PLACEHOLDER} as one whole path segment, "
+            f'as in "secret/customer-keys/{CUSTOMER_PLACEHOLDER}"'
         )
     return parse_vault_path(text)
 
@@ -115,7 +118,7 @@ def parse_auth_mount(text: str) -> str:
     if parts[0] == "auth" and len(parts) > 1:
         raise ValueError(f'must not start with auth/: write "{"/".join(parts[1:])}"')
     if not text.isascii() or any(set(part) & set(" #?%*+\\") for part in parts):
-        raise ValueError(r"must have no spaces and none of # ? % * + \ in it")
+        raise ValueError(r"must not contain any of # ? % * + \ or spaces or non-ASCII characters")
     return "/".join(parts)
 
 
@@ -129,9 +132,9 @@ def parse_url(text: str) -> str:
     if not usable:
         raise ValueError("must be https://HOST[:PORT] with an optional path")
     if "@" in parts.netloc:
-        raise ValueError("must have no user name and no password in it")
+        raise ValueError("must not contain a user name or password")
     if parts.query or parts.fragment:
-        raise ValueError("must have no query and no fragment")
+        raise ValueError("must not contain a query or fragment")
     return text.rstrip("/")
 
 
@@ -139,7 +142,7 @@ def parse_proxy_url(text: str) -> str:
     """Validate a proxy URL that is written inline, and therefore must not contain a password."""
     if "@" in text:
         raise ValueError(
-            "must have no password in it: put the URL into a file or a variable, and write "
+            "must not contain a password: put the URL into a file or a variable, and write "
             '{ file = "/run/secrets/proxy" } or { env = "HTTPS_PROXY" }'
         )
     return parse_url(text)
@@ -149,7 +152,7 @@ def parse_secure_url(text: str) -> str:
     """Validate a URL to which a secret will be sent: it must use TLS or a loopback address."""
     url = parse_url(text)
     if is_unencrypted(url):
-        raise ValueError("must begin with https://, since a secret is sent there")
+        raise ValueError("must start with https://, because a secret is sent to this URL")
     return url
 
 
@@ -188,9 +191,7 @@ def parse_time_zone(text: str) -> ZoneInfo:
     except (ZoneInfoNotFoundError, ValueError, OSError):
         pass
     suggestion = format_suggestion(text, available_timezones())
-    raise ValueError(
-        f'must be a time zone\'s name, as in "Europe/Berlin"; {suggestion}'.rstrip("; ")
-    )
+    raise ValueError(f'must be an IANA time zone, as in "Europe/Berlin"; {suggestion}'.rstrip("; "))
 
 
 def parse_window(text: str) -> RotationWindow:
@@ -202,9 +203,9 @@ def parse_window(text: str) -> RotationWindow:
     start_hour, start_minute, end_hour, end_minute = map(int, numbers)
     start, end = start_hour * 60 + start_minute, end_hour * 60 + end_minute
     if start_hour > 23 or end > 24 * 60 or max(start_minute, end_minute) > 59:
-        raise ValueError(f"times are 00:00 to 24:00, and 24:00 only as an end; {_WINDOW_HELP}")
+        raise ValueError(f"times must be from 00:00 to 23:59, or 24:00 as the end; {_WINDOW_HELP}")
     if start == end:
-        raise ValueError("begin and end are the same; for a whole day write 00:00-24:00")
+        raise ValueError("the start and the end are the same; for a whole day write 00:00-24:00")
     return RotationWindow(_parse_weekdays(days), start, end)
 
 
@@ -230,7 +231,7 @@ def parse_blackout(text: str) -> Blackout:
     try:
         days = [date.fromisoformat(part) for part in parts]
     except ValueError:
-        raise ValueError(f"there is no such day; {_BLACKOUT_HELP}") from None
+        raise ValueError(f"is not a valid date; {_BLACKOUT_HELP}") from None
     if days[0] > days[-1]:
         raise ValueError("the first day is after the last; put the earlier day first")
     if days[-1].year > 2200 or days[0].year < 1970:
@@ -241,11 +242,11 @@ def parse_blackout(text: str) -> Blackout:
 def parse_day(text: str) -> datetime:
     """Parse a ``YYYY-MM-DD`` date and return the start of that day in UTC."""
     if not _DATE_PATTERN.fullmatch(text):
-        raise ValueError('must be a day, as in "2027-02-01"')
+        raise ValueError('must be a date, as in "2027-02-01"')
     try:
         return datetime.fromisoformat(text).replace(tzinfo=UTC)
     except ValueError:
-        raise ValueError("there is no such day") from None
+        raise ValueError("is not a valid date") from None
 
 
 def parse_uuid(text: str, resource: str) -> str:
@@ -254,5 +255,5 @@ def parse_uuid(text: str, resource: str) -> str:
         return str(uuid.UUID(text))
     except ValueError:
         raise ValueError(
-            f"must be a {resource}'s id, a UUID such as 7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
+            f"must be a {resource} ID, which is a UUID such as 7b3b1c9e-4c2f-4a5e-9a53-0d7d5a1f9f10"
         ) from None

@@ -81,7 +81,7 @@ def string_validator(parser: Callable[[str], Any], example: str) -> PlainValidat
         if isinstance(value, _PARSED_TYPES):
             return value
         if not isinstance(value, str):
-            raise ValueError(f'must be text in quotes, as in "{example}"')  # noqa: TRY004 - pydantic expects ValueError
+            raise ValueError(f'must be a quoted string, as in "{example}"')  # noqa: TRY004 - pydantic expects ValueError
         return parser(value)
 
     return PlainValidator(validate)
@@ -118,7 +118,7 @@ def _parse_heartbeat_interval(value: str) -> timedelta:
 
 def parse_count_or_percentage(value: object) -> SafetyThreshold:
     """Parse a safety threshold: a number of targets, or a percentage such as ``"10%"``."""
-    help_text = f'must be a share such as "10%", or a number of targets, at least {SafetyThreshold.MIN_COUNT}'
+    help_text = f'must be a percentage such as "10%", or a number that is at least {SafetyThreshold.MIN_COUNT}'
     if (
         isinstance(value, int)
         and not isinstance(value, bool)
@@ -209,7 +209,7 @@ class SecretSource(ConfigTable):
     def _reject_plaintext(cls, value: object) -> object:
         if not isinstance(value, dict):
             raise ValueError(  # noqa: TRY004 - pydantic expects ValueError
-                "must refer to the secret, which does not belong in this file: "
+                "must be a reference, because the secret itself does not belong in this file: "
                 '{ file = "/run/secrets/NAME" }, { env = "NAME" } or { credential = "NAME" }'
             )
         return value

@@ -58,7 +58,7 @@ class SecretResolver:
             text = value.reveal()
         elif source.env is not None:
             if source.env not in environment:
-                hint = "set this environment variable before you start rotator; sudo passes none on"
+                hint = "export this environment variable before you start rotator (sudo does not pass it on)"
                 raise ConfigurationError((f"{label}: is not set: {hint}",))
             text = environment[source.env]
         else:
@@ -75,7 +75,7 @@ class SecretResolver:
             or len(text) > MAX_SECRET_BYTES
         ):
             # Such a value is invalid in an HTTP header, and the HTTP client's error would quote it.
-            reason = "contains spaces, line breaks or other characters that no key or token has"
+            reason = "contains spaces, line breaks or other characters that are invalid in a key or token"
             raise ConfigurationError((f"{label}: {reason}",))
         return Secret(text)
 
@@ -118,9 +118,7 @@ def _resolve_file_path(source: SecretSource, label: str, env: Mapping[str, str])
         return source.file
     directory = env.get(CREDENTIALS_DIRECTORY_VARIABLE)
     if not directory or source.credential is None:
-        hint = (
-            "was this started by systemd? /usr/local/sbin/rotator runs a command with its secrets"
-        )
+        hint = "systemd sets it; run commands through /usr/local/sbin/rotator, which loads the credentials"
         raise ConfigurationError((f"{label}: {CREDENTIALS_DIRECTORY_VARIABLE} is not set: {hint}",))
     return Path(directory) / source.credential
 
@@ -133,4 +131,4 @@ def _read_secret_text(file: Path, label: str) -> str:
         reason, *advice = describe_read_error(file, error)
         raise ConfigurationError((f"{label}: {reason}", *advice)) from None
     except UnicodeDecodeError:
-        raise ConfigurationError((f"{label}: is not text",)) from None
+        raise ConfigurationError((f"{label}: is not UTF-8 text",)) from None

@@ -28,7 +28,7 @@ from rotator.config.targets import GroupTable, HookTable, KeyTable, PolicyTable,
 from rotator.config.toml_positions import KeyPath
 from rotator.core.customers.group import CUSTOMER_PLACEHOLDER
 from rotator.core.customers.settings import DEFAULT
-from rotator.core.formatting import format_suggestion
+from rotator.core.formatting import format_money, format_suggestion
 from rotator.core.keys.model import MAX_LIMIT_USD
 from rotator.core.scheduling.durations import format_duration
 from rotator.core.scheduling.schedule import (
@@ -50,7 +50,7 @@ MIN_CLAIM_TIMEOUT_FACTOR = 4
 def validate_policy(path: KeyPath, table: PolicyTable) -> Iterator[ConfigProblem]:
     """Yield the errors in one policy: an invalid schedule, or contradictory settings."""
     if table.cron is not None and "every" in table.model_fields_set:
-        yield ConfigProblem((*path, "cron"), "every is set too: keep one of the two")
+        yield ConfigProblem((*path, "cron"), "cannot be combined with `every`: remove one of them")
     if table.drain.deadline < table.drain.quiet_for:
         explicit_key = "deadline" if "deadline" in table.drain.model_fields_set else "quiet_for"
         yield ConfigProblem(
@@ -62,7 +62,7 @@ def validate_policy(path: KeyPath, table: PolicyTable) -> Iterator[ConfigProblem
     try:
         period = get_rotation_period(policy)
     except ValueError as error:
-        yield ConfigProblem((*path, "cron"), f'{error}; as in "0 3 1 * *"')
+        yield ConfigProblem((*path, "cron"), f'{error}; a valid example is "0 3 1 * *"')
         return
     try:
         compute_max_rotation_interval(policy)
@@ -102,7 +102,7 @@ def _validate_policy_durations(
             yield ConfigProblem((*path, "min_age"), f"must not be longer than {period_text}")
         elif policy.min_age > period - policy.jitter:
             yield ConfigProblem(
-                (*path, "min_age"), f"must not be longer than {period_text} less jitter"
+                (*path, "min_age"), f"must not be longer than {period_text} minus jitter"
             )
     if policy.max_age is not None and policy.max_age < period:
         yield ConfigProblem((*path, "max_age"), f"must not be shorter than {period_text}")
@@ -132,7 +132,8 @@ def find_policy_warnings(path: KeyPath, table: PolicyTable) -> Iterator[ConfigPr
     # This compares with the default min_age: with an explicit one, validation has already failed.
     if policy.every and policy.every < policy.min_age:
         message = (
-            "is less than an hour: m means minutes, and a month is 30d. If you mean it, set min_age"
+            "is less than an hour (m means minutes; a month is 30d). "
+            "If that is intended, set min_age too"
         )
         yield ConfigProblem((*path, "every"), message)
     if policy.cron is None or not policy.windows or not policy.jitter:
@@ -143,7 +144,7 @@ def find_policy_warnings(path: KeyPath, table: PolicyTable) -> Iterator[ConfigPr
     ):
         yield ConfigProblem(
             (*path, "jitter"),
-            "can move a rotation past the end of its window, and then it waits for the next one: "
+            "can push a rotation past the end of its window, which delays it until the next window: "
             "make jitter shorter",
         )
 
@@ -162,7 +163,9 @@ def validate_connections(
     if vault is not None:
         yield from _validate_encryption(("vault", "address"), vault.address, vault.insecure)
         if vault.client_key is not None and vault.client_cert is None:
-            yield ConfigProblem(("vault", "client_key"), "is useless alone: set client_cert too")
+            yield ConfigProblem(
+                ("vault", "client_key"), "has no effect without a certificate: set client_cert too"
+            )
         if vault.proxy is not None and urlsplit(vault.address).scheme != "https":
             yield ConfigProblem(("vault", "proxy"), "needs an address that starts with https://")
         if isinstance(vault.auth, CertAuth):
@@ -181,7 +184,7 @@ def validate_connections(
             if source.vault is not None:
                 yield ConfigProblem(
                     path,
-                    "cannot come from Vault, since it is needed to log in there: "
+                    "cannot come from Vault, because it is needed to log in to Vault: "
                     "use file, env or credential",
                 )
     for name, table in (("openrouter", openrouter), ("vault", vault)):
@@ -213,7 +216,7 @@ def _validate_encryption(path: KeyPath, url: str, insecure: bool) -> Iterator[Co
     if not insecure and is_unencrypted(url):
         yield ConfigProblem(
             path,
-            "would send secrets unencrypted: use https://, or set insecure = true beside it",
+            "would send secrets unencrypted: use https://, or set insecure = true in the same table",
         )
 
 
@@ -248,7 +251,7 @@ def validate_targets(
             yield ConfigProblem(
                 (*path, "secret"),
                 f"is the same secret and field as {owner_by_secret[secret_ref]}: "
-                "give each its own secret or field",
+                "use a different secret or field",
             )
         owner_by_secret.setdefault(secret_ref, f"target[{index}]")
         yield from _validate_outside_state_path((*path, "secret"), table.secret, vault)
@@ -276,8 +279,8 @@ def validate_groups(
             other = first_group_by_list.setdefault(list_path, index)
             if groups[other].members != table.members:
                 message = (
-                    f"group[{other}] has {list_path}, too: two groups may follow the same members, but then "
-                    "all of them"
+                    f"group[{other}] also uses {list_path}: groups that share a customer list must have "
+                    "identical `members` settings"
                 )
                 yield ConfigProblem((*path, "members"), message)
         yield from _validate_outside_state_path((*path, "secret"), table.secret, vault)
@@ -286,8 +289,8 @@ def validate_groups(
         if any(_matches_path_template(reserved, prefix, suffix) for reserved in reserved_paths):
             yield ConfigProblem(
                 (*path, "secret"),
-                "a target's secret or the members' own could be that of a member: choose a path "
-                "that only the group uses",
+                "also matches a target's secret or the group's customer list, so a customer's key "
+                "could be written there: choose a path that only the group uses",
             )
         yield from _validate_policy_reference(path, table.policy, table.key, policies)
         limit = table.key.limit
@@ -312,7 +315,9 @@ def _validate_customer_plans(
 ) -> Iterator[ConfigProblem]:
     """Yield the errors in a group's plans. Only a primary group may have plans."""
     if group.plan and not is_primary:
-        message = "counts only in the first group that follows these members: move the plans there"
+        message = (
+            "is allowed only in the first group that uses this customer list: move the plans there"
+        )
         yield ConfigProblem((*path, "plan"), message)
     for name, plan in group.plan.items():
         plan_path: KeyPath = (*path, "plan", name)
@@ -321,16 +326,15 @@ def _validate_customer_plans(
             message = f"must not be more than the group's max_limit, {group.max_limit:g}"
             yield ConfigProblem((*plan_path, "limit"), message)
         elif MAX_LIMIT_USD < limit < inf:
-            message = 'must be below 1,000,000 US dollars, or "unlimited"'
+            message = 'must be below $1,000,000, or "unlimited"'
             yield ConfigProblem((*plan_path, "limit"), message)
         if plan.prepaid and (plan.limit, plan.limit_reset) != (None, None):
-            message = (
-                "does not go with a limit of the plan: customers with it have one of their own"
-            )
+            message = "cannot be combined with the plan's limit or limit_reset, because each prepaid customer has an individual limit"
             yield ConfigProblem((*plan_path, "prepaid"), message)
         if name == DEFAULT:
             yield ConfigProblem(
-                plan_path, "means no plan in a customer's settings: choose another name"
+                plan_path,
+                'is reserved, because it means "no plan" in a customer\'s settings: choose another name',
             )
         if plan.policy is not None:
             yield from _validate_policy_reference(
@@ -346,10 +350,14 @@ def validate_hooks(
         if (
             isinstance(table.call, tuple) or table.call == NOTIFY_HOOK
         ) and table.secret is not None:
-            yield ConfigProblem(("hook", index, "secret"), "signs a request, but call is none")
+            yield ConfigProblem(
+                ("hook", index, "secret"),
+                "is only used to sign HTTP requests, but `call` is not a URL: remove it",
+            )
         if table.call == NOTIFY_HOOK and not has_destinations:
             yield ConfigProblem(
-                ("hook", index, "call"), "tells the people of `notify.to`: write them down"
+                ("hook", index, "call"),
+                'is "notify", but there are no notification destinations: set `notify.to`',
             )
 
 
@@ -366,7 +374,7 @@ def find_hook_warnings(
                 fnmatchcase(group.name, pattern.partition("/")[0]) for group in groups.values()
             )
             if not any(fnmatchcase(name, pattern) for name in names) and not any(group_matches):
-                yield ConfigProblem(("hook", index, "targets"), f"no target is called {pattern!r}")
+                yield ConfigProblem(("hook", index, "targets"), f"no target matches {pattern!r}")
 
 
 def _matches_path_template(path: str, prefix: str, suffix: str) -> bool:
@@ -382,7 +390,7 @@ def _validate_outside_state_path(
     if vault is not None and f"{secret}/".startswith(f"{vault.state}/"):
         yield ConfigProblem(
             path,
-            f"is inside vault.state ({vault.state}), which is for rotator's own data: "
+            f"is inside vault.state ({vault.state}), which is reserved for rotator's state: "
             "choose a path outside it",
         )
 
@@ -414,9 +422,10 @@ def _validate_policy_reference(
     if key.expires_in <= time_in_use:
         yield ConfigProblem(
             (*path, "key", "expires_in"),
-            f"must be longer than {format_duration(time_in_use)}, or a key expires while it is still used: that is "
-            f"the longest time between rotations ({format_duration(interval)}), grace ({format_duration(policy.grace)}) and "
-            f"drain.deadline ({format_duration(policy.drain.deadline)}) together",
+            f"must be longer than {format_duration(time_in_use)}, or a key could expire while it "
+            "is in use. That is the sum of the longest time between rotations "
+            f"({format_duration(interval)}), grace ({format_duration(policy.grace)}) and "
+            f"drain.deadline ({format_duration(policy.drain.deadline)})",
         )
 
 
@@ -451,7 +460,7 @@ def find_excessive_limit_warnings(
         if (table.key.limit or 0.0) > MAX_LIMIT_USD:
             yield ConfigProblem(
                 (kind, index, "key", "limit"),
-                f"OpenRouter takes only limits below 1,000,000: a new key gets {MAX_LIMIT_USD:,}",
+                f"OpenRouter only accepts limits below $1,000,000, so a new key gets {format_money(MAX_LIMIT_USD)}",
             )
 
 
@@ -464,11 +473,11 @@ def find_missing_reset_warnings(targets: Mapping[int, TargetTable]) -> Iterator[
         index for index, table in targets.items() if table.key.limit and not table.key.limit_reset
     ]
     if without_reset:
-        others = f", as {len(without_reset) - 1} more" if without_reset[1:] else ""
+        others = f" (the same goes for {len(without_reset) - 1} more)" if without_reset[1:] else ""
         yield ConfigProblem(
             ("target", without_reset[0], "key", "limit"),
-            f"has no limit_reset{others}: a first key has the limit for life, and a key that has a "
-            'period keeps it; write limit_reset = "never", "daily", "weekly" or "monthly"',
+            f"has no limit_reset{others}, so a first key gets a lifetime limit and an existing "
+            'key keeps its period: set limit_reset = "never", "daily", "weekly" or "monthly"',
         )
 
 
@@ -481,15 +490,16 @@ def find_group_warnings(groups: Mapping[int, GroupTable]) -> Iterator[ConfigProb
         ) != index:
             yield ConfigProblem(
                 ("group", index, "secret"),
-                f"is that of group[{first_index}], so a name in both is one customer with one key, who can move "
-                "from one group to the other; if they are two, choose another secret",
+                f"is the same as in group[{first_index}], so a name that is in both groups is one "
+                "customer with one key, who can move between the groups; if the groups have "
+                "different customers, choose another secret",
             )
         has_individual_limits = not table.plan or any(plan.prepaid for plan in table.plan.values())
         if table.max_limit is None and is_primary_group(table, groups) and has_individual_limits:
             yield ConfigProblem(
                 ("group", index, "max_limit"),
-                f"is not set, so everybody who may write to {table.members[0]} can give a customer any limit, "
-                "or none: set the highest that you mean to give, such as max_limit = 500",
+                f"is not set, so anyone who can write to {table.members[0]} can give a customer any "
+                "limit, or no limit: set the highest limit that you allow, such as max_limit = 500",
             )
         if table.plan and table.key.limit is None:
             yield ConfigProblem(
@@ -512,7 +522,8 @@ def find_path_template_warnings(
         for path in dict.fromkeys((*list_paths, *own_secret_paths)):
             if _matches_path_template(path, prefix, suffix) and path not in table.members:
                 message = (
-                    f"also fits {path}, so an application that may read its customers' keys can read that, and a "
-                    "customer's key can be written there: choose a path that only the group uses"
+                    f"also matches {path}, so an application that can read customers' keys can read "
+                    "that secret too, and a customer's key could be written there: "
+                    "choose a path that only the group uses"
                 )
                 yield ConfigProblem(("group", index, "secret"), message)

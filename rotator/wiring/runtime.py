@@ -69,13 +69,13 @@ class ReadOnlyAuditSink:
     """The audit sink of read-only commands. It rejects every event, so audited writes fail."""
 
     def append(self, event: Event) -> str:
-        raise AuditUnavailableError(f"a command that changes nothing cannot record {event.name}")
+        raise AuditUnavailableError(f"a read-only command cannot record {event.name}")
 
     def head(self) -> AuditHead:
         return AuditHead("", "0" * 64)
 
     def check(self) -> None:
-        raise AuditUnavailableError("a command that changes nothing has none")
+        raise AuditUnavailableError("a read-only command does not open the audit trail")
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
         return ()
@@ -100,7 +100,7 @@ def _run_in_parallel(
     At the timeout, calls that have not started are canceled, and running calls continue in the
     background. Exceptions from `work` are discarded.
     """
-    pool = ThreadPoolExecutor(threads, thread_name_prefix="look")
+    pool = ThreadPoolExecutor(threads, thread_name_prefix="observe")
     try:
         wait([pool.submit(work, target) for target in targets], timeout=timeout)
     finally:
@@ -260,7 +260,7 @@ class Runtime:
         except ServiceError as error:
             if tell is None:
                 raise
-            tell(f"left out the customers of a group: {error}")
+            tell(f"skipping the customers of a group that cannot be loaded: {error}")
         targets = (*self.config.targets, *self.customers.targets())
         # While the set of targets is incomplete, routine retirement disables and deletes no old
         # keys, because a missing target may still serve one of them.

@@ -30,7 +30,9 @@ class _UnconfiguredStore:
     """Stands in for both the secret store and the ledger store, and rejects every call."""
 
     def read(self, *args: Any, **_: Any) -> NoReturn:
-        raise RejectedError("vault", f"read {args[0]}", "there is no configuration that names one")
+        raise RejectedError(
+            "vault", f"read {args[0]}", "no store is available without a configuration file"
+        )
 
     metadata = write = names = read
 

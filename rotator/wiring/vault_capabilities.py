@@ -30,7 +30,9 @@ Vault's ``default`` policy grants them too, but not every token has that policy.
 
 
 OWN_TOKEN_PURPOSE = ("own token",)
-DATA_FOLDER_PURPOSE = ('is "data/" in a path a folder, or copied from Vault\'s API',)
+DATA_FOLDER_PURPOSE = (
+    'check whether "data/" in a path is a folder or was copied from Vault\'s API',
+)
 """Rules whose only purpose is one of these two are optional: rotator works without them."""
 
 
@@ -106,7 +108,7 @@ def sign_up_rules(
     return (
         *(
             VaultPolicyRule(
-                locate(path).data, ("patch",), ("add customers, and change the settings of each",)
+                locate(path).data, ("patch",), ("add customers and change their settings",)
             )
             for path in group.members
         ),
@@ -114,11 +116,15 @@ def sign_up_rules(
             VaultPolicyRule(
                 locate(path).metadata,
                 READ_CAPABILITIES,
-                ("see its version, if Vault requires check-and-set",),
+                ("read the customer list's version, if Vault requires check-and-set",),
             )
             for path in group.members
         ),
-        VaultPolicyRule(key_metadata, READ_CAPABILITIES, ("see when a key is there; not the key",)),
+        VaultPolicyRule(
+            key_metadata,
+            READ_CAPABILITIES,
+            ("check whether a customer's key exists, without reading the key",),
+        ),
     )
 
 

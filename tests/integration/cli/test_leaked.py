@@ -567,7 +567,7 @@ def test_a_mistake_in_the_configuration_leaves_a_way_without_one(stand: Stand) -
     stand.path.write_text("[vault")
     ran = leaked(stand, stand.make_key(), "--yes")
     assert ran.returncode == 2
-    assert "is not TOML" in ran.stderr.splitlines()[0]
+    assert "invalid TOML" in ran.stderr.splitlines()[0]
     assert "`rotator leaked --key-file FILE` needs no configuration" in ran.stderr
 
 

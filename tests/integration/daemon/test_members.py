@@ -112,7 +112,7 @@ def test_a_group_that_cannot_be_read_holds_up_nobody_else(stand: Stand) -> None:
         old = stand.served()
         told = stand.call("rotate", "billing-api")
         assert told.exit_code == 0, told.output
-        assert "left out the customers of a group" in told.output
+        assert "skipping the customers of a group" in told.output
         # Who knows if one of them uses the old key?
         daemon.rotate_all()
         eventually(lambda: not daemon.state.registry.pending_requests(), "all are rotated")

@@ -93,7 +93,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
     # keys and tables
     "no instance": (change('instance = "prod"\n', ""), 0, "instance", 'instance = "prod"'),
     "an instance with capitals": (change('"prod"', '"Prod"'), 1, "instance", "lower-case"),
-    "an instance that is a number": (change('"prod"', "5"), 1, "instance", "text in quotes"),
+    "an instance that is a number": (change('"prod"', "5"), 1, "instance", "a quoted string"),
     "an instance with a newline at its end": (
         change('"prod"', r'"prod\n"'), 1, "instance", "lower-case letters",
     ),
@@ -102,7 +102,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
         change('every = "7d"', 'evry = "7d"'), 14, "policy.fast.evry", 'did you mean "every"',
     ),
     "an unknown key like no other": (
-        change("[daemon]", "[daemon]\nzzz = 1"), 12, "daemon.zzz", "known here: adopt_over",
+        change("[daemon]", "[daemon]\nzzz = 1"), 12, "daemon.zzz", "valid keys: adopt_over",
     ),
     "no vault at all": (
         re.sub(r"\[vault\].*?\n\n", "", GOOD, flags=re.DOTALL), 0, "vault", "[vault] is required",
@@ -169,7 +169,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
     ),
     # the two services
     "a password in an address": (
-        change("https://vault", f"https://me:{PASSWORD}@vault"), 7, "vault.address", "no password",
+        change("https://vault", f"https://me:{PASSWORD}@vault"), 7, "vault.address", "user name or password",
     ),
     "a password in a proxy's address": (
         change("[vault]", f'[vault]\nproxy = "http://me:{PASSWORD}@proxy"'), 7, "vault.proxy",
@@ -204,7 +204,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
     ),
     "a login by JWT whose token is written in the file": (
         login(f'method = "jwt", role = "r", jwt = "{PASSWORD}"'), 8, "vault.auth.jwt",
-        "must refer to the secret",
+        "must be a reference",
     ),
     "a login by JWT whose token is kept in the Vault that it opens": (
         login('method = "jwt", role = "r", jwt = { vault = "secret/a#b" }'), 8, "vault.auth.jwt",
@@ -228,7 +228,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
     ),
     "a mount with a mark of a URL": (
         login('method = "approle", role_id = "r", secret_id = { env = "S" }, mount = "a?b"'), 8,
-        "vault.auth.mount", "none of #",
+        "vault.auth.mount", "any of #",
     ),
     "a mount of nothing": (
         login('method = "cert", mount = "/"'), 8, "vault.auth.mount", "the mount's path",
@@ -238,7 +238,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
         "vault.auth.wrapped", "true or false",
     ),
     "a login without a method": (
-        change('method = "token", ', ""), 8, "vault.auth", "required with a method",
+        change('method = "token", ', ""), 8, "vault.auth", "requires a method",
     ),
     "a role without its secret id": (
         change('method = "token", token = { env = "VAULT_TOKEN" }', 'method = "approle", role_id = "r"'),
@@ -261,7 +261,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
         with_daemon('heartbeat = "15"'), 12, "daemon.heartbeat", "1h30m",
     ),
     "a duration that is a number": (
-        with_daemon("heartbeat = 15"), 12, "daemon.heartbeat", "text in quotes",
+        with_daemon("heartbeat = 15"), 12, "daemon.heartbeat", "a quoted string",
     ),
     "a heartbeat of next to nothing": (
         with_daemon('heartbeat = "99ms"'), 12, "daemon.heartbeat", "at least 100ms",
@@ -272,7 +272,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
     "a heartbeat of zero": (with_daemon('heartbeat = "0s"'), 12, "daemon.heartbeat", "longer than"),
     "no workers": (with_daemon("workers = 0"), 12, "daemon.workers", "at least 1"),
     "too many workers": (with_daemon("workers = 65"), 12, "daemon.workers", "at most 64"),
-    "workers as text": (with_daemon('workers = "8"'), 12, "daemon.workers", "whole number"),
+    "workers as text": (with_daemon('workers = "8"'), 12, "daemon.workers", "an integer"),
     "a claim that is shorter than its calls": (
         with_daemon('claim_timeout = "3m"'), 12, "daemon.claim_timeout", "at least 4m",
     ),
@@ -299,7 +299,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
     ),
     # policies
     "cron and every": (
-        with_policy('every = "7d"\ncron = "0 3 1 * *"'), 15, "policy.fast.cron", "keep one",
+        with_policy('every = "7d"\ncron = "0 3 1 * *"'), 15, "policy.fast.cron", "remove one",
     ),
     "a cron time that never comes": (
         with_policy('cron = "0 3 30 2 *"'), 14, "policy.fast.cron", "Bad day-of-month",
@@ -335,7 +335,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
         "earlier day first",
     ),
     "a blackout on a day that does not exist": (
-        with_policy('blackouts = ["2027-02-29"]'), 14, "policy.fast.blackouts[0]", "no such day",
+        with_policy('blackouts = ["2027-02-29"]'), 14, "policy.fast.blackouts[0]", "not a valid date",
     ),
     "a blackout without an end": (
         with_policy('blackouts = ["2026-12-20/2036-01-05"]'), 14, "policy.fast.blackouts",
@@ -396,7 +396,7 @@ BROKEN: dict[str, tuple[str, int, str, str]] = {
     "a path that climbs": (
         change("apps/search", "apps/../../sys/seal"), 23, "target[1].secret", '".."',
     ),
-    "a path with a glob": (change("apps/search", "apps/*"), 23, "target[1].secret", "none of"),
+    "a path with a glob": (change("apps/search", "apps/*"), 23, "target[1].secret", "any of #"),
     "a target in our own state": (
         change("secret/apps/search", "rotator/prod/x"), 23, "target[1].secret", "outside it",
     ),
@@ -508,7 +508,10 @@ def test_every_problem_is_told_at_once_in_the_order_of_the_file() -> None:
         ("[group.plan.pro]\npolicy = 'slow'", 'plan.pro.policy: there is no policy "slow"'),
         ("[group.plan.pro]\npolicy = 'rare'", "key.expires_in: must be longer than "),
         ("[group.plan.Pro]\nlimit = 5", "plan.Pro: must be 1 to 63 lower-case letters"),
-        ("[group.plan.default]\nlimit = 5", "plan.default: means no plan in a customer's settings"),
+        (
+            "[group.plan.default]\nlimit = 5",
+            'plan.default: is reserved, because it means "no plan"',
+        ),
     ],
 )
 def test_a_plan_that_cannot_be_sold_is_refused_with_its_place(plan: str, problem: str) -> None:
@@ -523,18 +526,21 @@ def test_a_plan_that_cannot_be_sold_is_refused_with_its_place(plan: str, problem
 @pytest.mark.parametrize(
     ("content", "said"),
     [
-        (b'instance = "prod"\nbroken\n', "config.toml:2: is not TOML"),
-        (b'instance = "prod"\ninstance = "prod"\n', "config.toml:2: is not TOML: Cannot overwrite"),
+        (b'instance = "prod"\nbroken\n', "config.toml:2: invalid TOML"),
+        (
+            b'instance = "prod"\ninstance = "prod"\n',
+            "config.toml:2: invalid TOML: Cannot overwrite",
+        ),
         (
             b"instance = prod",
-            "config.toml:1: is not TOML: Invalid value (at line 1, column 12); a value is text in quotes",
+            "config.toml:1: invalid TOML: Invalid value (at line 1, column 12); a value must be a quoted string",
         ),
         (f'management_key = "{KEY}'.encode(), "config.toml"),
-        (b"a = 50,00", "config.toml:1: is not TOML: Expected newline or end of document"),
+        (b"a = 50,00", "config.toml:1: invalid TOML: Expected newline or end of document"),
         (b"# Caf\xe9\na = \xff", "config.toml:1: is not UTF-8 text: save the file as UTF-8"),
         ("a = 1".encode("utf-16"), "config.toml:1: is not UTF-8 text: save the file as UTF-8"),
-        (b"a = " + b"[" * 50_000, "config.toml: is not TOML"),
-        (b"a = " + b"9" * 5_000, "config.toml: is not TOML"),
+        (b"a = " + b"[" * 50_000, "config.toml: invalid TOML"),
+        (b"a = " + b"9" * 5_000, "config.toml: invalid TOML"),
     ],
 )
 def test_a_file_that_is_not_toml_is_refused_with_its_line(content: bytes, said: str) -> None:
@@ -547,15 +553,15 @@ def test_a_file_that_is_not_toml_is_refused_with_its_line(content: bytes, said: 
 @pytest.mark.parametrize(
     ("line", "cause"),
     [
-        ("limit = 50,00", "a value is text in quotes, a number such as 50.0, true or false"),
-        ("every = 30d", "a value is text in quotes, a number such as 50.0, true or false"),
+        ("limit = 50,00", "a value must be a quoted string, a number such as 50.0, true or false"),
+        ("every = 30d", "a value must be a quoted string, a number such as 50.0, true or false"),
         ("limit =\u00a050", "the character there is a NO-BREAK SPACE"),
         ("name = \u201cbilling\u201d", "the character there is a LEFT DOUBLE QUOTATION MARK"),
     ],
 )
 def test_what_was_copied_or_typed_otherwise_is_told_with_its_cause(line: str, cause: str) -> None:
     (problem,) = problems(f"# a comment\r\n{line}\r\n")
-    assert problem.startswith("config.toml:2: is not TOML: ")
+    assert problem.startswith("config.toml:2: invalid TOML: ")
     assert problem.endswith(f"; {cause}")
 
 

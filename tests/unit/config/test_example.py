@@ -101,7 +101,7 @@ def test_every_setting_has_an_effect(settings: type) -> None:
     code = "".join(
         file.read_text("utf-8")
         for file in (ROOT / "rotator").rglob("*.py")
-        if file not in declared and "config" not in file.parts
+        if file not in declared and "config" not in file.relative_to(ROOT).parts
     )
     unread = [each.name for each in fields(settings) if not re.search(rf"\.{each.name}\b", code)]
     assert unread == []

@@ -22,13 +22,13 @@ def refused(path: Path) -> str:
 def test_a_pipe_without_a_writer_is_refused_and_not_waited_for(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
-    assert refused(pipe).endswith("is a pipe or a device: name a regular file")
+    assert refused(pipe).endswith("is a pipe or a device: use a regular file")
     with pytest.raises(ConfigurationError, match="is a pipe or a device"):
         SecretResolver({}).read(SecretSource(file=pipe), "vault.auth.token")
 
 
 def test_a_device_without_an_end_is_refused() -> None:
-    assert refused(Path("/dev/zero")).endswith("is a pipe or a device: name a regular file")
+    assert refused(Path("/dev/zero")).endswith("is a pipe or a device: use a regular file")
 
 
 def test_a_folder_is_refused(tmp_path: Path) -> None:
@@ -39,8 +39,8 @@ def test_a_file_that_is_too_long_is_refused_before_it_is_read(tmp_path: Path) ->
     file = tmp_path / "config.toml"
     file.write_text(GOOD)
     os.truncate(file, 50_000_000)
-    assert refused(file).endswith("is longer than 4194304 bytes")
-    with pytest.raises(ConfigurationError, match="is longer than 65536 bytes"):
+    assert refused(file).endswith("is larger than 4194304 bytes")
+    with pytest.raises(ConfigurationError, match="is larger than 65536 bytes"):
         SecretResolver({}).read(SecretSource(file=file), "vault.auth.token")
 
 

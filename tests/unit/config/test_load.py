@@ -329,8 +329,8 @@ def test_a_file_that_is_not_there_is_one_problem(tmp_path: Path) -> None:
         ),
         (
             ('secret = "secret/a"', 'secret = "secret/a"\nkey.limit = 20'),
-            ("config.toml:11: target[0].key.limit: has no limit_reset: a first key has the limit for "
-            'life, and a key that has a period keeps it; write limit_reset = "never", "daily", '
+            ("config.toml:11: target[0].key.limit: has no limit_reset, so a first key gets a lifetime "
+            'limit and an existing key keeps its period: set limit_reset = "never", "daily", '
             '"weekly" or "monthly"'),
         ),
         (
@@ -343,8 +343,8 @@ def test_a_file_that_is_not_there_is_one_problem(tmp_path: Path) -> None:
                 ('[policy.p]\ncron = "0 3 * * sun"\njitter = "2h"\nwindows = ["sun 02:00-04:00"]\n'
                 '[[target]]'),
             ),
-            ("config.toml:10: policy.p.jitter: can move a rotation past the end of its window, and "
-            "then it waits for the next one: make jitter shorter"),
+            ("config.toml:10: policy.p.jitter: can push a rotation past the end of its window, which "
+            "delays it until the next window: make jitter shorter"),
         ),
     ],
 )  # fmt: skip
@@ -357,14 +357,16 @@ def test_what_is_legal_but_may_be_a_mistake_is_a_warning(
 def test_a_setting_of_the_first_release_without_effect_is_accepted_with_a_warning() -> None:
     config = read(MINIMAL + '[daemon]\nworkers = 2\nlease = "60s"')
     (warning,) = config.warnings
-    assert warning == "config.toml:13: daemon.lease: has no effect any more: remove it"
+    assert warning == "config.toml:13: daemon.lease: is obsolete and has no effect: remove it"
     assert config.daemon == DaemonConfig(workers=2)
 
 
 def test_a_limit_that_openrouter_does_not_take_stops_no_start_and_is_a_warning() -> None:
     group = '[[group]]\nname = "g"\nmembers = "secret/g"\nsecret = "secret/g/{member}"'
     text = f"{MINIMAL}key.limit = 1_000_000\nkey.limit_reset = 'never'\n{group}\nkey.limit = 5e6\nmax_limit = 9e6"
-    told = "key.limit: OpenRouter takes only limits below 1,000,000: a new key gets 999,999.99"
+    told = (
+        "key.limit: OpenRouter only accepts limits below $1,000,000, so a new key gets $999,999.99"
+    )
     assert read(text).warnings == (
         f"config.toml:11: target[0].{told}",
         f"config.toml:17: group[0].{told}",
@@ -374,7 +376,7 @@ def test_a_limit_that_openrouter_does_not_take_stops_no_start_and_is_a_warning()
 def test_a_group_without_a_highest_limit_is_a_warning() -> None:
     group = '[[group]]\nname = "g"\nmembers = "secret/g"\nsecret = "secret/g-keys/{member}"\n'
     (warning,) = read(f"{MINIMAL}\n{group}").warnings
-    assert "group[0].max_limit: is not set, so everybody who may write to secret/g can" in warning
+    assert "group[0].max_limit: is not set, so anyone who can write to secret/g can" in warning
     assert read(f"{MINIMAL}\n{group}max_limit = 500").warnings == ()
 
 
@@ -411,7 +413,7 @@ def test_a_secret_file_that_everyone_may_read_is_a_warning(tmp_path: Path) -> No
     file.chmod(0o644)
     (warning,) = read(text).warnings
     assert warning == (
-        f"config.toml:3: openrouter.management_key: everybody can read {file}: run chmod o= {file}"
+        f"config.toml:3: openrouter.management_key: {file} is world-readable: run `chmod o= {file}`"
     )
     signed = (
         f'[[hook]]\non = "published"\ncall = "http://app.shop.svc/"\nsecret = {{ file = "{file}" }}'
@@ -423,7 +425,7 @@ def test_a_secret_file_that_everyone_may_read_is_a_warning(tmp_path: Path) -> No
 def test_a_hook_for_no_target_is_a_warning() -> None:
     hook = '[[hook]]\non = "published"\ncall = ["true"]\ntargets = '
     (warning,) = read(f'{MINIMAL}\n{hook}["*", "biling"]').warnings
-    assert "hook[0].targets: no target is called 'biling'" in warning
+    assert "hook[0].targets: no target matches 'biling'" in warning
 
 
 def test_the_url_of_a_hook_stays_as_it_is_written() -> None:
@@ -513,7 +515,10 @@ def test_a_window_is_read_or_refused_with_its_place(window: str) -> None:
 def test_two_groups_may_serve_keys_in_the_same_place_and_people_are_told_what_that_means() -> None:
     group = '[[group]]\nname = "{0}"\nmembers = "secret/{0}"\nsecret = "secret/keys/{{member}}"\nmax_limit = 5\n'
     (warning,) = read(MINIMAL + group.format("one") + group.format("two")).warnings
-    assert "group[1].secret: is that of group[0], so a name in both is one customer" in warning
+    assert (
+        "group[1].secret: is the same as in group[0], so a name that is in both groups is one customer"
+        in warning
+    )
 
 
 def test_people_are_told_if_a_customer_s_name_leads_to_something_else() -> None:
@@ -522,14 +527,14 @@ def test_people_are_told_if_a_customer_s_name_leads_to_something_else() -> None:
     groups = group.format("one", "secret/lists/partners", "secret/one")
     groups += group.format("two", "secret/two", "secret/lists")
     (warning,) = read(MINIMAL + groups).warnings
-    assert "group[1].secret: also fits secret/lists/partners" in warning
+    assert "group[1].secret: also matches secret/lists/partners" in warning
     key = 'management_key = { vault = "keys/root#management" }'
     text = re.sub("(?m)^management_key = .*$", key, MINIMAL)
     (warning,) = read(text + group.format("one", "secret/one", "keys")).warnings
-    assert "group[0].secret: also fits keys/root" in warning
+    assert "group[0].secret: also matches keys/root" in warning
 
 
 def test_three_months_written_as_minutes_are_a_warning() -> None:
     (warning,) = read(f'{MINIMAL}\n[policy.standard]\nevery = "3m"').warnings
-    assert "policy.standard.every: is less than an hour: m means minutes" in warning
+    assert "policy.standard.every: is less than an hour (m means minutes" in warning
     assert read(f'{MINIMAL}\n[policy.standard]\nevery = "3m"\nmin_age = "1s"').warnings == ()

@@ -58,7 +58,7 @@ def test_two_groups_may_follow_one_list_and_the_first_leads() -> None:
     for more, told in (
         (
             GROUP.format("b", '["secret/customers", "secret/more"]'),
-            "two groups may follow the same members",
+            "groups that share a customer list must have identical",
         ),
         (
             GROUP.format("b", '"secret/customers"') + "[group.plan.pro]\nlimit = 5",

@@ -98,9 +98,9 @@ def test_a_reference_that_leads_nowhere_is_named(tmp_path: Path) -> None:
         f"openrouter.management_key: file {missing}: cannot be read: No such file or directory"
     )
     assert refused(source(env="KEY")).endswith(
-        "env KEY: is not set: set this environment variable before you start rotator; sudo passes none on"
+        "env KEY: is not set: export this environment variable before you start rotator (sudo does not pass it on)"
     )
-    assert "started by systemd" in refused(source(credential="key"))
+    assert "systemd sets it" in refused(source(credential="key"))
     assert refused(source(vault="a/b#c")).endswith("vault a/b#c: does not exist")
 
 
@@ -113,8 +113,8 @@ def test_a_reference_that_leads_nowhere_is_named(tmp_path: Path) -> None:
         (f"{VALUE} ".encode(), "spaces"),
         (f"{VALUE}\x00".encode(), "other characters"),
         (f"{VALUE}é".encode(), "other characters"),
-        (VALUE.encode() + b"\xff", "is not text"),
-        (VALUE.encode() * 10_000, "is longer than"),
+        (VALUE.encode() + b"\xff", "is not UTF-8 text"),
+        (VALUE.encode() * 10_000, "is larger than"),
     ],
 )
 def test_what_could_not_be_sent_is_refused_and_not_shown(

@@ -133,4 +133,4 @@ def test_what_kubernetes_writes_for_everyone_in_the_pod_is_no_warning(folder: Pa
     (folder / "jwt").chmod(0o644)
     where = f'role = "r", jwt = {{ file = "{folder}/jwt" }}'
     assert config(f'method = "kubernetes", {where}').warnings == ()
-    assert "everybody can read" in config(f'method = "jwt", {where}').warnings[0]
+    assert "is world-readable" in config(f'method = "jwt", {where}').warnings[0]
