@@ -25,14 +25,16 @@ def list_account_keys(
         if error.status not in {403, 404}:
             raise
         keys = issuer.list_keys(None)  # also rejected if this is not a management key
-        warn(f"only one workspace is listed, since the management key may not see others: {error}")
+        warn(
+            f"only one workspace is listed, because the management key may not list workspaces: {error}"
+        )
         return [(key, "default") for key in keys]
     by_hash: dict[str, tuple[IssuedKey, str]] = {}
     for workspace_id, workspace in workspaces.items():
         try:
             by_hash |= {key.hash: (key, workspace.name) for key in issuer.list_keys(workspace_id)}
         except RejectedError as error:
-            warn(f"workspace {workspace.name} is left out: {error}")
+            warn(f"workspace {workspace.name} is skipped: {error}")
     return list(by_hash.values())
 
 

@@ -89,7 +89,7 @@ def _audit_stop(runtime: Runtime, caller: Caller) -> None:
             runtime.audit_stop(context)
     except AuditUnavailableError as error:
         caller.warn(
-            f"only the end of this command could not be recorded (run `rotator check`): {error}"
+            f"all changes are audited, but the end of this command is not (run `rotator check`): {error}"
         )
 
 

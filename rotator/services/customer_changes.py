@@ -109,7 +109,7 @@ def validate_customer_ids(
         heading = ["nothing was changed:"] if len(ids) > 1 else []
         raise InvalidRequestError("\n".join([*heading, *errors]))
     for new_id, existing_id in roster.find_lookalike_ids(ids).items():
-        caller.warn(f"{group.name}/{existing_id} is another customer than {group.name}/{new_id}")
+        caller.warn(f"{group.name}/{existing_id} and {group.name}/{new_id} are different customers")
 
 
 def _describe_existing(group: Group, roster: Roster, ids: Collection[str]) -> list[str]:
@@ -123,14 +123,14 @@ def _describe_existing(group: Group, roster: Roster, ids: Collection[str]) -> li
     if ended:
         errors.append(
             f"{_format_targets(group, ended)} {'has' if len(ended) == 1 else 'have'} left: "
-            f"`rotator member resume {shlex.join(ended)}` brings them back; "
-            "what they spent still counts"
+            f"`rotator member resume {shlex.join(ended)}` reactivates them; "
+            "their earlier spending still counts"
         )
     if current:
         targets = shlex.join(f"{group.name}/{customer}" for customer in current)
         errors.append(
-            f"{_format_targets(group, current)} {'exists' if len(current) == 1 else 'exist'} "
-            f"already: `rotator status {targets}` says more, "
+            f"{_format_targets(group, current)} already {'exists' if len(current) == 1 else 'exist'}: "
+            f"`rotator status {targets}` shows details, "
             f"`rotator member set {shlex.join(current)}` changes settings"
         )
     return errors
@@ -311,7 +311,9 @@ def audit_customer_change(
         for group in groups:
             audit_command(context, "member", f"{group.name}/{customer}", current_operator(), detail)
     except AuditUnavailableError as error:
-        caller.warn(f"it is done, but the audit trail does not say who did it: {error}")
+        caller.warn(
+            f"the change is saved, but the audit trail does not record who made it: {error}"
+        )
 
 
 def invalid_settings_error(errors: Mapping[str, str]) -> InvalidRequestError:

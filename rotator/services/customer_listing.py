@@ -98,8 +98,8 @@ def list_customers(
         served_here = [target for target in targets.values() if target.name not in served_by]
         if min_percent is not None and len(served_here) > MAX_CUSTOMER_LOOKUPS:
             raise InvalidRequestError(
-                "too many customers to ask what each has spent: "
-                f"`rotator spend {group.name} --over {min_percent}` shows them"
+                "the group has too many customers to filter by spending: "
+                f"run `rotator spend {group.name} --over {min_percent}` instead"
             )
         sync_results = [
             customer_list.sync_result

@@ -233,7 +233,9 @@ def _reconcile_target(
 
 def _served_by_sibling(name: str, sibling: str) -> Outcome:
     """Return the outcome for a target that is skipped because a sibling group serves its key."""
-    detail = f"this is saved, but the customer's key is served as {sibling}, and stays as it is"
+    detail = (
+        f"the settings are saved, but the customer's key is served as {sibling}, which is unchanged"
+    )
     return Outcome(name, ResultCode.UNCHANGED, detail=detail)
 
 
@@ -368,7 +370,7 @@ def _schedule(request: CustomerUpdateRequest, customer: Customer, now: datetime)
         return {**settings, name: schedule}
     if value_on_day == requested:
         raise InvalidRequestError(
-            f"{name} {requested} counts then, too: `--{name} NAME --from DAY` says what comes after it"
+            f"{name} {requested} would also apply after that day: use `--{name} NAME --from DAY` to set what follows it"
         )
     return {
         name: append_schedule_step(

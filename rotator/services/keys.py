@@ -143,12 +143,12 @@ def _try_find_owners(runtime: Runtime, caller: Caller) -> KeyOwners | None:
     try:
         owners = _find_all_owners(runtime)
     except ServiceError as error:
-        caller.warn(f"cannot tell whose keys they are: {error}")
+        caller.warn(f"failed to look up the owners of the keys: {error}")
         return None
     if owners.unreadable_targets:
         count = pluralize(len(owners.unreadable_targets), "target")
         names = ", ".join(owners.unreadable_targets[:_MAX_TARGETS_IN_MESSAGE])
-        next_step = f"`rotator status {owners.unreadable_targets[0]}` says why"
+        next_step = f"`rotator status {owners.unreadable_targets[0]}` shows the cause"
         caller.warn(f"{count} could not be read, such as {names}: {next_step}")
     return owners
 
@@ -181,9 +181,9 @@ def _ensure_unused(owners: KeyOwners, key: IssuedKey, *, disabling: bool) -> Non
     owner, short_hash = owners.find_owner(key), key.hash[:12]
     if owner.role is KeyRole.SERVED:
         next_step = (
-            f"`rotator rotate {owner.target}` replaces it. To stop the target: docs/runbook.md#a-key-has-leaked"
+            f"`rotator rotate {owner.target}` replaces it. To stop the target, see docs/runbook.md#a-key-has-leaked"
             if disabling
-            else f"`rotator status {owner.target}` says why it is off"
+            else f"`rotator status {owner.target}` shows why it is disabled"
         )
         cause = f"{owner.target} serves it: {next_step}"
     elif owner.role is KeyRole.OLD:
@@ -191,12 +191,12 @@ def _ensure_unused(owners: KeyOwners, key: IssuedKey, *, disabling: bool) -> Non
         cause = f"it is an old key of {owner.target}: use `rotator {command}`"
     elif owner.role is KeyRole.OF_ANOTHER:
         cause = (
-            f"another installation of rotator made it, for {owner.target}: use that one, or "
-            "OpenRouter's console if it is gone"
+            f"another installation of rotator created it for {owner.target}: use that installation, or "
+            "OpenRouter's console if the installation no longer exists"
         )
     elif owners.unreadable_targets:
         names = ", ".join(owners.unreadable_targets[:_MAX_TARGETS_IN_MESSAGE])
-        cause = f"{names} could not be read, and may use it"
+        cause = f"{names} could not be read, and may use the key"
     else:
         return
-    raise KeyInUseError(f"{short_hash} is left as it is: {cause}")
+    raise KeyInUseError(f"{short_hash} was not changed: {cause}")

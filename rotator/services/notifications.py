@@ -32,7 +32,9 @@ def send_test_notification(config: Config, caller: Caller) -> NotificationTestRe
         ServiceError: no destination was reached.
     """
     if config.notify is None:
-        raise InvalidRequestError(f"{config.source} has no [notify]: see docs/configuration.md")
+        raise InvalidRequestError(
+            f"{config.source} has no [notify] section: see docs/configuration.md"
+        )
     with open_runtime(config, "status", caller) as runtime:
         assert runtime.notifier is not None  # because [notify] is configured
         failures = runtime.notifier.send(f"rotator {config.instance}", _TEST_MESSAGE)

@@ -54,8 +54,8 @@ def describe_invalid_customers(runtime: Runtime) -> dict[str, str]:
     """
     return {
         f"{customer_list.group.name}/{customer}": (
-            f"{customer_list.group.name}/{customer} gets no key, because its settings in {customer_list.path} have a mistake: "
-            f"{error}. Correct it there{_suggest_add_command(customer_list.group, customer, error)}"
+            f"{customer_list.group.name}/{customer} gets no key, because its settings in {customer_list.path} are invalid: "
+            f"{error}. Correct them there{_suggest_add_command(customer_list.group, customer, error)}"
         )
         for customer_list in runtime.customers.customer_lists()
         for customer, error in customer_list.sync_result.errors.items()
@@ -71,7 +71,7 @@ def _suggest_add_command(group: Group, customer: str, validation_error: str) -> 
     )
     option = {"state": "", **options}.get(setting_match[1]) if setting_match else None
     return (
-        f", or type `rotator member add {shlex.quote(customer)}{option}`"
+        f", or run `rotator member add {shlex.quote(customer)}{option}`"
         if option is not None
         else ""
     )
@@ -83,7 +83,7 @@ def describe_unserved_customers(runtime: Runtime) -> dict[str, str]:
     Either the customer's settings are invalid, or a sibling group serves the customer's key.
     """
     return describe_invalid_customers(runtime) | {
-        name: f"the customer's key is served as {sibling}: name that"
+        name: f"the customer's key is served as {sibling}: use that name instead"
         for name, sibling in runtime.customers.served_by_siblings().items()
     }
 
@@ -113,16 +113,18 @@ def resolve_targets(
             hint = suggestion = format_suggestion(name, known)
             if not suggestion and known:
                 listed = ", ".join(known) if len(known) <= _MAX_LISTED_TARGETS else ""
-                hint = f"it has {listed}" if listed else f"`rotator status` lists all {len(known)}"
+                hint = (
+                    f"its targets are {listed}"
+                    if listed
+                    else f"`rotator status` lists all {len(known)}"
+                )
             if config.groups and not suggestion and parse_customer_ref(name) is None:
                 first_group = config.groups[0].name
-                hint = (
-                    f"a customer is called {first_group}/{name}; `rotator member list` lists them"
-                )
+                hint = f"a customer's target is called {first_group}/{name}; `rotator member list` lists them"
             if any(group.name == name for group in config.groups):
                 hint = f"it is a group: `rotator member list --group {name}` lists its customers"
             if config.ignored:
-                hint = "it may be one that was left out: correct the mistakes above"
+                hint = "it may have been skipped as invalid: fix the errors above"
             message = f"{config.source} has no target {name!r}; {hint}"
             raise InvalidRequestError(message.rstrip("; "))
         resolved[name] = known[name]
@@ -140,9 +142,13 @@ def resolve_group(config: Config, name: str | None) -> Group:
         raise InvalidRequestError(f"{config.source} has no [[group]]: see docs/customers.md")
     primary_names = [group.name for group in groups.values() if group.is_primary]
     if name is None and len(primary_names) > 1:
-        raise InvalidRequestError(f"name one with --group: {', '.join(primary_names)}")
+        raise InvalidRequestError(
+            f"there are several groups; choose one with --group: {', '.join(primary_names)}"
+        )
     if name is not None and name not in groups:
-        raise InvalidRequestError(f"there is no group {name!r}: there is {', '.join(groups)}")
+        raise InvalidRequestError(
+            f"there is no group {name!r}; configured groups: {', '.join(groups)}"
+        )
     return groups[name or primary_names[0]]
 
 
@@ -166,6 +172,6 @@ def resolve_linked_groups(
         (name,) = inferred
     linked = groups_sharing_list(config.groups, group := resolve_group(config, name))
     if not group.is_primary:
-        cause = f"{group.name} follows the customers of {linked[0].name}, so this changes both"
-        raise InvalidRequestError(f"{cause}: leave out --group, or name {linked[0].name}")
+        cause = f"{group.name} shares the customer list of {linked[0].name}, so this changes both groups"
+        raise InvalidRequestError(f"{cause}: omit --group, or name {linked[0].name}")
     return linked

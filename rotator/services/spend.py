@@ -232,7 +232,7 @@ def _read_closed_period(
     usage = read_period_usage(runtime.ledgers, period)
     if usage is None:
         raise NoSpendReportError(
-            f"there are no figures for {period}: rotator did not run when it ended, or it is not over"
+            f"there is no spend report for {period}: the period is not over, or rotator was not running when it ended"
         )
     rows = [
         SpendRow(target, amount, is_lower_bound=target in usage.undercounted_targets)

@@ -61,7 +61,7 @@ _ROUTINE_STATES = frozenset(
     {TargetState.OK, TargetState.NEW, TargetState.SUSPENDED, TargetState.ENDED}
 )
 """Customers in these states are only counted, and get no row of their own."""
-_LOST_GROUP_HINT = "if its table was lost, `rotator --config new.toml init` writes it"
+_LOST_GROUP_HINT = "if the [[group]] was lost, `rotator --config new.toml init` regenerates it"
 _STATE_SORT_ORDER = {state: index for index, state in enumerate(TargetState)}
 
 MAX_POLICY_LOOKUPS = 200
@@ -309,7 +309,9 @@ def observe_targets(
                     context, observation.snapshot, include_policies=include_policies
                 )
             except ServiceError as error:
-                attachment_errors.append(f"It is not known what keys are attached to: {error}")
+                attachment_errors.append(
+                    f"Failed to look up the keys' guardrails and allowlists: {error}"
+                )
         plan = plan_target(observation.snapshot)
         status = build_target_status(observation.snapshot, plan)
         will_rotate = preview and status.next_due is not None and not attachment_errors
@@ -473,7 +475,7 @@ def build_status_report(
         with_key = find_targets_with_working_key(report.listing, report.now)
         customers = (ref for ref in map(parse_customer_ref, with_key) if ref is not None)
         without_group = [str(ref) for ref in customers if not known & {ref.group, ref.customer_id}]
-        warning = f"No [[group]] of this file is for {format_names(sorted(without_group))}: {_LOST_GROUP_HINT}"
+        warning = f"The configuration has no [[group]] for {format_names(sorted(without_group))}: {_LOST_GROUP_HINT}"
         report = replace(report, missing_group_warning=warning if without_group else None)
     working: frozenset[str] | None = None
     rows = report.rows

@@ -300,7 +300,7 @@ def _final_outcome(outcome: Outcome, list_error: RotatorError | None) -> Outcome
     if outcome.verdict is not ResultCode.DONE:
         return outcome
     detail = (
-        f"all its keys are off, and stay off. But its list does not say so: {list_error}. "
-        "Repeat the command once that is mended"
+        f"all its keys are disabled and stay disabled, but the customer list was not updated: {list_error}. "
+        "Fix that, then run the command again"
     )
     return replace(outcome, verdict=ResultCode.ATTENTION, detail=detail)

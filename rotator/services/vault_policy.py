@@ -69,7 +69,7 @@ class VaultPolicy:
             purposes = rule.purposes
             yield _format_rule(rule)
         if self.optional_rules:
-            yield f"# {self.optional_hint} without the #:"
+            yield f"# {self.optional_hint}:"
         for rule in self.optional_rules:
             yield f"# {_format_rule(rule)}"
 
@@ -85,11 +85,11 @@ def generate_vault_policy(config: Config, request: VaultPolicyRequest) -> VaultP
     if request.sign_up_group is None:
         rules = required_rules(config, locate, read_only=request.read_only)
         optional = () if request.read_only else peer_ledger_rules(config, locate)
-        hint = "If another configuration has the same `vault.state`, add these lines"
+        hint = "If another configuration has the same `vault.state`, uncomment these lines"
     else:
         rules = sign_up_rules(resolve_group(config, request.sign_up_group), locate)
         optional = (spending_reader_rule(config, locate),)
-        hint = "To show customers what they spent, add this line"
+        hint = "To show customers what they spent, uncomment this line"
     if request.uninstall:
         rules, optional = uninstall_rules(config, locate), ()
     _reject_templates((*rules, *optional))
@@ -127,7 +127,7 @@ def _build_mount_locator(config: Config, mounts: Iterable[str]) -> Callable[[str
 def _reject_templates(rules: Iterable[VaultPolicyRule]) -> None:
     """Raise `ConfigurationError` for paths that Vault would interpret as a template."""
     problems = tuple(
-        f"{', '.join(rule.purposes)}: {rule.path}: has {{{{ or ${{, which is a template in a "
+        f"{', '.join(rule.purposes)}: {rule.path}: contains {{{{ or ${{, which starts a template in a "
         "Vault policy: choose another path"
         for rule in rules
         if "{{" in rule.path or "${" in rule.path
@@ -137,14 +137,14 @@ def _reject_templates(rules: Iterable[VaultPolicyRule]) -> None:
 
 
 def _format_header(config: Config, request: VaultPolicyRequest) -> Iterator[str]:
-    subject = "rotator needs"
+    subject = "rotator"
     if request.sign_up_group is not None:
-        subject = "a sign-up service needs"
+        subject = "a sign-up service"
     elif request.read_only:
-        subject = "`rotator status`, `plan` and `spend` need"
-    yield f"The least that {subject} in Vault, for {config.source}."
+        subject = "`rotator status`, `plan` and `spend`"
+    yield f"Least-privilege Vault policy for {subject}, generated from {config.source}."
     if config.vault.namespace is not None:
-        yield f"Write it in the namespace {config.vault.namespace}."
+        yield f"Write this policy in the namespace {config.vault.namespace}."
 
 
 def _format_rule(rule: VaultPolicyRule) -> str:

@@ -16,7 +16,7 @@ from tests.support.stand import Stand
 __all__ = ["later"]
 
 STEP = 3 * DAY
-PROMISED = "access goes on after"
+PROMISED = "access continues after"
 
 
 @pytest.mark.parametrize("life", [20 * DAY, 40 * DAY], ids=["short", "long"])

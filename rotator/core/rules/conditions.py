@@ -47,7 +47,7 @@ def check_foreign_value(snapshot: Snapshot) -> Finding | None:
     replaces = f"`rotator rotate {target.name} {flags}`"
     if ledger.foreign.manages:
         detail = (
-            "It is a management key: everybody who reads it can create, change and delete all keys. Replace it now: "
+            "It is a management key: anyone who can read it can create, change and delete all keys. Replace it now: "
             f"{replaces}. Then delete it at {MANAGEMENT_KEYS_URL}; if rotator itself uses it, give rotator another one first."
         )
     elif ledger.foreign.several and leaked:

@@ -66,7 +66,7 @@ class CreditBalance:
     def build_alerts(self) -> dict[str, str]:
         """Return what a person should know, under the name of its kind."""
         if self.is_exhausted:
-            text = "The account's credit has ended, so OpenRouter refuses all calls: buy credits"
+            text = "The account's credits are exhausted, so OpenRouter rejects all requests: buy credits"
             return {"ended": text}
         if (
             self.runs_out_at is not None

@@ -38,7 +38,9 @@ def read_ledger_heads(config: Config, caller: Caller) -> dict[str, datetime]:
     trails = {head.trail for head, _ in heads}
     if trails and own_trail not in trails:
         others = ", ".join(sorted(trails))
-        raise InvalidRequestError(f"Vault remembers no line of {own_trail}, but of {others}")
+        raise InvalidRequestError(
+            f"the ledgers do not refer to the audit trail {own_trail}, only to {others}"
+        )
     return {head.digest: stored_at for head, stored_at in heads if head.trail == own_trail}
 
 

@@ -109,13 +109,11 @@ def parse_customer_file(data: bytes, layout: CsvLayout | None = None) -> Custome
         else:
             settings = _parse_row(names, line, cells, problems)
             if "active" in names and not any(cells[names.index("active") :][:1]):
-                message = (
-                    "the cell for active is empty, which may mean not ticked: write true or false"
-                )
+                message = "the cell for active is empty, which may mean false: write true or false"
                 problems.append(CsvProblem(line, message))
             customer = str(settings.pop("member", f"line.{line}"))
             if customer in rows:
-                message = f"{quote_untrusted(customer)} is in line {rows[customer].line}, too"
+                message = f"{quote_untrusted(customer)} is already in line {rows[customer].line}"
                 problems.append(CsvProblem(line, message))
             else:
                 rows[customer] = CustomerRow(line, settings, looks_like_sum=label is not None)
@@ -155,7 +153,7 @@ def _parse_row(
     """Return a row's values in the known columns, and append its errors to `problems`."""
     values: dict[str, str | float] = {}
     if len(cells) > len(names):
-        message = f"{len(cells)} cells in {len(names)} columns: does one need quotation marks?"
+        message = f"{len(cells)} cells in {len(names)} columns: put cells that contain the separator in quotation marks"
         problems.append(CsvProblem(line, message))
     if "member" in names and not any(cells[names.index("member") :][:1]):
         problems.append(CsvProblem(line, "the column member is empty"))

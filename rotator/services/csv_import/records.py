@@ -131,7 +131,7 @@ def read_records(data: bytes, expected: Collection[str]) -> Iterator[CsvRecord]:
         except StopIteration:
             return
         except csv.Error as error:
-            message = f"cannot be read: is there a quotation mark too few or too many? ({error})"
+            message = f"invalid CSV: check for a missing or extra quotation mark ({error})"
             raise InvalidCsvError([CsvProblem(line, message)]) from None
         if any(cells) and not cells[0].startswith(_EXCEL_SEPARATOR_HINT):
             cell_count += len(cells)

@@ -162,7 +162,7 @@ def _find_past_dates(
             if is_schedule(name, value) and value != schedules.get(name):
                 _, (first_date, _), *_ = parse_schedule(name, str(value))
                 if first_date <= now:
-                    message = f"{first_date:%Y-%m-%d} has passed: write what counts now"
+                    message = f"{first_date:%Y-%m-%d} is in the past: use a future date, or write the value that applies now"
                     yield CsvProblem(row.line, message)
 
 

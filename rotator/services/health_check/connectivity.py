@@ -25,6 +25,7 @@ from rotator.engine.observation.attachments import (
     find_full_allowlists,
 )
 from rotator.engine.observation.key_listing import AccountListing
+from rotator.engine.rate_limiter import SCHEDULED_QUOTA_FRACTION
 from rotator.engine.spend_monitor import read_credit
 from rotator.engine.storage.liveness import read_last_run
 from rotator.engine.storage.write_quota import QUOTA_WARNING_FRACTION, read_todays_write_count
@@ -108,10 +109,13 @@ def _check_notifications(runtime: Runtime) -> Iterator[CheckResult]:
     """Check the notification destinations, as far as possible without sending a notification."""
     if runtime.notifier is None:
         return
-    name, test_hint = "notify", "`rotator notify test` sends a message"
+    name, test_hint = "notify", "`rotator notify test` sends a test notification"
     if find_spec("apprise") is None:
         yield CheckResult(
-            name, False, "apprise is missing, so no message is sent", APPRISE_INSTALL_HINT
+            name,
+            False,
+            "apprise is not installed, so no notification is sent",
+            APPRISE_INSTALL_HINT,
         )
         return
     with suppress(RejectedError):  # `_check_secret_references` reports an unreadable URL
@@ -121,7 +125,7 @@ def _check_notifications(runtime: Runtime) -> Iterator[CheckResult]:
                 name, False, failure, f"correct its URL in `notify.to`; then {test_hint}"
             )
         if not failures:
-            yield CheckResult(name, True, f"nothing is wrong with the receivers' URLs; {test_hint}")
+            yield CheckResult(name, True, f"no problem found in the destination URLs; {test_hint}")
 
 
 def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
@@ -134,9 +138,7 @@ def _check_hooks(runtime: Runtime) -> Iterator[CheckResult]:
             hint = "otherwise no old key is disabled after a rotation"
             yield CheckResult("hook", True, f"{hook.call[0]}: {problem}", hint, warning=True)
     if runtime.config.hooks:
-        yield CheckResult(
-            "hooks", True, "not called by this check; `rotator rotate NAME` tries them"
-        )
+        yield CheckResult("hooks", True, "not run by this check; `rotator rotate NAME` runs them")
 
 
 def _check_audit_file(runtime: Runtime) -> CheckResult:
@@ -156,20 +158,20 @@ def _check_audit_file(runtime: Runtime) -> CheckResult:
         # Suggest `chown` only if this account owns the directory. Otherwise the command could take
         # the file away from the service account, or change the owner of /var/log.
         hint = (
-            "run this as the account of the service; if this is that account, set `audit.path` to a file in a "
+            "run this command as the service account; if this is that account, set `audit.path` to a file in a "
             "directory that it can write"
         )
         if folder_owner == os.getuid() and existing_path == path:
-            hint = f"give it to this account: {chown_command}"
+            hint = f"make this account its owner: {chown_command}"
         return CheckResult("audit trail", False, f"this account cannot write {existing_path}", hint)
     # If root runs this check, the file may be writable now, but not for the service account.
     if existing_path.stat().st_uid == 0 != folder_owner:
         detail = f"{path} belongs to root, so the service may not be able to write it"
         return CheckResult(
-            "audit trail", True, detail, f"give it back: {chown_command}", warning=True
+            "audit trail", True, detail, f"restore its owner: {chown_command}", warning=True
         )
     if is_disk_full(existing_path):
-        hint = "make room there: until then, no key is changed"
+        hint = "free some disk space: no key is changed until then"
         return CheckResult("audit trail", True, f"the disk with {path} is full", hint, warning=True)
     return CheckResult("audit trail", True, str(path))
 
@@ -188,8 +190,8 @@ def _check_vault_health(runtime: Runtime) -> CheckResult:
     role = "standby" if health.standby else "active"
     detail = f"{address}: version {health.version}, {role}"
     if health.skipped_node:
-        detail += "; another node at this address is sealed or not initialised"
-        hint = "rotator uses the working nodes; run `vault status` on each node to find that one"
+        detail += "; another node at this address is sealed or not initialized"
+        hint = "rotator uses the working nodes; run `vault status` on each node to find the faulty node"
         return CheckResult("Vault", True, detail, hint, warning=True)
     return CheckResult("Vault", True, detail)
 
@@ -207,25 +209,25 @@ def _check_vault_token(runtime: Runtime) -> CheckResult:
     detail = f"by {runtime.config.vault.auth.method}: {lifetime}, policies: {policies}"
     hint, auth = "", runtime.config.vault.auth
     if getattr(auth, "wrapped", False):
-        hint = "this check used up the wrapped secret id: put a new one there before the next start"
+        hint = "this check used up the wrapped secret id: provide a new one before the next start"
     if "root" in token.policies:
-        detail += "; a daemon should not keep this: docs/security.md#a-login-for-rotator"
+        detail += "; a daemon should not use a root token: see docs/security.md#a-login-for-rotator"
     if token.has_parent:
-        hint = "it ends with its maker's login: for a service, use `vault token create -orphan`"
+        hint = "the token is revoked when its parent token expires: for a service, use `vault token create -orphan`"
     if token.uses is not None:
-        detail += f"; Vault takes it only {token.uses} more times, and each call counts"
-        hint = "make tokens without a number of uses: `token_num_uses=0` for the role"
+        detail += f"; the token has only {token.uses} uses left, and each request takes one"
+        hint = "issue tokens with unlimited uses: set `token_num_uses=0` on the role"
     secret_id_expiry = token.secret_id_ends
     if (
         secret_id_expiry is not None
         and (remaining := secret_id_expiry - runtime.clock.now()) < _EXPIRY_WARNING_PERIOD
     ):
-        detail += f"; the secret id ends in {format_age(remaining.total_seconds())}"
+        detail += f"; the secret id expires in {format_age(remaining.total_seconds())}"
         command = (
             f"`vault write -f auth/{getattr(auth, 'mount', 'approle')}/role/{token.role}/secret-id`"
         )
-        hint = f"{hint}; make" if hint else "make"
-        hint += f" a new secret id before that: {command}"
+        hint = f"{hint}; create" if hint else "create"
+        hint += f" a new secret id before it expires: {command}"
     return CheckResult("Vault token", True, detail, hint, warning=bool(hint))
 
 
@@ -243,8 +245,8 @@ def _check_vault_capabilities(runtime: Runtime) -> list[CheckResult]:
         for index in range(0, len(paths), _CAPABILITY_BATCH_SIZE):
             granted = runtime.vault.capabilities(paths[index : index + _CAPABILITY_BATCH_SIZE])
             if granted is None:
-                hint = 'allow "update" on sys/capabilities-self, then this is checked too'
-                detail = "not checked: the token may not ask for its own rights"
+                hint = 'allow "update" on sys/capabilities-self to enable this check'
+                detail = "not checked: the token may not look up its own capabilities"
                 return [CheckResult("Vault rights", True, detail, hint, warning=True)]
             capabilities |= granted
     except ServiceError as error:
@@ -253,7 +255,7 @@ def _check_vault_capabilities(runtime: Runtime) -> list[CheckResult]:
             and error.operation == _CAPABILITY_LOOKUP_OPERATION
             and error.status == 404
         ):
-            detail = f"not checked: this server does not show them ({error.detail})"
+            detail = f"not checked: this server does not report capabilities ({error.detail})"
             return [CheckResult("Vault rights", True, detail, warning=True)]
         hint = "each path must be in a KV version 2 engine that the token may use"
         return [CheckResult("Vault rights", False, error.summary, error.advice or hint)]
@@ -269,7 +271,9 @@ def _check_vault_capabilities(runtime: Runtime) -> list[CheckResult]:
         if "root" not in capabilities[rule.path]
         and (lacking := {*rule.capabilities} - capabilities[rule.path])
     ]
-    return problems or [CheckResult("Vault rights", True, f"all on {len(capabilities)} paths")]
+    return problems or [
+        CheckResult("Vault rights", True, f"all required capabilities on {len(capabilities)} paths")
+    ]
 
 
 def _describe_missing_capabilities(
@@ -326,7 +330,7 @@ def _check_customers(runtime: Runtime) -> Iterator[CheckResult]:
             customer for customer in customers if group.exceeds_cap(customers[customer])
         ]:
             names = format_names([f"{group.name}/{customer}" for customer in over_cap])
-            detail = f"{names} may spend more than `max_limit` gives new customers, as before"
+            detail = f"{names} kept a limit above `max_limit`, which caps new customers"
             max_limit = group.max_limit_for_period(
                 group.resolve_key_settings(customers[over_cap[0]]).limit_reset
             )
@@ -340,10 +344,8 @@ def _check_management_key(runtime: Runtime) -> tuple[CheckResult, datetime | Non
     try:
         key_info = runtime.issuer.whoami_management()
         if key_info.is_management_key and not runtime.issuer.may_change_keys():
-            hint = (
-                "at OpenRouter, give it the permission to read and write API keys, or make another"
-            )
-            detail = "it may not change keys, so no target gets one"
+            hint = "at OpenRouter, give it permission to read and write API keys, or create another management key"
+            detail = "it has no permission to change keys, so no target can get a new key"
             return CheckResult(name, False, detail, hint, attention=True), key_info.server_time
     except ServiceError as error:
         is_rejected = isinstance(error, UnauthorizedError) and error.status is not None
@@ -358,13 +360,13 @@ def _check_credit(runtime: Runtime) -> Iterator[CheckResult]:
     try:
         credit = read_credit(runtime.issuer, runtime.clock)
     except ServiceError as error:
-        hint = "let the management key read credits, then this is checked, too"
+        hint = "give the management key permission to read credits to enable this check"
         yield CheckResult("credit", True, f"not checked: {error.summary}", hint, warning=True)
         return
     if credit is None:
         return  # the account has never bought credits
     if credit.is_exhausted:
-        detail = "the account's credit has ended, so OpenRouter refuses all calls"
+        detail = "the account's credits are exhausted, so OpenRouter rejects all requests"
         yield CheckResult("credit", False, detail, "buy credits at OpenRouter", attention=True)
     else:
         yield CheckResult("credit", True, f"{format_money(credit.remaining)} left")
@@ -380,8 +382,8 @@ def _check_attachments(runtime: Runtime) -> Iterator[CheckResult]:
         cause, _, hint = message.partition(": ")
         yield CheckResult("guardrails", True, cause, hint, warning=True)
     for allowlist in find_full_allowlists(context):
-        detail = f"the list of the {allowlist} is full, so no key on it is replaced"
-        hint = "at OpenRouter, remove keys from it, or open it to all keys, which lets every key of the workspace use it"
+        detail = f"the allowlist of the {allowlist} is full, so no key on it is rotated"
+        hint = "at OpenRouter, remove keys from the allowlist, or allow all keys, which grants access to every key of the workspace"
         yield CheckResult("lists", True, detail, hint, warning=True)
     try:
         workspaces = runtime.issuer.list_workspaces().values()
@@ -402,14 +404,14 @@ def _check_clock_skew(runtime: Runtime, openrouter_time: datetime | None) -> Che
         return CheckResult("clocks", False, error.summary, suggest_fix(error, "vault.state"))
     remote_times = {"Vault": vault_time, "OpenRouter": openrouter_time}
     skews = [
-        f"{name}'s is {format_age(abs(now - remote_time).total_seconds())} {'behind' if remote_time < now else 'ahead'}"
+        f"{name}'s clock is {format_age(abs(now - remote_time).total_seconds())} {'behind' if remote_time < now else 'ahead of'} this machine's"
         for name, remote_time in remote_times.items()
         if remote_time is not None and abs(now - remote_time) > MAX_CLOCK_SKEW
     ]
     if not skews:
-        return CheckResult("clocks", True, "this machine's, Vault's and OpenRouter's agree")
-    hint = "correct them: while this machine's and Vault's differ, no old key is disabled"
-    return CheckResult("clocks", True, f"{', '.join(skews)} of this machine's", hint, warning=True)
+        return CheckResult("clocks", True, "this machine, Vault and OpenRouter agree on the time")
+    hint = "synchronize the clocks: no old key is disabled while this machine and Vault disagree"
+    return CheckResult("clocks", True, ", ".join(skews), hint, warning=True)
 
 
 def _check_write_quota(runtime: Runtime) -> CheckResult:
@@ -424,7 +426,8 @@ def _check_write_quota(runtime: Runtime) -> CheckResult:
     if used < QUOTA_WARNING_FRACTION * quota:
         return CheckResult(name, True, detail)
     hint = (
-        "`rotator plan --horizon 7d` shows the next days; the last tenth is only for what is urgent"
+        "`rotator plan --horizon 7d` forecasts the next days; scheduled rotations stop at "
+        f"{SCHEDULED_QUOTA_FRACTION:.0%} of the quota"
     )
     return CheckResult(name, True, detail, hint, warning=True)
 
@@ -477,9 +480,9 @@ def _check_peer_ledger_access(runtime: Runtime, listing: AccountListing) -> Iter
         capabilities.get(rule.path, frozenset()) & {*rule.capabilities, "root"} for rule in rules
     ):
         return
-    detail = f"keys of targets that this configuration does not name: {format_names(names)}"
+    detail = f"found keys of targets that are not in this configuration: {format_names(names)}"
     hint = (
-        "if another configuration with the same vault.state names them, add the rights to see its "
+        "if another configuration with the same vault.state has these targets, add the capabilities to read its "
         "ledgers, which `rotator vault-policy` prints last"
     )
     yield CheckResult("Vault rights, other ledgers", True, detail, hint, warning=True)
@@ -508,5 +511,9 @@ def _evaluate_management_key(name: str, key_info: KeySelfInfo, now: datetime) ->
         return CheckResult(name, True, "accepted, does not expire")
     remaining = key_info.expires_at - now
     detail = f"accepted, expires in {format_age(remaining.total_seconds())}"
-    hint = "create a new one before that" if remaining < _EXPIRY_WARNING_PERIOD else ""
+    hint = (
+        "create a new management key before this one expires"
+        if remaining < _EXPIRY_WARNING_PERIOD
+        else ""
+    )
     return CheckResult(name, True, detail, hint, warning=remaining < _EXPIRY_WARNING_PERIOD)

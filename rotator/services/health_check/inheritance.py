@@ -77,5 +77,5 @@ def _check_lost_settings(report: StatusReport, ledgers: dict[str, Ledger]) -> It
     if lost:
         names = format_names(sorted(frozenset[str]().union(*lost.values())), 10)
         detail = f"{format_names(lost)}: the served key lacks settings of the old key that rotator did not copy: {names}"
-        hint = "set them on the served key at OpenRouter, and check for a newer rotator"
+        hint = "set them on the served key at OpenRouter, and check for a newer release of rotator"
         yield CheckResult("key settings", True, detail, hint, warning=True)

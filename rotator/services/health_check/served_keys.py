@@ -78,12 +78,16 @@ def check_served_keys(
                 f"{pluralize(len(group.without_key), 'customer')} of {group.name} without a key"
             )
             yield CheckResult(
-                _CHECK_NAME, False, detail, f"`rotator status {name}` says why", attention=True
+                _CHECK_NAME,
+                False,
+                detail,
+                f"`rotator status {name}` shows the cause",
+                attention=True,
             )
     yield from _check_named_targets(context, named_rows, primary_groups)
     yield from _probe_keys(context, (*named_rows, *_sample_one_per_workspace(report.rows)))
     if auto_deleted := tuple(row.target.name for row in report.rows if row.secret_deletion_time):
-        detail = f"Vault deletes the key of {format_names(auto_deleted)} by itself, unless rotator writes it in time"
+        detail = f"Vault will automatically delete the key of {format_names(auto_deleted)}, unless rotator rewrites the secret in time"
         hint = "set delete_version_after to 0s for that secret or its engine"
         yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
     working = sum(1 for row in report.rows if _has_usable_key(row))
@@ -109,7 +113,9 @@ def check_served_keys(
     )
     if unadopted := [row.target.name for row in report.rows if row.is_new and row.has_secret]:
         detail = f"not checked for {format_names(unadopted)}, because rotator has not adopted their keys yet"
-        hint = "`rotator plan` shows what is in Vault. After `rotator run --once`, check again"
+        hint = (
+            "`rotator plan` shows what the secrets contain. After `rotator run --once`, check again"
+        )
         yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
     if not working and not problems and not counts:
         if not unadopted:
@@ -129,7 +135,7 @@ def suggest_fix(error: ServiceError, setting: str = "the setting") -> str:
     """
     if isinstance(error, UnauthorizedError):  # without advice, the credential was unreadable
         return error.advice or "put the secret there, or correct the setting"
-    if_rejected = f"correct {setting}, or create that in Vault"
+    if_rejected = f"correct {setting}, or create that path in Vault"
     return error.advice or (if_rejected if isinstance(error, RejectedError) else "try again later")
 
 
@@ -172,7 +178,7 @@ def _check_limits(rows: Iterable[StatusRow]) -> Iterator[CheckResult]:
 def _find_key_problem(row: StatusRow) -> CheckResult | None:
     """Return the most serious problem with the key that a target's applications get, or None."""
     name, status = row.target.name, row.view
-    status_hint = f"`rotator status {name}` says more"
+    status_hint = f"`rotator status {name}` shows details"
     if row.error is not None:
         hint = suggest_fix(row.error, "its `secret`")
         return CheckResult(_CHECK_NAME, False, f"{name}: {row.error.summary}", hint)
@@ -182,7 +188,7 @@ def _find_key_problem(row: StatusRow) -> CheckResult | None:
             finding for finding in status.findings if finding.state is TargetState.REFUSED
         )
         hint = (
-            "`rotator run --once` mends it now"
+            "`rotator run --once` fixes it now"
             if has_next_step
             else rejection.detail or status_hint
         )
@@ -193,18 +199,22 @@ def _find_key_problem(row: StatusRow) -> CheckResult | None:
     foreign = status.ledger.foreign if status.ledger is not None else None
     if foreign is not None and foreign.manages:
         detail = (
-            f"the value of {name} is a management key: everybody who reads it can delete all keys"
+            f"the value of {name} is a management key: anyone who can read it can delete all keys"
         )
         return CheckResult(
-            _CHECK_NAME, False, detail, f"`rotator status {name}` says what to do", attention=True
+            _CHECK_NAME,
+            False,
+            detail,
+            f"`rotator status {name}` shows how to fix it",
+            attention=True,
         )
     if row.state is TargetState.UNREADABLE and row.has_working_key is False:
-        detail = f"{name}: its key does not work, and rotator cannot read its own ledger of it"
+        detail = f"{name}: its key does not work, and rotator cannot read the target's ledger"
         return CheckResult(_CHECK_NAME, False, detail, status_hint, attention=True)
     is_empty = status.ledger is not None and status.served is None and not row.has_working_key
     if is_empty and foreign is None and status.target.access is AccessState.ACTIVE:
         detail = f"{name}: its field is empty, so applications get no key"
-        hint = "`rotator run --once` makes one" if has_next_step else status_hint
+        hint = "`rotator run --once` creates a key" if has_next_step else status_hint
         return CheckResult(_CHECK_NAME, False, detail, hint, attention=True)
     is_leaked = any(finding.reason is Reason.PUT_BACK_COMPROMISED for finding in status.findings)
     if (
@@ -220,11 +230,9 @@ def _find_key_problem(row: StatusRow) -> CheckResult | None:
         and status.served
         and (expires_at := status.served.expires_at)
     ):
-        detail = (
-            f"{name}: its key ends on {expires_at:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
-        )
+        detail = f"{name}: its key expires on {expires_at:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
         return CheckResult(
-            _CHECK_NAME, True, detail, "`rotator run --once` does it now", warning=True
+            _CHECK_NAME, True, detail, "`rotator run --once` replaces it now", warning=True
         )
     return None
 
@@ -246,7 +254,7 @@ def _check_operator_findings(rows: Iterable[StatusRow]) -> Iterator[CheckResult]
                     row.target.name,
                 )
     for finding, names in targets_by_finding.items():
-        hint = finding.detail or f"`rotator status {names[0]}` says more"
+        hint = finding.detail or f"`rotator status {names[0]}` shows details"
         detail, is_foreign = (
             f"{format_names(names)}: {finding.reason.meaning}",
             finding.state is TargetState.FOREIGN,
@@ -279,26 +287,26 @@ def _check_named_targets(
         is_deactivated = rejection_state in (TargetState.SUSPENDED, TargetState.ENDED)
         access = AccessState(str(rejection_state)) if is_deactivated else row.target.access
         if access is not AccessState.ACTIVE:
-            detail = f"{name} is {access}, so all its keys are off"
+            detail = f"{name} is {access}, so all its keys are disabled"
             resume = f"`rotator member resume {name}` enables them"
-            hint = f"`rotator history {name}` says who did that, and {resume}"
+            hint = f"`rotator history {name}` shows who made the change, and {resume}"
             if not row.target.is_customer:
                 hint = (
-                    "write a later day into `ends` of its `key`, or none, and it gets a key again"
+                    "to give it a key again, set `key.ends` to a later day, or remove that setting"
                 )
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
         elif usage is not None and not usage.remaining:
             detail = f"{name} has spent its limit"
             if usage.limit is not None:
                 spent = f"{format_money(usage.spent_against_limit)} of {format_money(usage.limit)}"
-                detail = f"{name} has spent {spent}: refused {format_until_reset(usage.resets_at)}"
+                detail = f"{name} has spent {spent}: requests are rejected {format_until_reset(usage.resets_at)}"
             if usage.limit == 0:
                 detail = f"{name} may spend nothing: its limit is $0"
             hint = "raise its `limit` in the configuration"
             if row.target.key.limit is None:
                 hint = "raise the key's limit at OpenRouter, or set `limit` in the configuration"
             if row.target.group in primary_groups:
-                hint = f"`rotator member set {name} --limit USD --until DAY` lets it spend more"
+                hint = f"`rotator member set {name} --limit USD --until DAY` raises the limit temporarily"
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=True)
         elif usage is not None:
             remaining = (
@@ -308,8 +316,8 @@ def _check_named_targets(
             )
             hint = ""
             if usage.remaining < _LOW_BUDGET_USD:
-                hint = "OpenRouter refuses a call that could cost more: lower its max_tokens, or raise the limit"
-            detail = f"{name}: its key is on, with {remaining}"
+                hint = "OpenRouter rejects a request that could cost more: lower max_tokens, or raise the limit"
+            detail = f"{name}: its key is enabled, with {remaining}"
             yield CheckResult(_CHECK_NAME, True, detail, hint, warning=bool(hint))
 
 
@@ -324,13 +332,13 @@ def _probe_keys(context: Context, rows: Iterable[StatusRow]) -> Iterator[CheckRe
             key_info = _probe_served_key(context, row)
         except TransientError as error:
             yield CheckResult(
-                _CHECK_NAME, True, f"keys not asked about their budgets: {error}", warning=True
+                _CHECK_NAME, True, f"failed to check the keys' budgets: {error}", warning=True
             )
             return
         except RejectedError as error:
             if error.service == "vault":
                 yield CheckResult(
-                    _CHECK_NAME, True, f"key of {name} not asked: {error}", warning=True
+                    _CHECK_NAME, True, f"failed to test the key of {name}: {error}", warning=True
                 )
                 return
             rejected.append(f"{name} ({error.detail})")
@@ -342,14 +350,14 @@ def _probe_keys(context: Context, rows: Iterable[StatusRow]) -> Iterator[CheckRe
             rejected.append(name)
         elif key_info.exhausted_budget:
             detail = (
-                f"{name}: OpenRouter refuses its key, because {key_info.exhausted_budget} is spent"
+                f"{name}: OpenRouter rejects its key, because {key_info.exhausted_budget} is spent"
             )
             yield CheckResult(
                 _CHECK_NAME, False, detail, "raise that budget at OpenRouter", attention=True
             )
     if rejected:
-        detail = f"OpenRouter refuses keys that the account shows enabled: {', '.join(rejected)}"
-        hint = "look for an outage, and at the account's rules for addresses and key lifetimes"
+        detail = f"OpenRouter rejects keys that the account lists as enabled: {', '.join(rejected)}"
+        hint = "check for an outage, and check the account's restrictions on IP addresses and key lifetimes"
         several = len(rejected) > 1
         yield CheckResult(
             _CHECK_NAME, not several, detail, hint, warning=not several, attention=several

@@ -22,12 +22,10 @@ def check_upgrade_effects(report: StatusReport) -> Iterator[CheckResult]:
     for row in report.rows:
         name = row.target.name
         if legacy_end := find_legacy_access_end(row.target, row.view.served, report.now):
-            detail = (
-                f"access goes on after {legacy_end:%Y-%m-%d}, when its key ends: it gets a new one"
-            )
-            hint = f"to let it end: {format_end_access_hint(row.target, legacy_end + timedelta(days=1))}"
+            detail = f"access continues after {legacy_end:%Y-%m-%d}, because its expiring key will be replaced"
+            hint = f"to end access instead: {format_end_access_hint(row.target, legacy_end + timedelta(days=1))}"
             yield CheckResult(_CHECK_NAME, True, f"{name}: {detail}", hint, warning=True)
         if row.was_foreign:
-            detail = "the key inside its text is rotated from now on; the rest of the text stays"
-            hint = f"if another program reads that text, too: `rotator hold {name} --why …`"
+            detail = "the key inside its text is rotated from now on; the rest of the text is kept"
+            hint = f"if another application also reads that text, run `rotator hold {name} --why …`"
             yield CheckResult(_CHECK_NAME, True, f"{name}: {detail}", hint, warning=True)

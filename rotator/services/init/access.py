@@ -73,7 +73,7 @@ def resolve_access(
     key, token_variable = variables.get(key_variable, ""), f"{environment.prefix}_TOKEN"
     required = {address.name: address.value, token_variable: token, key_variable: key}
     missing = [name for name, value in required.items() if not value]
-    token_hint = f"`{environment.command} print token` prints yours"
+    token_hint = f"`{environment.command} print token` prints your token"
     if missing and prompts is None:
         hint = "" if token else f"; {token_hint}"
         raise InvalidRequestError(f"set {', '.join(missing)}{hint}")

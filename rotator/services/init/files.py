@@ -29,10 +29,14 @@ def validate_config_path(file: Path) -> None:
     """Raise `InvalidRequestError` if the file exists or cannot be created."""
     if os.path.lexists(file):
         raise InvalidRequestError(
-            f"{file} exists already, and is left as it is: name another file with --config"
+            f"{file} already exists, and was not changed: choose another file with --config"
         )
     if not os.access(file.parent, os.W_OK | os.X_OK):
-        reason = "you may not write there" if file.parent.is_dir() else "there is no such directory"
+        reason = (
+            "you have no permission to write there"
+            if file.parent.is_dir()
+            else "there is no such directory"
+        )
         raise InvalidRequestError(f"cannot write {file}: {reason}")
 
 

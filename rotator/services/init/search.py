@@ -60,12 +60,12 @@ def resolve_search_roots(
         return [_validate_search_root(path, engines, usable) for path in paths]
     for mount, kind in engines.items():
         if kind == "kv-v1":
-            console.report(f"{mount}/ is left out: {_explain_kv1(mount)}")
+            console.report(f"{mount}/ is skipped: {_explain_kv1(mount)}")
     if not usable:
         free_mount = "secret-v2" if "secret" in engines else "secret"
         command = f"`vault secrets enable -path={free_mount} kv-v2`"
         raise InvalidRequestError(
-            f"your token can use no KV engine of version 2: create one with {command}"
+            f"your token cannot use any KV version 2 engine: create one with {command}"
         )
     return usable
 
@@ -76,8 +76,10 @@ def _validate_search_root(path: str, engines: Mapping[str, str], usable: list[st
     containing = [mount for mount in engines if f"{root}/".startswith(f"{mount}/")]
     mount = max(containing, key=len, default="")
     if not mount:
-        choices = f"there are {_format_folders(usable)}" if usable else "there is none"
-        raise InvalidRequestError(f"{path} is in no engine that your token may use; {choices}")
+        choices = (
+            f"usable engines: {_format_folders(usable)}" if usable else "there is no usable engine"
+        )
+        raise InvalidRequestError(f"{path} is not in an engine that your token may use; {choices}")
     if mount not in usable:
         kind = engines[mount]
         reason = _explain_kv1(mount) if kind == "kv-v1" else f"it is a {kind} engine, not KV"
@@ -123,7 +125,7 @@ def search_vault(
             duration = format_age(max(1.0, len(paths) / MAX_REQUESTS_PER_SECOND))
             count = "1 secret" if len(paths) == 1 else f"{len(paths):,} secrets"
             console.report(
-                f"Reading {count}, at most {MAX_REQUESTS_PER_SECOND} a second: at least {duration}."
+                f"Reading {count}, at most {MAX_REQUESTS_PER_SECOND} per second. This takes at least {duration}."
             )
         finished = 0
         try:
@@ -151,7 +153,7 @@ def _report_denied_paths(listing: SecretListing, console: InitConsole) -> None:
     """Report the folders that the token may not list, and the secrets that it may not read."""
     if folders := [folder for folder in listing.closed if folder[:-1] not in listing.secrets]:
         example = shlex.quote(f"{folders[0]}NAME")
-        hint = f"if you know a secret in there, type `rotator init {example}`"
+        hint = f"if you know the path of a secret there, run `rotator init {example}`"
         console.report(f"Your token may not list {format_names(folders)}: {hint}.")
     if listing.refused:
         count = pluralize(len(listing.refused), "secret")

@@ -149,7 +149,7 @@ def _inspect_vault(
         default = _suggest_first_secret(paths, mounts, search_result.folders)
         target = _choose_first_target(default, request, console, prompts)
         target = replace(target, secret=strip_api_data_segment(vault, target.secret))
-        console.report(f"rotator will make a first key in {target.secret}.")
+        console.report(f"rotator will create a first key in {target.secret}.")
         targets = (target,)
     secrets = [target.secret for target in targets]
     state = state or choose_new_state(writable, secrets, keys.values(), current_time())
@@ -175,7 +175,7 @@ def _discover_targets(
         str(location) for location in search_result.key_locations if not is_configurable(location)
     ]:
         console.report(
-            f"No target for {format_names(invalid)}: a configuration cannot have such a name."
+            f"No target for {format_names(invalid)}: the configuration does not allow this path or field name."
         )
     if state is not None:
         # If the groups cannot be read, `status` later reports the customers that have no group.
@@ -232,7 +232,7 @@ def _report_unwritable_secrets(
     ]
     if unwritable:
         console.report(
-            f"Your token may not write {format_names(unwritable)}: before `rotator run`, give it the rights "
+            f"Your token may not write {format_names(unwritable)}: before `rotator run`, give it the capabilities "
             "that `rotator vault-policy` prints."
         )
 

@@ -36,7 +36,7 @@ _FUTURE_FORMAT_PATTERN = re.compile(r"sk-or-(?!v1-).{20,}")
 _HASH_PATTERN = re.compile(r"(?<![0-9a-z])[0-9a-f]{64}(?![0-9a-z])")
 
 _TRUNCATED_KEY_ERROR = (
-    "OpenRouter knows no such key, and it looks as if a part was missing: copy the whole key"
+    "OpenRouter does not know this key, and it seems to be truncated: copy the whole key"
 )
 
 _SUFFIX_SHOWN_ABOVE_LENGTH = 60
@@ -103,7 +103,7 @@ class HexDigits:
     def as_hash(self) -> KeyCandidate:
         """Interpret the digits as the SHA-256 of a key."""
         unknown = (
-            "no key that your management key sees has this SHA-256. If it is a key's hash at all, "
+            "no key that your management key can see has this SHA-256. If it is a key's hash, "
             "the key was deleted, or belongs to another workspace or account"
         )
         return KeyCandidate(self.digits.reveal(), error_if_unknown=unknown)
@@ -137,7 +137,9 @@ def find_candidates(data: bytes) -> LeakCandidates:
         InvalidRequestError: the input is compressed, or has no candidate, or too many.
     """
     if not data.strip():
-        raise InvalidRequestError("there is no key: paste it when asked, or use `< FILE`")
+        raise InvalidRequestError(
+            "the input is empty: paste the key at the prompt, or use `< FILE`"
+        )
     if compression := detect_compression(data):
         cause = f"cannot search the input, because it is a compressed file of type {compression}"
         raise InvalidRequestError(f"{cause}: extract it or export it as text, and pass that")
@@ -155,7 +157,7 @@ def find_candidates(data: bytes) -> LeakCandidates:
     if keys or masked:
         return LeakCandidates((*keys, *masked), hashes)
     if not hashes:
-        cause = "the text has no OpenRouter key; they begin with sk-or-"
+        cause = "the text has no OpenRouter key; keys begin with sk-or-"
         next_step = "If a scanner redacted its report, scan again without redaction"
         raise InvalidRequestError(f"{cause}. A key's SHA-256 is accepted too. {next_step}")
     _validate_key_count(len(hashes))
@@ -207,4 +209,6 @@ def _build_key_candidate(key: str, if_unknown: str) -> KeyCandidate:
 def _validate_key_count(count: int) -> None:
     if count > MAX_KEYS:
         cause = f"the input names {count:,} keys, and the limit is {MAX_KEYS:,}"
-        raise InvalidRequestError(f"nothing was changed: {cause}. Split the input between lines")
+        raise InvalidRequestError(
+            f"nothing was changed: {cause}. Split the input at line breaks into smaller parts"
+        )

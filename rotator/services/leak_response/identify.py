@@ -101,11 +101,11 @@ class KeyIdentifier:
             return KeyCandidate(keys[0].hash)
         if not keys:
             raise UnidentifiedKeyError(
-                "no key that your management key sees begins and ends so: it was deleted, or belongs to another workspace or account"
+                "no key that your management key can see matches this masked key: it was deleted, or belongs to another workspace or account"
             )
         choices = ", or ".join(f"{key.hash} ({key.name})" for key in keys)
         raise UnidentifiedKeyError(
-            f"{len(keys)} keys begin and end so. Run `rotator leaked` again, and give it {choices}"
+            f"{len(keys)} keys match this masked key. Run `rotator leaked` again, and give it {choices}"
         )
 
     def _inspect(self, candidate: KeyCandidate) -> IdentifiedKey:

@@ -213,7 +213,7 @@ def _summarize_rotation(
         detail = outcome.detail
     elif left_behind:
         detail = (
-            "Applications that read it at another path are refused now: "
+            "Applications that read it at another path are now rejected: "
             f"`rotator status {strategy.target}` names the path."
         )
     else:

@@ -39,7 +39,7 @@ from rotator.services.standalone import StandaloneAccess
 _MAX_CONSECUTIVE_FAILURES = 3
 """After this many failed lookups, the remaining candidates are skipped to avoid more timeouts."""
 
-_NO_MATCH_DETAIL = "64 hex digits that match no key that your management key sees"
+_NO_MATCH_DETAIL = "64 hex digits that match no key that your management key can see"
 
 _HASH_ONLY_DETAIL = (
     "Nothing was changed, because the input has only this key's hash, as logs do for healthy keys. "
@@ -184,7 +184,7 @@ class _LeakWorkflow:
 def _describe_failed_lookup(label: str, error: ServiceError) -> UnresolvedCandidate:
     """Return the "not checked" result for a candidate whose lookup failed, with the next step."""
     if isinstance(error, UnauthorizedError):
-        next_step = f"Give it a management key that works (`--key-file FILE`), or delete the key at {CONSOLE_KEYS_URL}."
+        next_step = f"Pass a working management key with `--key-file FILE`, or delete the key at {CONSOLE_KEYS_URL}."
         detail = f"{error.summary}. {next_step}"
         return UnresolvedCandidate(label, KeyVerdict.NOT_CHECKED, detail, unauthorized=True)
     detail = f"{str(error).rstrip('.')}. {MANUAL_DELETE_ADVICE}"

@@ -57,5 +57,5 @@ def explain_missing_capability() -> Iterator[None]:
             raise
         command = "`rotator vault-policy --uninstall | vault policy write rotator -`"
         raise OperatorActionRequiredError(
-            f"{error}. As an administrator of Vault, type {command}, and then this command again"
+            f"{error}. As a Vault administrator, run {command}, then run this command again"
         ) from None

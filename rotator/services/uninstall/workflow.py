@@ -143,7 +143,7 @@ def _make_plan(runtime: Runtime, caller: Caller, *, allow_daemon: bool) -> Unins
         and not allow_daemon
     ):
         raise OperatorActionRequiredError(
-            f"{description}: stop it first. If it was killed, type this again in ten minutes"
+            f"{description}: stop it first. If it was killed, run this command again in ten minutes"
         )
     if not (documents := _list_documents(runtime.ledgers)):
         return None
@@ -253,9 +253,11 @@ def _remove_old_keys(
             problems.append(f"{report.target.name}: {describe_blocker(report)}")
     # With a rejected management key, a later attempt could not remove the old keys either.
     if problems and context.rate_limiter.blocked_reason() is None:
-        message = "rotator's data stays until old keys are removed: type this again later"
+        message = (
+            "rotator's state is kept until the old keys are removed; run this command again later"
+        )
         raise RotatorError(f"{message}: {format_names(problems)}")
     if problems:
-        caller.warn(f"old keys stay as they are: {format_names(problems)}")
+        caller.warn(f"old keys were not removed: {format_names(problems)}")
     # Save the write quota now. Otherwise closing the runtime would recreate its document.
     sync_write_count(context)

@@ -98,22 +98,23 @@ def test_a_budget_that_no_listing_shows_is_found_by_asking_a_key(served: Stand) 
 def test_one_refusal_proves_little_and_two_are_no_accident(served: Stand) -> None:
     """The account demands that keys end. No listing shows whom that refuses."""
     served.sandbox.account.max_lifetime = timedelta(days=90)
-    assert "OpenRouter refuses keys that the account shows enabled" in told(served, code=0)
-    assert "the account's rules" in told(served, "billing", "search", code=3)
+    assert "OpenRouter rejects keys that the account lists as enabled" in told(served, code=0)
+    assert "the account's restrictions" in told(served, "billing", "search", code=3)
 
 
 def test_a_key_that_vault_will_delete_by_itself_is_a_warning(served: Stand) -> None:
     served.sandbox.vault.delete_version_after["apps/billing"] = timedelta(hours=1)
     served.call("rotate", "billing")
-    assert "Vault deletes the key of billing by itself" in told(served, code=0)
+    assert "Vault will automatically delete the key of billing" in told(served, code=0)
 
 
 def test_clocks_that_are_apart_are_told(served: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "clocks: this machine's, Vault's and OpenRouter's agree" in served.call("check").stdout
+    assert "clocks: this machine, Vault and OpenRouter agree" in served.call("check").stdout
     later = datetime.now(UTC) + timedelta(hours=2)
     monkeypatch.setattr("rotator.adapters.clock.SystemClock.now", lambda _: later)
     told = re.search(
-        r"clocks: Vault's is \S+ behind, OpenRouter's is \S+ behind", served.call("check").stdout
+        r"clocks: Vault's clock is \S+ behind this machine's, OpenRouter's clock is \S+ behind",
+        served.call("check").stdout,
     )
     assert told is not None
 
@@ -129,15 +130,17 @@ def test_it_says_when_the_days_key_changes_run_out(served: Stand) -> None:
 def test_a_named_customer_is_answered_with_what_refuses_it(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     assert stand.call("member", "add", "acme", "--plan", "free").exit_code == 0
-    assert "customers/acme: its key is on, with $5 left" in told(stand, "customers/acme", code=0)
+    assert "customers/acme: its key is enabled, with $5 left" in told(
+        stand, "customers/acme", code=0
+    )
     (key,) = stand.issued()
     stand.sandbox.account.spend(key, 6.0)
     spent = told(stand, "customers/acme", code=0)
-    assert "customers/acme has spent $6 of $5: refused until" in spent
+    assert "customers/acme has spent $6 of $5: requests are rejected until" in spent
     assert "`rotator member set customers/acme --limit USD --until DAY`" in spent
     assert stand.call("member", "suspend", "acme").exit_code == 0
     off = told(stand, "customers/acme", code=0)
-    assert "customers/acme is suspended, so all its keys are off" in off
+    assert "customers/acme is suspended, so all its keys are disabled" in off
     assert "`rotator member resume customers/acme` enables them" in off
 
 
@@ -147,7 +150,7 @@ def test_a_management_key_in_an_applications_secret_is_urgent(stand: Stand) -> N
     for words in (("status",), ("check",)):
         shown = stand.call(*words)
         assert shown.exit_code == 3
-        assert "is a management key: everybody who reads it" in " ".join(shown.output.split())
+        assert "is a management key: anyone who can read it" in " ".join(shown.output.split())
     told = " ".join(stand.call("status", "billing-api").output.split())
     assert "`rotator rotate billing-api --overwrite-foreign`. Then delete it at https://" in told
     assert stand.call("rotate", "billing-api", "--overwrite-foreign").exit_code == 0

@@ -63,7 +63,7 @@ def test_plan_says_what_the_next_key_gets_and_what_it_cannot_see(stand: Stand) -
     assert document["targets"][1]["next_has"] == places, "no key is made without the provider key"
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/guardrails/*", count=None))
     document = stand.document("plan")
-    assert "not known" in document["attached_error"]
+    assert "Failed to look up" in document["attached_error"]
 
 
 def test_status_says_what_a_key_lacks_after_a_leak_until_it_has_that(stand: Stand) -> None:

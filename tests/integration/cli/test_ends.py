@@ -82,11 +82,11 @@ def test_access_that_had_ended_before_stays_ended_and_is_reported(
 def test_check_says_that_a_key_ends_and_nobody_has_replaced_it(stand: Stand, later: Later) -> None:
     ends = give(stand, 4 * DAY)
     stand.call("run", "--once")
-    assert "ends on" not in stand.call("check").stdout
+    assert "expires on" not in stand.call("check").stdout
     later(3.75 * DAY)
     told = " ".join(stand.call("check").stdout.split())
     assert (
-        f"billing-api: its key ends on {ends:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
+        f"billing-api: its key expires on {ends:%Y-%m-%d at %H:%M} UTC, and is not replaced yet"
         in told
     )
 
@@ -123,7 +123,9 @@ def test_access_ends_on_the_day_that_a_person_wrote_down(
             break
         later(DAY)
     assert len(stand.issued()) == 2
-    assert "a later day into `ends`" in " ".join(stand.call("check", "billing-api").stdout.split())
+    assert "set `key.ends` to a later day" in " ".join(
+        stand.call("check", "billing-api").stdout.split()
+    )
 
     ending(stand, None if again == "at once" else today + 30 * DAY)
     assert stand.call("run", "--once").exit_code == 0
@@ -139,7 +141,7 @@ def test_check_names_access_that_release_3_was_to_let_end(stand: Stand, later: L
     ledger["served"] |= {"lifetime_kept": True, "temporary": True}
     stand.sandbox.vault.write("rotator/targets/billing-api", ledger)
     told = asked(stand, code=0, state="ok")
-    assert f"billing-api: access goes on after {ends:%Y-%m-%d}, when its key ends" in told
+    assert f"billing-api: access continues after {ends:%Y-%m-%d}, because its expiring key" in told
     assert f'`key = {{ ends = "{ends + DAY:%Y-%m-%d}" }}`' in told
     later(13 * DAY)
     assert stand.call("run", "--once").exit_code == 0

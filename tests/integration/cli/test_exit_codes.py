@@ -247,7 +247,7 @@ def test_the_check_finds_a_receiver_that_cannot_be_reached_and_sends_nothing(sta
     stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
     checked = stand.call("check")
     assert checked.exit_code == 0, checked.output
-    assert "`rotator notify test` sends a message" in checked.stdout
+    assert "`rotator notify test` sends a test notification" in checked.stdout
     assert receiver.messages == []
     with requests.Session() as vault:  # hvac's are such, too
         assert type(vault.get_adapter("http://")) is HTTPAdapter

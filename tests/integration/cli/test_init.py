@@ -180,7 +180,7 @@ def test_a_configuration_that_exists_is_left_as_it_is(newcomer: Newcomer) -> Non
     newcomer.file.write_text("mine")
     result = newcomer.call()
     assert result.exit_code == 2
-    assert "exists already" in " ".join(result.output.split())
+    assert "already exists" in " ".join(result.output.split())
     assert newcomer.file.read_text() == "mine"
     assert newcomer.sandbox.calls.last() == []
 
@@ -275,12 +275,12 @@ def test_other_engines_and_folders_of_others_are_named_with_what_to_type(
     result = newcomer.call(VAULT_TOKEN=vault.add_token(("few",)))
     told = " ".join(result.stdout.split())
     assert result.exit_code == 0, result.output
-    assert "type `rotator init secret/hr/NAME`" in told
+    assert "run `rotator init secret/hr/NAME`" in told
     assert "vault secrets enable -path=rotator kv-v2" in told
     assert "Your token may not write secret/apps/billing" in told
     refused = newcomer.call("database/creds", "--yes", **elsewhere(newcomer))
     assert refused.exit_code == 2
-    assert "is in no engine that your token may use; there are secret/" in refused.output
+    assert "is not in an engine that your token may use; usable engines: secret/" in refused.output
 
 
 def test_rotators_own_data_is_never_where_a_target_is(newcomer: Newcomer) -> None:

@@ -182,7 +182,7 @@ def test_a_key_of_another_installation_is_left_as_it_is(stand: Stand) -> None:
     other = make(stand.sandbox, str(KeyMarker("prod", "f" * 16, "billing-api", "1" * 16)))
     refused = stand.call("keys", "disable", other[:12])
     assert refused.exit_code == 1
-    assert "another installation of rotator made it, for billing-api" in refused.stderr
+    assert "another installation of rotator created it for billing-api" in refused.stderr
     assert stand.sandbox.account.works(other)
 
 
@@ -205,7 +205,7 @@ def test_while_a_target_cannot_be_read_no_key_is_switched_off(stand: Stand) -> N
     )
     result = stand.call("keys", "disable", unknown)
     assert result.exit_code == 1
-    assert "billing-api could not be read, and may use it" in result.stderr
+    assert "billing-api could not be read, and may use the key" in result.stderr
     assert stand.sandbox.account.works(unknown)
 
 
@@ -242,4 +242,4 @@ def test_a_key_that_a_damaged_ledger_may_remember_is_left_as_it_is(stand: Stand)
     stand.sandbox.vault.write("rotator/targets/billing-api", {"schema": 99})
     result = stand.call("keys", "disable", old, "--yes")
     assert result.exit_code == 1
-    assert "billing-api could not be read, and may use it" in result.output
+    assert "billing-api could not be read, and may use the key" in result.output

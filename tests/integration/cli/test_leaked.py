@@ -367,7 +367,7 @@ def test_a_key_at_a_path_that_a_target_had_before_is_disabled_and_somebody_has_t
     assert not works(stand, found)
     assert works(stand, stand.value("moved"))
     assert "still works" not in ran.stderr
-    assert "Applications that read it at another path are refused now" in ran.stderr
+    assert "Applications that read it at another path are now rejected" in ran.stderr
     assert ran.returncode == 3
 
 
@@ -470,12 +470,12 @@ def test_without_a_configuration_a_management_key_is_enough(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        ("", "there is no key"),
-        (" \n", "there is no key"),
+        ("", "the input is empty"),
+        (" \n", "the input is empty"),
         ("hello", "the text has no OpenRouter key"),
-        ("sk-or-v1-0e6...1c96", "no key that your management key sees begins and ends so"),
-        ("a" * 64, "no key that your management key sees has this SHA-256"),
-        (f"sk-or-v1-{'a' * 60}", "it looks as if a part was missing"),
+        ("sk-or-v1-0e6...1c96", "no key that your management key can see matches this masked key"),
+        ("a" * 64, "no key that your management key can see has this SHA-256"),
+        (f"sk-or-v1-{'a' * 60}", "it seems to be truncated"),
     ],
 )
 def test_a_text_without_one_whole_key_is_refused(stand: Stand, text: str, told: str) -> None:
@@ -525,7 +525,7 @@ def test_a_report_with_several_keys_stops_each(stand: Stand) -> None:
     report = json.dumps([{"Raw": lost}, *whole, {"Redacted": masked}])
     ran = leaked(stand, report, "--yes", "--json")
     assert ran.returncode == 2, ran.stderr
-    assert "it looks as if a part was missing" in " ".join(ran.stderr.split())
+    assert "it seems to be truncated" in " ".join(ran.stderr.split())
     told = json.loads(ran.stdout)["keys"]
     assert [each["key"] for each in told] == list(map(hashed, found))
     assert not any(works(stand, each) for each in found)

@@ -38,7 +38,7 @@ def test_a_hash_beside_a_key_is_listed_and_only_the_flag_stops_it(stand: Stand) 
     assert " ".join(ran.stdout.split()).endswith(
         f"3 candidates: {key[:12]}...{key[-4:]} rejected billing-api "
         f"{hashed(healthy)[:12]} not stopped search "
-        f"{checksum[:12]} no match 64 hex digits that match no key that your management key sees"
+        f"{checksum[:12]} no match 64 hex digits that match no key that your management key can see"
     )
     assert "--include-hashes" in ran.stderr
     assert [works(stand, key), works(stand, healthy)] == [False, True]

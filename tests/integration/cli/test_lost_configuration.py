@@ -73,12 +73,12 @@ def test_a_new_configuration_continues_with_all_customers_as_they_are(newcomer: 
 
 def test_customers_whose_table_is_missing_are_named(newcomer: Newcomer) -> None:
     for word in ("status", "plan", "check"):
-        assert "No [[group]]" not in newcomer.rotator(word).output
+        assert "no [[group]] for" not in newcomer.rotator(word).output
     newcomer.file.write_text(newcomer.file.read_text().replace(CUSTOMERS, ""))
     for word in ("status", "plan", "check"):
         told = newcomer.rotator(word)
         assert told.exit_code == 0
-        assert "No [[group]] of this file is for clients/acme, clients/beta" in told.output
+        assert "The configuration has no [[group]] for clients/acme, clients/beta" in told.output
 
 
 def test_one_customers_console_limit_does_not_become_the_limit_of_a_recovered_group(newcomer):

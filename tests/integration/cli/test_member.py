@@ -54,14 +54,14 @@ def test_the_help_of_an_import_names_every_column(stand: Stand) -> None:
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (["add", "acme"], "exists already"),
+        (["add", "acme"], "already exists"),
         (["suspend", "other"], "`rotator member add other`"),
         (["set", "acme"], "--limit or --policy"),
         (["set", "acme", "--limit", "20/year"], "20/month"),
         (["set", "acme", "--limit", "1000000"], "limit must be below 1,000,000 US dollars"),
         (["set", "acme", "--policy", "unknown"], "nothing was changed"),
         (["add", "a/b"], "the id must have"),
-        (["list", "--group", "unknown"], "there is customers"),
+        (["list", "--group", "unknown"], "configured groups: customers"),
     ],
 )
 def test_a_mistake_says_what_to_type(stand: Stand, words: list[str], told: str) -> None:
@@ -174,7 +174,7 @@ def test_the_list_says_what_each_key_has_and_does_without_it_if_openrouter_is_aw
     spend(stand, "acme", 1.6)
     shown = " ".join(stand.call("check", "customers/acme").stdout.split())
     assert "$0.40 left to spend" in shown
-    assert "lower its max_tokens, or raise the limit" in shown
+    assert "lower max_tokens, or raise the limit" in shown
     spend(stand, "acme", -1.6)
     shown = stand.call("member", "list").stdout
     assert re.search(r"acme +active .*\$20 lifetime +90% +\$2 ", shown)
@@ -422,7 +422,7 @@ def test_a_sign_up_that_names_no_limit_gets_the_highest(stand: Stand) -> None:
     more = stand.call("member", "set", "daily", "--limit", "+1").output
     assert "the limit is $16.12/day now: write 17.12 for 1 more" in " ".join(more.split())
     told = " ".join(stand.call("check").stdout.split())
-    assert "customers/old may spend more than `max_limit`" in told
+    assert "customers/old kept a limit above `max_limit`" in told
     assert "`rotator member set old --limit 500.00`" in told
     assert stand.call("member", "set", "old", "--limit", "500.00").exit_code == 0
     assert "customers/old" not in stand.call("check").stdout

@@ -67,7 +67,7 @@ def test_with_one_mistake_nothing_is_changed_and_the_message_has_all_names(stand
             ["add", "new", "here", "gone", "left"],
             [
                 "customers/gone, customers/left have left: `rotator member resume gone left`",
-                "customers/here exists already: `rotator status customers/here`",
+                "customers/here already exists: `rotator status customers/here`",
             ],
         ),
         (["add", "new", "a/b"], ["a/b: the id must have"]),
@@ -91,13 +91,13 @@ def test_a_name_that_is_nearly_one_is_answered_with_that_one(stand: Stand) -> No
         )
     result = stand.call("member", "add", "Acme")
     assert result.exit_code == 0, result.output
-    assert "customers/acme is another customer than customers/Acme" in result.stderr
+    assert "customers/acme and customers/Acme are different customers" in result.stderr
 
 
 def test_the_whole_name_of_a_customer_says_the_group(stand: Stand) -> None:
     team = GROUP.replace("customers", "team").replace("secret/keys", "secret/team-keys")
     stand.write([], policy=CALM, more=GROUP + team)
-    assert "name one with --group" in stand.call("member", "add", "ann").stderr
+    assert "choose one with --group" in stand.call("member", "add", "ann").stderr
     assert stand.call("member", "add", "team/ann", "--limit", "0").exit_code == 0
     told = " ".join(stand.call("check", "team/ann").stdout.split())
     assert "team/ann may spend nothing: its limit is $0" in told
@@ -146,7 +146,7 @@ def test_what_is_advised_to_who_has_no_key_works_and_keeps_what_the_shop_wrote(
         patch(stand, **{name: facts | wrong})
         shown = " ".join(stand.call("status", f"customers/{name}").output.split())
         command = f"rotator member add {name} {option}".strip()
-        assert f"Correct it there, or type `{command}`" in shown
+        assert f"Correct them there, or run `{command}`" in shown
         real = {"NAME": "pro" if group == plans else "standard", "USD": "5", "USD/month": "5/month"}
         result = stand.call(*(real.get(each, each) for each in command.split()[1:]))
         assert result.exit_code == 0, result.output

@@ -150,7 +150,7 @@ def test_one_customer_of_two_groups_has_two_keys_and_one_state(stand: Stand) -> 
     assert "customers/acme is ended: all its keys are off; once it is active: plan free" in first
     told = stand.call("member", "resume", "acme", "--group", "background")
     assert told.exit_code == 2
-    assert "leave out --group" in " ".join(told.output.split())
+    assert "omit --group" in " ".join(told.output.split())
     assert stand.call("member", "list", "--group", "background").exit_code == 0
 
 
@@ -294,7 +294,7 @@ def test_an_import_refuses_a_day_that_has_passed_unless_the_customer_has_it(stan
         listed.write_text(f"member,plan\n{name},pro until 2020-01-08 then free\n")
         result = stand.call("member", "import", str(listed))
         assert result.exit_code == code, result.output
-    assert "customers.csv:2: 2020-01-08 has passed" in result.stderr
+    assert "customers.csv:2: 2020-01-08 is in the past" in result.stderr
 
 
 def test_the_list_names_settings_that_do_not_count_and_does_not_save_them(stand: Stand) -> None:

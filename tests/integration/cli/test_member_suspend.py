@@ -49,7 +49,7 @@ def test_a_list_that_cannot_be_written_holds_up_nobody(stand: Stand) -> None:
     result = stand.call("member", "suspend", "acme", "beta")
     assert result.exit_code == 3, result.output
     assert "customers/acme is suspended: all its keys are off" in result.stdout
-    assert "customers/beta: all its keys are off, and stay off" in result.output
+    assert "customers/beta: all its keys are disabled and stay disabled" in result.output
     assert "write secret/two" in result.output
     assert off(stand, "acme", "beta", "gamma") == [True, True, False]
     assert stand.sandbox.vault.read("one")["data"]["acme"] == {"state": "suspended"}
@@ -73,7 +73,7 @@ def test_a_full_list_is_no_reason_to_let_a_customer_spend(customers: Stand) -> N
     customers.sandbox.faults.add(fault)
     result = customers.call("member", "suspend", "acme")
     assert result.exit_code == 3, result.output
-    assert "Repeat the command once that is mended" in result.output
+    assert "Fix that, then run the command again" in result.output
     assert off(customers, "acme", "beta") == [True, False]
 
 

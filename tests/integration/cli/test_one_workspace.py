@@ -66,5 +66,5 @@ def test_check_names_a_key_that_may_only_read(stand: Stand) -> None:
     stand.sandbox.account.read_only = True
     result = stand.call("check")
     assert result.exit_code == 3, result.output
-    assert "it may not change keys" in result.output
+    assert "it has no permission to change keys" in result.output
     assert "permission to read and write API keys" in result.output

@@ -52,7 +52,7 @@ def test_check_names_each_missing_right_as_a_line_of_a_policy(
     hands.sys.create_or_update_policy(prefix, "\n".join(hints))
     result = stand.call("check")
     assert result.exit_code == 0, result.output
-    assert "all on 6 paths" in result.output
+    assert "all required capabilities on 6 paths" in result.output
     hands.adapter.close()
 
 

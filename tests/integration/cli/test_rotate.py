@@ -141,7 +141,7 @@ def test_a_mistake_in_the_file_does_not_hold_up_an_emergency(stand: Stand) -> No
     assert "target[1].sise" in result.stderr
     assert "left out may still use an old key" in result.stderr
     assert stand.issued()[leaked]["disabled"]
-    assert "correct the mistakes above" in stand.call("rotate", "search").stderr
+    assert "fix the errors above" in stand.call("rotate", "search").stderr
     assert stand.call("status").exit_code == 2
     assert stand.call("run", "--once").exit_code == 2
 

@@ -74,7 +74,7 @@ def test_check_asks_for_the_ledgers_of_another_file_with_the_same_state(stand: S
         assert result.exit_code == 0, result.output
         return result.output
 
-    assert "does not name: billing" in checked(sees_others=False)
+    assert "not in this configuration: billing" in checked(sees_others=False)
     assert "other ledgers" not in checked(sees_others=True)
 
 

@@ -173,10 +173,10 @@ def test_who_has_spent_most_of_a_limit_is_listed_with_limit_and_share(stand: Sta
 @pytest.mark.parametrize(
     ("words", "code", "told"),
     [
-        (("--month", "2020-01"), 1, "no figures for 2020-01"),
+        (("--month", "2020-01"), 1, "no spend report for 2020-01"),
         (("--month", "november"), 2, "must be a month such as 2026-11"),
         (("--month", "2026-11", "--last-week"), 2, "--last-week or --month, not both"),
-        (("nobody",), 2, "has no target 'nobody'; it has billing-api"),
+        (("nobody",), 2, "has no target 'nobody'; its targets are billing-api"),
         (("billing-api",), 0, "spent nothing, or does not exist: billing-api"),
     ],
 )

@@ -49,7 +49,7 @@ def test_a_file_that_has_a_mistake_is_told_without_how_to_name_another(stand: St
 def test_a_target_that_nothing_is_like_is_answered_with_those_that_there_are(stand: Stand) -> None:
     result = stand.call("rotate", "xyzzy")
     assert result.exit_code == 2
-    assert "has no target 'xyzzy'; it has billing-api" in result.stderr
+    assert "has no target 'xyzzy'; its targets are billing-api" in result.stderr
 
 
 @pytest.mark.parametrize(

@@ -120,7 +120,7 @@ def test_old_keys_go_by_the_same_rules_as_always(
     stand.sandbox.account.spend(old["used"], 1.0)
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, method="PATCH", count=None))
     for _ in range(2):
-        assert "type this again" in stand.call("uninstall", "--yes").stderr
+        assert "run this command again" in stand.call("uninstall", "--yes").stderr
     assert f"{STATE}installation" in left(stand)
     stand.sandbox.faults.clear()
     stand.times.shift += timedelta(hours=1)

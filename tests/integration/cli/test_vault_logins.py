@@ -212,8 +212,8 @@ def test_check_warns_of_a_token_and_a_secret_id_that_will_not_last(
     result = role.stand.call("check")
     assert result.exit_code == 0, result.output
     told = " ".join(result.output.split())
-    assert re.search(r"warn Vault token: by approle: .*; Vault takes it only 19\d more times", told)
-    assert re.search(r"the secret id ends in (10|9)m", told)
+    assert re.search(r"warn Vault token: by approle: .*; the token has only 19\d uses left", told)
+    assert re.search(r"the secret id expires in (10|9)m", told)
     assert f"`vault write -f auth/{role.mount}/role/rotator/secret-id`" in told
 
 

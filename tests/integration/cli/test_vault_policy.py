@@ -124,7 +124,7 @@ def test_a_token_with_only_the_printed_policy_can_do_everything(home: Home) -> N
     for words in EVERYTHING:
         result = home.stand.call(*words)
         assert result.exit_code == 0, (words, result.output)
-    assert "may not ask" not in home.stand.call("check").output
+    assert "may not look up" not in home.stand.call("check").output
 
 
 def documents(
@@ -138,7 +138,7 @@ def works(home: Home, place: str, token: str) -> bool:
     """Whether all that takes a right of its own still works, from nothing on."""
     for words in (("run", "--once"), ("rotate", "billing-api"), ("status",), ("check",)):
         result = home.stand.call(*words)
-        if result.exit_code != 0 or (words == ("check",) and "may not ask" in result.output):
+        if result.exit_code != 0 or (words == ("check",) and "may not look up" in result.output):
             return False
     clock = HandClock()
     ledgers, client = documents(home, place, token, clock)

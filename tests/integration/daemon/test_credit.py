@@ -175,7 +175,7 @@ def test_each_command_says_that_the_credit_has_ended(stand: Stand) -> None:
     for words in (("status",), ("check",), ("plan",), ("run", "--once")):
         result = stand.call(*words)
         assert result.exit_code == 3, result.output
-        assert "credit has ended" in result.output
+        assert "credits are exhausted" in result.output
     with running(stand) as daemon:
         eventually(lambda: daemon.state.credit, "the daemon asked for the credit")
         (notice,) = collect_notices(daemon.state, None)

@@ -239,7 +239,7 @@ def test_every_view_names_exhausted_credits(stand):
         stand.sandbox.account.complete(f"Bearer {stand.value()}", {})
     for command in ("status", "check"):
         result = stand.call(command)
-        assert (result.exit_code, "credit has ended" in result.stdout) == (3, True)
+        assert (result.exit_code, "credits are exhausted" in result.stdout) == (3, True)
     with running(stand) as daemon:
         eventually(lambda: daemon.state.credit, "the daemon has read the credits")
         page, metrics = web_views(daemon)

@@ -92,7 +92,7 @@ def test_keys_are_disabled_and_stay_disabled_if_the_list_cannot_be_written(stand
     )
     (outcome,) = suspend(stand, "acme")
     assert outcome.verdict is ResultCode.ATTENTION
-    assert "its list does not say so" in outcome.detail
+    assert "the customer list was not updated" in outcome.detail
     assert disabled_customers(stand) == ["acme"]
     assert suspended_in_list(stand) == []
 

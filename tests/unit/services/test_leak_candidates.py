@@ -111,7 +111,7 @@ def test_a_damaged_key_is_a_candidate_that_an_unknown_key_response_does_not_clea
 ) -> None:
     first, second = find_candidates(f"{PLAIN}\n{damaged}".encode()).reported
     assert (first.hash, first.error_if_unknown) == (sha256(PLAIN), "")
-    assert "a part was missing" in second.error_if_unknown
+    assert "seems to be truncated" in second.error_if_unknown
 
 
 def test_hashes_are_incidental_only_beside_a_key() -> None:
