@@ -1,5 +1,5 @@
-"""Observe, execute, reconcile: the engine that carries plans out.
+"""The reconciliation engine: observes each target, calls the planner, and executes its actions.
 
-It knows the ports (`rotator.ports`) and the core, never an adapter, a
-configuration file or a scheduler.
+Start with `reconcile.py`. The engine depends on the ports (`rotator.ports`) and the core, but never
+on an adapter, the configuration file or a scheduler.
 """

@@ -1,4 +1,8 @@
-"""The installation's document in Vault, beside the ledgers."""
+"""Reads, creates and recovers the installation document, which is stored next to the ledgers.
+
+The document has the installation's id, which is part of the name of every key that rotator creates.
+`rotator.core.keys.installation` has the rules.
+"""
 
 from __future__ import annotations
 
@@ -35,10 +39,10 @@ from rotator.errors import (
 from rotator.ports import LedgerRecord, LedgerStore
 
 SCHEMA_VERSION = 1
-"""The version of the document's format that this program reads and writes."""
+"""The format version of the installation document that this release reads and writes."""
 
 PLACEHOLDER_INSTALLATION = Installation("0" * 16)
-"""Stands for an installation that does not exist yet, where nothing may be written."""
+"""Used by read-only commands if the installation has not been created yet."""
 
 _ID_PATTERN = re.compile(r"[0-9a-f]{16}")
 _MAX_WRITE_ATTEMPTS = 3
@@ -48,112 +52,122 @@ _DELETED_MESSAGE = (
 
 
 def read_installation(ledgers: LedgerStore) -> Installation | None:
-    """Return the installation, or None where it was never made.
+    """Return the stored installation, or None if it was never created.
 
     Raises:
-        Refused: the document is of a newer schema, unreadable or deleted.
-        ServiceError: Vault could not be asked.
+        RejectedError: the document is deleted, is invalid, or has a newer schema.
+        ServiceError: the read failed.
     """
     return _decode_installation(ledgers.read(INSTALLATION_DOCUMENT))
 
 
 def preview_installation(
-    ledgers: LedgerStore, wanted: InstallationConfig
+    ledgers: LedgerStore, config: InstallationConfig
 ) -> tuple[Installation, str | None]:
-    """Return the installation as it will be, for a command that changes nothing.
+    """Return the installation that matches the configuration, without writing anything.
 
     Returns:
-        It, and what only a person can answer before it changes any key.
+        The installation, and the question that an operator must answer before any key is changed,
+            or None.
 
     Raises:
-        Refused, ServiceError: as `read_installation`.
+        RejectedError, ServiceError: see `read_installation`.
     """
     record = ledgers.read(INSTALLATION_DOCUMENT)
-    found = _decode_installation(record)
-    if found is None:
+    stored = _decode_installation(record)
+    if stored is None:
         return PLACEHOLDER_INSTALLATION, None
     try:
-        return reconcile_installation(found, wanted, record.vault_time), None
-    except OperatorActionRequiredError as undecided:
-        return found, str(undecided)
+        return reconcile_installation(stored, config, record.vault_time), None
+    except OperatorActionRequiredError as error:
+        return stored, str(error)
 
 
 def open_installation(
-    context: Context, wanted: InstallationConfig, *, may_write_name: bool = True
+    context: Context, config: InstallationConfig, *, may_write_name: bool = True
 ) -> Installation:
-    """Return the installation; if there is none yet, it is made.
+    """Return the installation, creating or updating its document if necessary.
 
     Args:
-        wanted: what the configuration says.
-        may_write_name: whether to write down the name of one that has none, as of earlier releases.
+        config: what the configuration says about the installation.
+        may_write_name: whether to add the `instance` name to the document of an earlier release,
+            which has none.
 
     Raises:
-        Undecided: only a person knows whose keys these are.
-        Refused: the document is of a newer schema, unreadable or deleted, or may not be changed.
-        ServiceError: Vault or OpenRouter could not be asked.
+        OperatorActionRequiredError: an operator must decide which installation owns the keys.
+        RejectedError: the document is deleted, is invalid, has a newer schema, or is read-only.
+        ServiceError: a request to Vault or OpenRouter failed.
     """
 
-    def decide(found: Installation | None, record: LedgerRecord) -> Installation:
-        if found is None and record.version:
-            return _recover_expired_installation(context, wanted, record)
-        if found is None:
+    def decide(stored: Installation | None, record: LedgerRecord) -> Installation:
+        if stored is None and record.version:
+            return _recover_expired_installation(context, config, record)
+        if stored is None:
+            # List the keys first. If the stored state was lost, a new id would make all existing
+            # keys foreign.
             return create_installation(
-                wanted, _list_keys(context, wanted), record.vault_time, context.new_id()
+                config, _list_keys(context, config), record.vault_time, context.new_id()
             )
-        should = reconcile_installation(found, wanted, record.vault_time)
+        desired = reconcile_installation(stored, config, record.vault_time)
         return (
-            found
-            if should == replace(found, instance=wanted.instance) and not may_write_name
-            else should
+            stored
+            if desired == replace(stored, instance=config.instance) and not may_write_name
+            else desired
         )
 
     return _write_if_changed(context.ledgers, decide)
 
 
-def adopt_all_keys(context: Context, wanted: InstallationConfig) -> Installation:
-    """Make all keys of the installation's name its own, whatever the ledgers know.
+def adopt_all_keys(context: Context, config: InstallationConfig) -> Installation:
+    """Make the installation own all keys with its `instance` name, even if no ledger tracks them.
+
+    This implements `rotator adopt --all`, and recreates a deleted installation document.
 
     Raises:
-        Undecided, Refused, ServiceError: as `open_installation`.
+        OperatorActionRequiredError, RejectedError, ServiceError: see `open_installation`.
     """
-    keys = _list_keys(context, wanted)
+    keys = _list_keys(context, config)
     return _write_if_changed(
         context.ledgers,
-        lambda found, record: adopt_installation(
-            found, wanted, keys, record.vault_time, context.new_id()
+        lambda stored, record: adopt_installation(
+            stored, config, keys, record.vault_time, context.new_id()
         ),
         recreate_if_deleted=True,
     )
 
 
 def _recover_expired_installation(
-    context: Context, wanted: InstallationConfig, record: LedgerRecord
+    context: Context, config: InstallationConfig, record: LedgerRecord
 ) -> Installation:
-    """Return the installation whose document Vault deleted for its age.
+    """Reconstruct the installation from key names, after `delete_version_after` removed it.
+
+    The first ledger that tracks a marked key must confirm the recovered id.
 
     Raises:
-        Refused: the keys in our ledgers are of another one, as in a copied Vault, or say nothing.
+        RejectedError: no ledger confirms the id, or the keys belong to a copied installation.
     """
-    keys = _list_keys(context, wanted)
-    found = recover_installation_from_keys(wanted, keys, record.vault_time, context.new_id())
-    if found.copied_from is not None:
+    keys = _list_keys(context, config)
+    recovered = recover_installation_from_keys(config, keys, record.vault_time, context.new_id())
+    if recovered.copied_from is not None:
         raise _build_read_error(_DELETED_MESSAGE)
-    names = {each.hash: marker for each in keys if (marker := parse_marker(each.name))}
+    markers = {key.hash: marker for key in keys if (marker := parse_marker(key.name))}
     for target in context.fleet.index.all_targets():
         document = context.ledgers.read(ledger_document_name(target.name)).document
         ledger = decode_ledger(document, lenient=True) if document is not None else None
-        known = {
-            each.hash for each in (ledger.list_tracked_keys() if ledger else ())
-        } & names.keys()
-        if known and all(names[each].installation == found.id for each in known):
-            return found
-        if known:
+        tracked_hashes = {
+            entry.hash for entry in (ledger.list_tracked_keys() if ledger else ())
+        } & markers.keys()
+        if tracked_hashes and all(
+            markers[key_hash].installation == recovered.id for key_hash in tracked_hashes
+        ):
+            return recovered
+        if tracked_hashes:
             break
     raise _build_read_error(_DELETED_MESSAGE)
 
 
-def _list_keys(context: Context, wanted: InstallationConfig) -> Collection[IssuedKey]:
-    return list_account_keys(context, wanted.workspaces).keys.values()
+def _list_keys(context: Context, config: InstallationConfig) -> Collection[IssuedKey]:
+    return list_account_keys(context, config.workspaces).keys.values()
 
 
 def _write_if_changed(
@@ -162,43 +176,46 @@ def _write_if_changed(
     *,
     recreate_if_deleted: bool = False,
 ) -> Installation:
-    """Write the installation down as it should be, unless it is so already, and return it.
+    """Write the installation that `decide` returns, unless it is already stored, and return it.
 
-    Two processes that start at once agree: one of them is refused by check-and-set, and
-    reads what the other wrote.
+    Two processes that start concurrently agree on one installation, because one of them loses the
+    check-and-set and then reads what the other wrote.
 
     Args:
-        ledgers: our own documents.
-        decide: says how it should be, from how it is (None: there is none) and its document.
-        recreate_if_deleted: whether to make it anew if a person deleted its document.
+        decide: returns the desired installation, given the stored one (or None) and its record.
+        recreate_if_deleted: whether to recreate a document that an operator deleted.
     """
+    # The extra round only reads, because the last write may have succeeded without a response.
     for tries_left in reversed(range(_MAX_WRITE_ATTEMPTS + 1)):
         record = ledgers.read(INSTALLATION_DOCUMENT)
-        deleted = recreate_if_deleted and record.document is None
-        found = None if deleted else _decode_installation(record, will_recreate=True)
-        wanted = decide(found, record)
-        if wanted == found:
-            return found
+        is_missing = recreate_if_deleted and record.document is None
+        stored = None if is_missing else _decode_installation(record, will_recreate=True)
+        desired = decide(stored, record)
+        if desired == stored:
+            return stored
         if not tries_left:
             break
         try:
             ledgers.write(
                 INSTALLATION_DOCUMENT,
-                {**(record.document or {}), **_encode_installation(wanted)},
+                {**(record.document or {}), **_encode_installation(desired)},
                 record.version,
             )
         except (CheckAndSetConflictError, OutcomeUnknownError):
-            continue  # The next read shows what is there now.
+            # The next read shows which write succeeded.
+            continue
         except RejectedError:
-            if found is None or replace(found, instance=wanted.instance) != wanted:
+            if stored is None or replace(stored, instance=desired.instance) != desired:
                 raise
-            return found  # the policy of an earlier release allows no change, and it is only a name
-        return wanted
+            # The Vault policy of an earlier release allows no update, and only the name would
+            # change.
+            return stored
+        return desired
     raise TransientError("vault", "make the installation's id", "it is not there after the write")
 
 
 def _encode_installation(installation: Installation) -> dict[str, Any]:
-    """Return the document. What is unknown is left out, as in those of earlier releases."""
+    """Encode the installation document. Unset fields are omitted, as in earlier releases."""
     until = installation.adopted_until
     fields = {
         "id": installation.id,
@@ -213,7 +230,14 @@ def _encode_installation(installation: Installation) -> dict[str, Any]:
 def _decode_installation(
     record: LedgerRecord, *, will_recreate: bool = False
 ) -> Installation | None:
-    """Return the installation, or None if there is none: it has to be made, if need be again."""
+    """Decode the installation document, or return None if it has to be created.
+
+    Args:
+        will_recreate: whether to return None for a document that `delete_version_after` removed.
+
+    Raises:
+        RejectedError: the document is deleted, is invalid, or has a newer schema.
+    """
     document = record.document
     if document is None and record.version:
         if was_auto_deleted(record.created_time, record.deletion_time):
@@ -225,20 +249,20 @@ def _decode_installation(
         raise _build_read_error(_DELETED_MESSAGE)
     if document is None:
         return None
-    schema, found = document.get("schema"), document.get("id")
+    schema, installation_id = document.get("schema"), document.get("id")
     if not isinstance(schema, int) or isinstance(schema, bool):
         schema = 0
     if schema > SCHEMA_VERSION:
         raise _build_read_error(
             f"its schema {schema} is newer than this program's, {SCHEMA_VERSION}"
         )
-    if schema != SCHEMA_VERSION or not _is_installation_id(found):
+    if schema != SCHEMA_VERSION or not _is_installation_id(installation_id):
         raise _build_read_error("it cannot be understood; it is left as it is")
-    instance, original = document.get("instance"), document.get("copied_from")
+    instance, copied_from = document.get("instance"), document.get("copied_from")
     return Installation(
-        id=str(found),
+        id=str(installation_id),
         instance=instance if isinstance(instance, str) else None,
-        copied_from=original if _is_installation_id(original) else None,
+        copied_from=copied_from if _is_installation_id(copied_from) else None,
         adopted_until=_parse_adopted_until(document),
     )
 
@@ -253,5 +277,5 @@ def _parse_adopted_until(document: Mapping[str, Any]) -> datetime | None:
     return None
 
 
-def _build_read_error(why: str) -> RejectedError:
-    return RejectedError("vault", f"read {INSTALLATION_DOCUMENT} under the state prefix", why)
+def _build_read_error(cause: str) -> RejectedError:
+    return RejectedError("vault", f"read {INSTALLATION_DOCUMENT} under the state prefix", cause)

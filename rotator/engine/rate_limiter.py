@@ -1,14 +1,17 @@
-"""Whether this process may change something at OpenRouter now.
+"""Priority rate limiter for OpenRouter writes, shared by all worker threads of a process.
 
-One gate is shared by all worker threads. While OpenRouter refuses the management key, nothing passes.
-Writes are spaced evenly, the most urgent first, and a 429 pauses all of them for as long as it says. A
-place is obtained before a target is claimed, so that no claim waits in a queue.
+Writes are spaced evenly, in the order of their priority. A 429 response pauses them for as long as
+it specifies. Callers acquire a permit before they claim a target, so that no claim ages in the
+queue.
 
-What OpenRouter refuses to one target in some words, another tries for all that were refused alike.
+The limiter also enforces OpenRouter's daily write quota (per account and UTC day). Scheduled work
+stops at 90% of the quota, and all other non-urgent work at 98%, which leaves the rest for leaks,
+invalid keys and suspensions. First keys may use at most 80%, because a bot can sign up thousands of
+customers.
 
-OpenRouter also limits an account's changes per day (UTC). The last tenth is kept for customers
-and everything urgent, and the last 2 % for leaks, dead keys and suspensions. New customers get at most
-80 % of a day, since a bot may sign up thousands.
+It also holds two pieces of state that callers check themselves: the block on all writes while
+OpenRouter rejects the management key, and the backoff that targets share if their creates are
+rejected with the same message.
 """
 
 from __future__ import annotations
@@ -25,29 +28,30 @@ from rotator.errors import ShutdownRequestedError, TransientError
 from rotator.ports import Clock
 
 MAX_WAIT_SECONDS = 20.0
-"""Seconds that a worker waits for its place; a longer wait goes back to the scheduler."""
+"""The longest expected wait for which a worker queues. Otherwise the action is rescheduled."""
 
 MAX_URGENT_WAIT_SECONDS = 3.0
-"""Seconds that urgent work waits. After that it tries in spite of a pause."""
+"""The longest pause after a 429 that urgent writes respect. They ignore a longer one."""
 
 _INITIAL_THROTTLE_SECONDS, _MAX_THROTTLE_SECONDS = 2.0, 60.0
-"""Seconds of a pause if a 429 does not say how long. Each in a row is twice as long."""
+"""Bounds of the pause after a 429 that specifies no delay. Each consecutive pause doubles."""
 
 _POLL_INTERVAL_SECONDS = 0.5
 
 
 class WritePriority(IntEnum):
-    """Whose turn is first."""
+    """The priority of a write. Lower values go first."""
 
     URGENT = 0
-    """A leaked or dead key, or one that must be switched off or on."""
+    """Stops a leaked key, replaces an invalid one, or must enable or disable a key immediately."""
     LIMIT_CHANGE = 1
-    """A new limit, which somebody is waiting for."""
+    """Sets a changed limit, for which a customer may be waiting."""
     SIGN_UP = 2
-    """A first key. Somebody waits for it, too, or it is one of thousands for a bot."""
+    """Creates a first key. A customer is waiting for it, but it may be one of a bot's thousands."""
     ACCESS_ENDED = 3
-    """The key of a customer who has left. It may not work, but thousands may end at one midnight."""
+    """Disables the key of a customer whose access has ended. Thousands may end at one midnight."""
     SCHEDULED = 4
+    """Routine work, such as scheduled rotations and the removal of old keys."""
 
 
 SCHEDULED_QUOTA_FRACTION = 0.9
@@ -57,17 +61,27 @@ _DAILY_QUOTA_FRACTION = dict.fromkeys(WritePriority, 0.98) | {
     WritePriority.URGENT: 1.0,
     WritePriority.SCHEDULED: SCHEDULED_QUOTA_FRACTION,
 }
+"""For each priority, the used fraction of the daily quota at which its writes stop."""
+
 _SIGN_UP_QUOTA_FRACTION = 0.8
 
 
-def _queue_order(place: tuple[WritePriority, int]) -> tuple[WritePriority, int]:
-    """Return whose turn is first: neither thousands of sign-ups nor of new limits hold up the others."""
-    rank, number = place
-    return (WritePriority.LIMIT_CHANGE if rank is WritePriority.SIGN_UP else rank), number
+def _queue_order(ticket: tuple[WritePriority, int]) -> tuple[WritePriority, int]:
+    """Return a ticket's sort key: its priority, then its order of arrival.
+
+    Sign-ups and limit changes share one priority here, so that a flood of either does not starve
+    the other.
+    """
+    priority, number = ticket
+    return (WritePriority.LIMIT_CHANGE if priority is WritePriority.SIGN_UP else priority), number
 
 
 class RateLimiter:
-    """Spaces the writes of a process, and stops them when OpenRouter says so."""
+    """Paces a process's writes to OpenRouter, and tracks throttling and the daily quota.
+
+    A *ticket* is a waiting worker's entry in the queue: its priority and its number of arrival. One
+    lock protects all state, and is never held while a worker sleeps.
+    """
 
     def __init__(
         self,
@@ -76,13 +90,12 @@ class RateLimiter:
         stopping: Callable[[], bool] = lambda: False,
         writes_per_day: int | None = None,
     ) -> None:
-        """Start with a free place.
+        """Create a limiter whose first permit is available immediately.
 
         Args:
-            clock: to wait by.
-            writes_per_minute: how many writes are sent in a minute at most.
-            stopping: tells whether the process was asked to stop.
-            writes_per_day: how many the account may make in a day (UTC), or None for any number.
+            writes_per_minute: the maximum rate of non-urgent writes.
+            stopping: returns whether the process was asked to stop.
+            writes_per_day: the account's quota for a UTC day, or None if it is unlimited.
         """
         self._clock = clock
         self._write_interval_seconds = 60.0 / writes_per_minute
@@ -101,70 +114,83 @@ class RateLimiter:
         self._create_rejections: dict[str, RejectionStreak] = {}
 
     def block_writes(self, reason: str) -> None:
-        """Stop all changes, because our own credential is refused."""
+        """Record that OpenRouter rejects the management key, so that no action is started.
+
+        `acquire` does not enforce this. Callers check `blocked_reason`.
+        """
         with self._lock:
             self._blocked_reason = reason
 
     def unblock_writes(self) -> None:
-        """Allow changes again."""
+        """Lift the block, because the management key works again."""
         with self._lock:
             self._blocked_reason = None
 
     def blocked_reason(self) -> str | None:
-        """Return why all changes are stopped, or None."""
+        """Return the error for which writes are blocked, or None if they are allowed."""
         with self._lock:
             return self._blocked_reason
 
     def record_create_rejection(self, error_message: str) -> None:
-        """Note in which words OpenRouter refused to create a key."""
+        """Record that OpenRouter rejected the creation of a key with this error message."""
         now = self._clock.now()
         with self._lock:
-            found = self._create_rejections.get(
+            streak = self._create_rejections.get(
                 error_message, RejectionStreak(now, now)
             ).with_rejection(now)
-            lasting = {
-                each: at for each, at in self._create_rejections.items() if not at.is_expired(now)
+            unexpired = {
+                message: other
+                for message, other in self._create_rejections.items()
+                if not other.is_expired(now)
             }
-            self._create_rejections = {**lasting, error_message: found}
+            self._create_rejections = {**unexpired, error_message: streak}
 
     def create_backoff_until(
         self, error_message: str, target: str, now: datetime
     ) -> datetime | None:
-        """Return until when a target waits whose last key was refused in some words, or None."""
+        """Return until when a target backs off whose last create was rejected with this message.
+
+        All such targets wait from the latest rejection of any of them, so that one retries on
+        behalf of all: each rejected request counts against the daily quota. Returns None if this
+        process has not seen the message.
+        """
         with self._lock:
-            found = self._create_rejections.get(error_message)
-        return found.compute_retry_time(target, now) if found is not None else None
+            streak = self._create_rejections.get(error_message)
+        return streak.compute_retry_time(target, now) if streak is not None else None
 
     def acquire(self, priority: WritePriority = WritePriority.SCHEDULED) -> None:
-        """Wait for a place for one write.
+        """Block until one write may be sent, and count it against the daily quota.
 
-        Urgent work does not queue, and is tried even during a long pause or after the day's last
-        write: a leaked key must not work for hours because of a wrong answer. Nor must one of a
-        customer who has left, but that one queues.
+        An urgent write skips the queue, and ignores both a long pause and the quota, so that a
+        wrong response cannot keep a leaked key working for hours. `ACCESS_ENDED` ignores a long
+        pause for the same reason, but queues.
 
         Raises:
-            Transient: the wait would be too long; try again after `retry_after`.
-            Stopping: the process was asked to stop.
+            TransientError: the expected wait exceeds `MAX_WAIT_SECONDS`. Retry after `retry_after`.
+            ShutdownRequestedError: the process was asked to stop.
         """
-        place = priority, next(self._ticket_numbers)
+        ticket = priority, next(self._ticket_numbers)
         with self._lock:
-            insort(self._queue, place, key=_queue_order)
-            wait = self._compute_wait_seconds(place)
+            insort(self._queue, ticket, key=_queue_order)
+            wait = self._compute_wait_seconds(ticket)
             if wait > MAX_WAIT_SECONDS:
-                self._queue.remove(place)
+                self._queue.remove(ticket)
                 raise self._build_wait_error(priority, wait)
         try:
-            while (left := self._try_acquire(place)) > 0:
+            # The wait is recomputed on each poll, because a more urgent ticket or a 429 may arrive.
+            while (remaining := self._try_acquire(ticket)) > 0:
                 if self._is_stopping():
                     raise ShutdownRequestedError("asked to stop")
-                self._clock.sleep(min(left, _POLL_INTERVAL_SECONDS))
+                self._clock.sleep(min(remaining, _POLL_INTERVAL_SECONDS))
         finally:
+            # After an exception, a leftover ticket would delay every ticket behind it.
             with self._lock:
-                if place in self._queue:
-                    self._queue.remove(place)
+                if ticket in self._queue:
+                    self._queue.remove(ticket)
 
     def _try_acquire(self, ticket: tuple[WritePriority, int]) -> float:
-        """Take the place if its time has come, and return how long that will be otherwise."""
+        """Take the permit and return 0 if the ticket is due, or else return the seconds to wait."""
+        # One critical section, so that two workers cannot both take the same permit.
         with self._lock:
             if (wait := self._compute_wait_seconds(ticket)) > 0:
                 return wait
@@ -178,7 +204,7 @@ class RateLimiter:
             return 0.0
 
     def _compute_wait_seconds(self, ticket: tuple[WritePriority, int]) -> float:
-        """Return for how many seconds a place in the queue has to wait, as things are."""
+        """Return how long a queued ticket must still wait. The caller holds the lock."""
         now = self._clock.monotonic()
         pause = self._throttled_until_monotonic - now
         if (
@@ -196,16 +222,18 @@ class RateLimiter:
         )
 
     def _is_quota_exhausted(self, priority: WritePriority) -> bool:
-        """Tell whether the day has no more writes for work of a rank."""
+        """Return whether a priority's share of the quota is used. The caller holds the lock."""
         self._reset_quota_if_new_day()
         if self._writes_per_day is None:
             return False
-        made = (
-            self._unsynced_writes + self._synced_writes
-        )  # what other processes made may all be sign-ups
-        many = made - self._non_sign_up_writes >= _SIGN_UP_QUOTA_FRACTION * self._writes_per_day
-        return made >= _DAILY_QUOTA_FRACTION[priority] * self._writes_per_day or (
-            priority is WritePriority.SIGN_UP and many
+        total_writes = self._unsynced_writes + self._synced_writes
+        # The priorities of other processes' writes are unknown, so they all count as sign-ups.
+        is_sign_up_quota_used = (
+            total_writes - self._non_sign_up_writes
+            >= _SIGN_UP_QUOTA_FRACTION * self._writes_per_day
+        )
+        return total_writes >= _DAILY_QUOTA_FRACTION[priority] * self._writes_per_day or (
+            priority is WritePriority.SIGN_UP and is_sign_up_quota_used
         )
 
     def _reset_quota_if_new_day(self) -> None:
@@ -224,21 +252,22 @@ class RateLimiter:
         return (midnight - now).total_seconds()
 
     def _build_wait_error(self, priority: WritePriority, wait: float) -> TransientError:
-        paused = self._clock.monotonic() + wait <= self._throttled_until_monotonic
-        why = f"Writes are queued for {wait:.0f} s"
-        if paused:
-            why = f"The pause ends at {self._throttled_until_utc:%H:%M:%S} UTC"
+        """Build the error for too long a wait, with its cause: a 429, the quota or the queue."""
+        is_throttled = self._clock.monotonic() + wait <= self._throttled_until_monotonic
+        cause = f"Writes are queued for {wait:.0f} s"
+        if is_throttled:
+            cause = f"The pause ends at {self._throttled_until_utc:%H:%M:%S} UTC"
         elif self._is_quota_exhausted(priority):
-            why = (
+            cause = (
                 f"{self._unsynced_writes + self._synced_writes} of the account's {self._writes_per_day} changes a day are made, and the "
                 "rest is kept for other work (openrouter.writes_per_day)"
             )
         return TransientError(
-            "openrouter", "wait for a place", why, retry_after=wait, pauses_writes=paused
+            "openrouter", "wait for a place", cause, retry_after=wait, pauses_writes=is_throttled
         )
 
     def quota_used_fraction(self) -> float:
-        """Return how much of the account's changes of this day is used, as far as known; 1 is all."""
+        """Return the fraction of today's quota that is known to be used, or 0 without a quota."""
         with self._lock:
             self._reset_quota_if_new_day()
             return (
@@ -248,29 +277,36 @@ class RateLimiter:
             )
 
     def unsynced_writes(self) -> tuple[date, int]:
-        """Return the day (UTC), and how many writes of it no other process knows of."""
+        """Return the UTC day, and this process's writes that the shared count lacks."""
         with self._lock:
             self._reset_quota_if_new_day()
             return self._day, self._unsynced_writes
 
     def mark_writes_synced(self, day: date, own: int, others: int) -> None:
-        """Note that others know of some writes, and how many they made themselves."""
+        """Record that `own` writes were added to a shared count that was `others` before."""
         with self._lock:
+            # The counters are reset if midnight passed during the sync.
             if day == self._day:
+                # Subtract instead of resetting, because workers may have written in the meantime.
                 self._unsynced_writes -= own
                 self._synced_writes = others + own
 
     def throttle(self, seconds: float | None) -> None:
-        """Send no write for a while (a 429 said so). If it did not say how long, try after longer waits."""
+        """Pause writes after a 429 response. An existing pause is never shortened.
+
+        Args:
+            seconds: the delay that the response specified, or None for exponential backoff.
+        """
         with self._lock:
             now = self._clock.monotonic()
             if seconds is None:
+                # Requests that were in flight together count as one 429.
                 if now < self._throttled_until_monotonic:
                     return
-                again = now - self._throttled_until_monotonic < _MAX_THROTTLE_SECONDS
+                is_consecutive = now - self._throttled_until_monotonic < _MAX_THROTTLE_SECONDS
                 self._throttle_backoff_seconds = (
                     min(2 * self._throttle_backoff_seconds, _MAX_THROTTLE_SECONDS)
-                    if again
+                    if is_consecutive
                     else _INITIAL_THROTTLE_SECONDS
                 )
                 seconds = self._throttle_backoff_seconds
@@ -280,7 +316,7 @@ class RateLimiter:
                 self._throttled_until_utc = self._clock.now() + timedelta(seconds=seconds)
 
     def throttled_until(self) -> datetime | None:
-        """Return until when writes are paused by the local clock, or None."""
+        """Return the wall-clock time at which the pause after a 429 ends, or None without one."""
         with self._lock:
-            paused = self._clock.monotonic() < self._throttled_until_monotonic
-            return self._throttled_until_utc if paused else None
+            is_throttled = self._clock.monotonic() < self._throttled_until_monotonic
+            return self._throttled_until_utc if is_throttled else None

@@ -1,4 +1,4 @@
-"""Asks how long the account's credit lasts, and whether a target spends it much faster than before."""
+"""Monitors how long the account's credits will last, and which targets spend unusually much."""
 
 from __future__ import annotations
 
@@ -20,27 +20,30 @@ from rotator.ports import Clock, KeyIssuer
 
 
 def read_credit(issuer: KeyIssuer, clock: Clock) -> CreditBalance | None:
-    """Return what is left of the account's credit, or None if it bought none.
+    """Return the account's remaining credits, or None if it never bought any.
 
     Raises:
-        ServiceError: OpenRouter did not answer.
+        ServiceError: the request to OpenRouter failed.
     """
-    left = issuer.credit()
-    return CreditBalance(clock.now(), left) if left is not None else None
+    remaining = issuer.credit()
+    return CreditBalance(clock.now(), remaining) if remaining is not None else None
 
 
 def poll_credit(context: Context) -> CreditBalance | None:
-    """Do as `read_credit`, and see how long it lasts. If it has ended, or ends soon, note that once."""
+    """Return the credit balance with the estimated daily spending, or None as `read_credit` does.
+
+    If the credits are exhausted or will be soon, this is logged and audited once.
+    """
     from rotator.events import AccountCredit, Phase, Result
 
     credit = read_credit(context.issuer, context.clock)
     if credit is None:
         return None
     credit = replace(credit, daily_spend=_estimate_daily_spend(context))
-    trouble = credit.build_alerts()
-    if context.fleet.findings.record("", frozenset((kind, None) for kind in trouble)):
-        for text in trouble.values():
-            log.warning("%s", text)
+    alerts = credit.build_alerts()
+    if context.fleet.findings.record("", frozenset((kind, None) for kind in alerts)):
+        for message in alerts.values():
+            log.warning("%s", message)
         event = AccountCredit(
             phase=Phase.OUTCOME,
             op=f"{context.new_id()}/credit",
@@ -49,67 +52,76 @@ def poll_credit(context: Context) -> CreditBalance | None:
             per_day=round(credit.daily_spend, 2),
             ends_at=credit.runs_out_at or credit.observed_at,
         )
-        with suppress(AuditUnavailableError):  # that is logged, and this is no change
+        # The error is already logged, and no change depends on this event.
+        with suppress(AuditUnavailableError):
             append_audit_event(context, event)
     return credit
 
 
 def find_current_spend_anomalies(context: Context) -> dict[str, str]:
-    """Return by target that it spends far more than before, if no configured limit bounds that spending.
+    """Return a message for each target that spends far more than usual, with no limit to stop it.
+
+    The result is empty if no usage was recorded today.
 
     Raises:
-        ServiceError: Vault or OpenRouter did not answer.
+        ServiceError: a request to Vault or OpenRouter failed.
     """
-    books, last_month = load_usage(context), None
-    if books is None or books.observed_at < get_limit_period_start("daily", context.clock.now()):
+    usage, last_month = load_usage(context), None
+    if usage is None or usage.observed_at < get_limit_period_start("daily", context.clock.now()):
         return {}
-    if needs_last_month(books.observed_at):
+    if needs_last_month(usage.observed_at):
         name = format_period_name(
-            "monthly", get_limit_period_start("monthly", books.observed_at) - timedelta(days=1)
+            "monthly", get_limit_period_start("monthly", usage.observed_at) - timedelta(days=1)
         )
         last_month = read_period_usage(context.ledgers, name)
-    of_all, of_byok = (
-        find_spend_anomalies(books, last_month),
-        find_spend_anomalies(books, last_month, only_byok=True),
+    total_anomalies, byok_anomalies = (
+        find_spend_anomalies(usage, last_month),
+        find_spend_anomalies(usage, last_month, only_byok=True),
     )
-    found: dict[str, str] = {}
-    for target in context.fleet.index.find_targets({*of_all, *of_byok}):
+    messages: dict[str, str] = {}
+    for target in context.fleet.index.find_targets({*total_anomalies, *byok_anomalies}):
         name, has_limit = target.name, target.key.limit not in (None, inf)
-        if not has_limit and name in of_all:
-            found[name] = (
-                f"{of_all[name]}. It has no `limit` in the configuration: set one, or stop the program"
+        if not has_limit and name in total_anomalies:
+            messages[name] = (
+                f"{total_anomalies[name]}. It has no `limit` in the configuration: set one, or stop the program"
             )
-        elif has_limit and name in of_byok and not _limit_counts_byok(context, target):
-            found[name] = (
-                f"{of_byok[name]}, through BYOK. Its limit does not count BYOK: set "
+        elif has_limit and name in byok_anomalies and not _limit_counts_byok(context, target):
+            messages[name] = (
+                f"{byok_anomalies[name]}, through BYOK. Its limit does not count BYOK: set "
                 "`include_byok_in_limit = true`, or stop the program"
             )
-    return found
+    return messages
 
 
 def _limit_counts_byok(context: Context, target: Target) -> bool:
     """Return the configured `include_byok_in_limit`, or else that of the served key."""
     if target.key.include_byok_in_limit is not None:
         return target.key.include_byok_in_limit
-    served = context.fleet.index.served_key(target.name)
-    key = context.issuer.get(served) if served is not None else None
+    served_hash = context.fleet.index.served_key(target.name)
+    key = context.issuer.get(served_hash) if served_hash is not None else None
     return key is not None and key.include_byok_in_limit
 
 
 def poll_spend_anomalies(context: Context) -> dict[str, str]:
-    """Do as `find_current_spend_anomalies`, and note what is new in the log and the audit trail."""
-    found = find_current_spend_anomalies(context)
-    for name, _ in context.fleet.findings.record("*", frozenset((each, None) for each in found)):
-        log.warning("target %s: %s", name, found[name])
-        with suppress(AuditUnavailableError):  # that is logged, and this is no change
-            audit_attention(context, name, found[name])
-    return found
+    """Return the current spending anomalies by target, and log and audit those that are new."""
+    anomalies = find_current_spend_anomalies(context)
+    for name, _ in context.fleet.findings.record(
+        "*", frozenset((target_name, None) for target_name in anomalies)
+    ):
+        log.warning("target %s: %s", name, anomalies[name])
+        # The error is already logged, and no change depends on this event.
+        with suppress(AuditUnavailableError):
+            audit_attention(context, name, anomalies[name])
+    return anomalies
 
 
 def _estimate_daily_spend(context: Context) -> float:
-    """Return what the account spends in a day. Books are not kept around midnight, when figures are unsure."""
+    """Estimate the account's daily spending from recorded usage, or return 0 if there is none.
+
+    Usage is not recorded around midnight UTC, so the daily reset cannot distort the estimate.
+    """
     with suppress(ServiceError):
-        if (books := load_usage(context)) is not None:
-            week = format_period_name("weekly", books.observed_at - timedelta(days=7))
-            return compute_daily_spend(books, read_period_usage(context.ledgers, week))
+        if (usage := load_usage(context)) is not None:
+            last_week = format_period_name("weekly", usage.observed_at - timedelta(days=7))
+            return compute_daily_spend(usage, read_period_usage(context.ledgers, last_week))
     return 0.0

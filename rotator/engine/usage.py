@@ -1,8 +1,9 @@
-"""Keeps the books: what each key and target had spent at the last look, and what that makes of a week or month.
+"""Tracks what each key and target has spent, and stores the totals of each week and month.
 
-Each listing shows all keys, so this costs no call to OpenRouter. The daemon remembers what each listing
-shows, and writes it down if anybody has spent something: with each resync, when a key is gone, and before
-it ends. Several processes may do it: the first to write a period's document wins.
+The figures come from key listings that rotator makes anyway, so tracking costs no extra requests.
+The daemon updates them in memory after every listing. If they changed, it saves them on each
+resync, when a key disappears, and at shutdown. Several processes may do this concurrently: all
+writes are check-and-set, and the first report of a closed period wins.
 """
 
 from __future__ import annotations
@@ -46,126 +47,144 @@ from rotator.engine.storage.usage_reports import (
 from rotator.errors import AuditUnavailableError, ServiceError
 
 _WORKSPACE_USAGE_MAX_AGE = timedelta(minutes=10)
-"""For so long a listing tells what was spent: one of thousands of keys takes many calls."""
+"""How long a workspace's usage is cached. Listing thousands of keys takes many requests."""
 
 
 def update_usage(
     context: Context, snapshots: Iterable[Snapshot], account: AccountListing
 ) -> Mapping[str, BudgetUsage]:
-    """Remember what a listing shows of spending, and return what each target spends of its limit.
+    """Update the cached usage from a listing, and return each target's spending against its limit.
 
-    Without snapshots, nothing is written.
+    The usage is saved only if a key has disappeared and `snapshots` is not empty.
     """
-    seen, before = tuple(snapshots), context.fleet.usage.latest
-    now = _advance_usage_with_listing(before, _index_ledgers_by_target(seen), account)
+    observed, previous = tuple(snapshots), context.fleet.usage.latest
+    current = _advance_usage_with_listing(previous, _index_ledgers_by_target(observed), account)
+    # The first listing of a day is left to the next resync, because `save_usage` needs the previous
+    # day's figures to close a week or month.
     if (
-        before is not None
-        and before.observed_at >= get_limit_period_start("daily", now.observed_at)
-        and not is_near_daily_reset(now.observed_at)
+        previous is not None
+        and previous.observed_at >= get_limit_period_start("daily", current.observed_at)
+        and not is_near_daily_reset(current.observed_at)
     ):
-        # The first look of a day is the next resync's matter.
-        if seen and any(
-            key.spent.seen_at == before.observed_at and now.keys.get(name) is key
-            for name, key in before.keys.items()
+        if observed and any(
+            key.spent.seen_at == previous.observed_at and current.keys.get(key_prefix) is key
+            for key_prefix, key in previous.keys.items()
         ):
-            save_usage(context, seen, account)  # only we know what the key that is gone had spent
+            # Only this process knows what the key that disappeared had spent.
+            save_usage(context, observed, account)
         else:
-            context.fleet.usage.store(now)
-    found = compute_budget_usages(seen, account, context.clock.now())
+            context.fleet.usage.store(current)
+    budgets = compute_budget_usages(observed, account, context.clock.now())
     return {
-        name: replace(each, spent_this_month=now.get_target_spending(name).credits.monthly or 0.0)
-        for name, each in found.items()
+        name: replace(
+            budget, spent_this_month=current.get_target_spending(name).credits.monthly or 0.0
+        )
+        for name, budget in budgets.items()
     }
 
 
 def _advance_usage_with_listing(
-    before: UsageSnapshot | None, ledgers: Mapping[str, Ledger], account: AccountListing
+    previous: UsageSnapshot | None, ledgers: Mapping[str, Ledger], account: AccountListing
 ) -> UsageSnapshot:
-    return advance_usage(before, account.started_at, account.keys, ledgers, account.keys_by_target)
+    """Return the usage with everything added that the listed keys have spent since `previous`."""
+    return advance_usage(
+        previous, account.started_at, account.keys, ledgers, account.keys_by_target
+    )
 
 
 def _index_ledgers_by_target(snapshots: Iterable[Snapshot]) -> Mapping[str, Ledger]:
     return {
-        each.target.name: each.ledger
-        for each in snapshots
-        if each.observed_ledger.ledger is not None
+        snapshot.target.name: snapshot.ledger
+        for snapshot in snapshots
+        if snapshot.observed_ledger.ledger is not None
     }
 
 
 def save_usage(
     context: Context, snapshots: Iterable[Snapshot] = (), account: AccountListing | None = None
 ) -> None:
-    """Write down what every key has spent, and each week and month that is over.
+    """Store the usage of all keys, the daily report, and the report of each period that has closed.
+
+    This is best effort: errors are logged, and a later call saves the figures.
 
     Args:
-        snapshots: of all targets that could be read.
-        account: all keys; None to write down only what this process has seen before.
+        snapshots: the snapshots of all targets that could be observed.
+        account: a listing of all keys, or None to store only the cached usage.
     """
+    # Around midnight UTC, OpenRouter's figures may belong to either day.
     if account is not None and is_near_daily_reset(account.started_at):
         return
-    seen = [each for each in snapshots if each.observed_ledger.ledger is not None]
+    observed = [snapshot for snapshot in snapshots if snapshot.observed_ledger.ledger is not None]
     try:
         record, saved = read_stored_usage(context.ledgers)
         if abs(context.clock.now() - record.vault_time) > MAX_CLOCK_SKEW:
-            return  # by a wrong clock, a month would end early
-        before = context.fleet.usage.latest or saved
-        if before is not None and saved is not None:
-            before = before.merge(saved)
-        now = before
+            # With a wrong local clock, a month would be closed too early.
+            return
+        previous = context.fleet.usage.latest or saved
+        if previous is not None and saved is not None:
+            # Another process may have seen keys that are gone by now.
+            previous = previous.merge(saved)
+        current = previous
         if account is not None:
-            if before is not None and before.observed_at > account.started_at:
-                return  # also since this listing was made
-            now = _advance_usage_with_listing(before, _index_ledgers_by_target(seen), account)
-            if before is not None:
-                _save_closed_periods(context, before, now)
-            if before is None or before.observed_at < get_limit_period_start(
-                "daily", now.observed_at
+            if previous is not None and previous.observed_at > account.started_at:
+                # The known usage is newer than this listing.
+                return
+            current = _advance_usage_with_listing(
+                previous, _index_ledgers_by_target(observed), account
+            )
+            if previous is not None:
+                # Before the usage is overwritten, so that a crash in between cannot lose a period.
+                _save_closed_periods(context, previous, current)
+            if previous is None or previous.observed_at < get_limit_period_start(
+                "daily", current.observed_at
             ):
                 _publish_daily_report(
-                    context, replace(now, allowances=_compute_allowances(seen, account))
+                    context, replace(current, allowances=_compute_allowances(observed, account))
                 )
-        if now and (
-            saved is None or saved.get_change_fingerprint() != now.get_change_fingerprint()
+        if current and (
+            saved is None or saved.get_change_fingerprint() != current.get_change_fingerprint()
         ):
             write_chunked_document(
                 context,
                 spend_document_name(KEY_USAGE_NAME),
-                now.to_json(),
+                current.to_json(),
                 record.version,
                 "spending",
             )
     except (ServiceError, AuditUnavailableError) as error:
         log.warning("what the targets spent could not be saved, and will be later: %s", error)
         return
-    context.fleet.usage.store(now)
+    context.fleet.usage.store(current)
 
 
-def _save_closed_periods(context: Context, before: UsageSnapshot, now: UsageSnapshot) -> None:
-    """Write down the week and the month that ended between two looks."""
+def _save_closed_periods(context: Context, previous: UsageSnapshot, current: UsageSnapshot) -> None:
+    """Store the report of the week and of the month that ended between two usage snapshots."""
     for length in PERIOD_LENGTHS:
-        if before.observed_at < get_limit_period_start(length, now.observed_at):
-            period = compute_last_period(length, before, now)
-            ended = period.ended_at - RESET_LAG
-            if period.started_at == get_limit_period_start(
-                length, ended
-            ):  # else nobody looked for a whole one
-                name = spend_document_name(format_period_name(length, ended))
-                write_chunked_document(
-                    context, name, period.to_json(), 0, "spending"
-                )  # if there is none
+        if previous.observed_at < get_limit_period_start(length, current.observed_at):
+            period = compute_last_period(length, previous, current)
+            inside_period = period.ended_at - RESET_LAG
+            # If rotator did not run for a whole period, the figures span several periods.
+            if period.started_at == get_limit_period_start(length, inside_period):
+                name = spend_document_name(format_period_name(length, inside_period))
+                # Version 0 only creates the document, so the first process to write it wins.
+                write_chunked_document(context, name, period.to_json(), 0, "spending")
 
 
-def _publish_daily_report(context: Context, now: UsageSnapshot) -> None:
-    """Write what others may read, unless another process did so today."""
+def _publish_daily_report(context: Context, current: UsageSnapshot) -> None:
+    """Store the per-target report that other programs read, unless it was already stored today."""
     name = spend_document_name(CURRENT_REPORT_NAME)
     record = read_chunked_document(context.ledgers, name)
     saved = decode_usage(record)
-    if saved is not None and saved.observed_at >= get_limit_period_start("daily", now.observed_at):
+    if saved is not None and saved.observed_at >= get_limit_period_start(
+        "daily", current.observed_at
+    ):
         return
     targets = {
-        each: now.get_target_spending(each) for each in now.targets if each != UNMANAGED_KEYS_TARGET
+        target_name: current.get_target_spending(target_name)
+        for target_name in current.targets
+        if target_name != UNMANAGED_KEYS_TARGET
     }
-    document = replace(now, targets=targets, keys={}, attributed_to={}).to_json()
+    document = replace(current, targets=targets, keys={}, attributed_to={}).to_json()
     if saved is not None:
         document = merge_preserving_unknown_fields(record.document, saved.to_json(), document)
     write_chunked_document(context, name, document, record.version, "spending")
@@ -174,37 +193,39 @@ def _publish_daily_report(context: Context, now: UsageSnapshot) -> None:
 def _compute_allowances(
     snapshots: Iterable[Snapshot], account: AccountListing
 ) -> dict[str, Allowance]:
-    """Return by target what there is to see of its limit, if it has one."""
-    found = {
-        name: use.allowance
-        for name, use in compute_budget_usages(snapshots, account, account.started_at).items()
+    """Return the limit, spending and reset time of each target that has a limit."""
+    allowances = {
+        name: budget.allowance
+        for name, budget in compute_budget_usages(snapshots, account, account.started_at).items()
     }
-    return {name: each for name, each in found.items() if each is not None}
+    return {name: allowance for name, allowance in allowances.items() if allowance is not None}
 
 
 def fetch_workspace_spending(
     context: Context, workspace: str | None
 ) -> Mapping[str, SpendingReading]:
-    """Return what targets have spent, as their keys show it now or showed it minutes ago.
+    """Return what each target has spent, from a workspace listing that is cached for ten minutes.
+
+    If a new listing fails, the cached figures are returned regardless of their age.
 
     Args:
-        workspace: where the keys are, None for the default one.
+        workspace: the workspace of the keys, or None for the default one.
 
     Raises:
-        ServiceError: Vault did not answer, or OpenRouter never did.
+        ServiceError: a request failed, and nothing is cached.
     """
-    seen, now = context.fleet.usage.get_workspace_usage(workspace), context.clock.now()
-    if seen is None or not timedelta() <= now - seen.observed_at < _WORKSPACE_USAGE_MAX_AGE:
+    usage, now = context.fleet.usage.get_workspace_usage(workspace), context.clock.now()
+    if usage is None or not timedelta() <= now - usage.observed_at < _WORKSPACE_USAGE_MAX_AGE:
         try:
-            named = frozenset() if workspace is None else frozenset({workspace})
-            account = list_account_keys(context, named)
-            before = load_usage(context)
-            seen = _advance_usage_with_listing(before, {}, account)
+            workspaces = frozenset() if workspace is None else frozenset({workspace})
+            account = list_account_keys(context, workspaces)
+            previous = load_usage(context)
+            usage = _advance_usage_with_listing(previous, {}, account)
         except ServiceError:
-            if seen is None:
+            if usage is None:
                 raise
-        context.fleet.usage.store_workspace_usage(workspace, seen)
-    return seen.targets
+        context.fleet.usage.store_workspace_usage(workspace, usage)
+    return usage.targets
 
 
 def collect_current_usage(
@@ -216,39 +237,50 @@ def collect_current_usage(
     threads: int,
     is_requested: Callable[[str], bool] = lambda _: True,
 ) -> tuple[UsageSnapshot, Mapping[str, Finding]]:
-    """Return what targets have spent, and why some are missing, because their ledgers cannot be read.
+    """Compute the targets' current spending from a key listing and their ledgers. Writes nothing.
 
     Args:
-        targets: the configured ones. Others are found by the names of their keys.
-        keys: the account's keys by hash.
-        listed_at: when they were listed.
-        threads: how many ledgers to read at once.
-        is_requested: tells by its name if a target is of interest.
+        targets: the configured targets. Others are found by the markers in their keys' names.
+        keys: the account's keys, by hash.
+        listed_at: when the keys were listed.
+        threads: how many ledgers to read concurrently.
+        is_requested: returns whether the target with this name is to be included.
+
+    Returns:
+        The usage, and a finding for each target that is missing because its ledger is unreadable.
     """
-    before = load_usage(context)
+    previous = load_usage(context)
     account = AccountListing.from_keys(listed_at, keys, frozenset(), context.identity.installation)
     configured = {target.name: target for target in targets}
-    found: dict[str, Ledger] = {}
-    seen: list[Snapshot] = []
+    ledgers: dict[str, Ledger] = {}
+    snapshots: list[Snapshot] = []
     missing: dict[str, Finding] = {}
 
-    def look(name: str) -> None:
+    def read_ledger(name: str) -> None:
         try:
             record = context.ledgers.read(ledger_document_name(name))
         except ServiceError as error:
             missing[name] = Finding(Reason(error.reason), str(error))
             return
-        stored = parse_ledger_record(record)
-        if stored.error is not None:
-            missing[name] = Finding(stored.error, stored.error_detail)
-        elif stored.ledger is not None:
-            found[name] = stored.ledger
+        observed_ledger = parse_ledger_record(record)
+        if observed_ledger.error is not None:
+            missing[name] = Finding(observed_ledger.error, observed_ledger.error_detail)
+        elif observed_ledger.ledger is not None:
+            ledgers[name] = observed_ledger.ledger
             if name in configured:
                 target = configured[name]
-                seen.append(build_ledger_only_snapshot(context, target, stored, record.vault_time))
+                snapshots.append(
+                    build_ledger_only_snapshot(context, target, observed_ledger, record.vault_time)
+                )
 
     with ThreadPoolExecutor(threads) as pool:
-        list(pool.map(look, filter(is_requested, sorted({*configured, *account.keys_by_target}))))
-    books = _advance_usage_with_listing(before, found, account).with_unobserved_keys(found)
-    spent = {name: books.get_target_spending(name) for name in (*found, UNMANAGED_KEYS_TARGET)}
-    return replace(books, targets=spent, allowances=_compute_allowances(seen, account)), missing
+        list(
+            pool.map(
+                read_ledger, filter(is_requested, sorted({*configured, *account.keys_by_target}))
+            )
+        )
+    usage = _advance_usage_with_listing(previous, ledgers, account).with_unobserved_keys(ledgers)
+    spent = {name: usage.get_target_spending(name) for name in (*ledgers, UNMANAGED_KEYS_TARGET)}
+    return replace(
+        usage, targets=spent, allowances=_compute_allowances(snapshots, account)
+    ), missing

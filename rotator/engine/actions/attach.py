@@ -1,7 +1,8 @@
-"""What the old key is attached to, the new one is, too: its guardrail, its policies, and its lists.
+"""Gives a new key the attachments of the old one: its guardrail, its policies and its allowlists.
 
-A new key has that before anybody gets the key. Only where applications are refused, or a leaked key
-works, they get the new one after three seconds in any case; then it gets the rest later.
+Normally a key has all of them before it is published. In an emergency, when the served key is
+invalid or has leaked, and in a rollback, attaching is limited to three seconds. The key is then
+recorded as `unguarded` if it may lack some, and `repair_attachments` completes them later.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ from rotator.events import KeyAttach, KeyDetach
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
 _EMERGENCY_STEP_SECONDS = EMERGENCY_WAIT_SECONDS / 2
-"""Seconds for each of two steps, while applications have no working key, or a leaked one."""
+"""The timeout of each of the two best-effort steps: reading the attachments and applying them."""
 
 _READ_TIMEOUT_SECONDS, _REPAIR_TIMEOUT_SECONDS, _DETACH_TIMEOUT_SECONDS, _MIN_TIMEOUT_SECONDS = (
     300.0,
@@ -63,92 +64,111 @@ _READ_TIMEOUT_SECONDS, _REPAIR_TIMEOUT_SECONDS, _DETACH_TIMEOUT_SECONDS, _MIN_TI
     0.1,
 )
 _NEW_KEY_LAG_SECONDS = 15.0
-"""Seconds for which a 400 about a key that was just created counts as transient."""
+"""For how long a 400 response about a newly created key counts as transient."""
 
 _DETACH_BEFORE_DELETE_SECONDS = 3.0
 _RETRY_DELAYS_SECONDS = (0.5, 1.0, 2.0, 4.0, 8.0)
-# Seconds between the tries; the last one repeats.
+"""Delays between the retries of an attachment. The last one repeats."""
+
 
 Attachments = tuple[Attachment, ...]
 
 
 def read_inherited_attachments(attempt: ActionAttempt) -> Attachments:
-    """Return what the next key is attached to: as the old one, else the configured guardrail.
+    """Return the attachments for the next key: those of the old key, and the configured guardrail.
 
     Raises:
-        ServiceError: OpenRouter does not say.
+        ServiceError: the old key's attachments could not be read.
     """
-    if (old := _find_existing_predecessor(attempt)) is None:
-        return _get_recorded_attachments(attempt)  # with the key it went
-    readings = _read_attachment_listings(attempt, old, _READ_TIMEOUT_SECONDS, emergency=False)
+    if (old_key := _find_existing_predecessor(attempt)) is None:
+        # OpenRouter cannot report the attachments of a deleted key.
+        return _get_recorded_attachments(attempt)
+    listings = _read_attachment_listings(attempt, old_key, _READ_TIMEOUT_SECONDS, emergency=False)
     return _compute_new_key_attachments(
-        attempt, readings, _read_guardrail_policies(attempt, old, readings, _READ_TIMEOUT_SECONDS)
+        attempt,
+        listings,
+        _read_guardrail_policies(attempt, old_key, listings, _READ_TIMEOUT_SECONDS),
     )
 
 
 def _find_existing_predecessor(attempt: ActionAttempt) -> TrackedKey | None:
-    """Return the key to inherit from, in its current workspace, or None if it is deleted."""
-    old = find_attachment_source(attempt.snapshot)
-    look = attempt.snapshot.find_lookup(old.hash) if old is not None else None
-    if old is None or look is None:
-        return old
-    if look.key is None:
+    """Return the key to inherit from, with its current workspace, or None if it does not exist."""
+    old_key = find_attachment_source(attempt.snapshot)
+    lookup = attempt.snapshot.find_lookup(old_key.hash) if old_key is not None else None
+    if old_key is None or lookup is None:
+        return old_key
+    if lookup.key is None:
         return None
-    return replace(old, workspace=look.key.workspace_id or old.workspace)
+    return replace(old_key, workspace=lookup.key.workspace_id or old_key.workspace)
 
 
 def _read_attachment_listings(
-    attempt: ActionAttempt, old: TrackedKey, seconds: float, *, emergency: bool
+    attempt: ActionAttempt, old_key: TrackedKey, timeout: float, *, emergency: bool
 ) -> AttachmentListings:
-    """Read guardrails and lists. A missing permission is an error if the old key is known to have one."""
+    """Read the guardrail and allowlist listings from which the old key's attachments are copied.
+
+    Raises:
+        RejectedError: a listing is forbidden, and the old key is known to have such an attachment,
+            which the new key would silently lose.
+        ServiceError: a listing failed.
+    """
     context, snapshot = attempt.context, attempt.snapshot
-    workspace = snapshot.target.key.workspace_id or old.workspace
-    readings = read_attachment_listings(
-        context, workspace, seconds, since=published_at_monotonic(context, snapshot)
+    workspace = snapshot.target.key.workspace_id or old_key.workspace
+    listings = read_attachment_listings(
+        context, workspace, timeout, since=published_at_monotonic(context, snapshot)
     )
-    refused = readings[AttachmentKind.GUARDRAIL].rejection
-    if not emergency and refused is not None and _has_guardrail_budget(attempt):
-        raise refused
+    rejection = listings[AttachmentKind.GUARDRAIL].rejection
+    if not emergency and rejection is not None and _has_guardrail_budget(attempt):
+        raise rejection
     if (
-        lost := {*old.attached}
-        - filter_policies(old.attached)
-        - get_key_attachments(readings, old.hash)
+        unlisted := {*old_key.attached}
+        - filter_policies(old_key.attached)
+        - get_key_attachments(listings, old_key.hash)
     ):
-        readings = read_attachment_listings(context, workspace, seconds, force_refresh=True)
-        for kind in {each.kind for each in lost}:
-            if (refused := readings[kind].rejection) is not None:
-                raise refused
-    return readings
+        # The ledger has attachments that the listings lack. A cached listing may be outdated, so
+        # read again before concluding that an operator removed them.
+        listings = read_attachment_listings(context, workspace, timeout, force_refresh=True)
+        for kind in {attachment.kind for attachment in unlisted}:
+            if (rejection := listings[kind].rejection) is not None:
+                raise rejection
+    return listings
 
 
 def _read_guardrail_policies(
     attempt: ActionAttempt,
-    old: TrackedKey,
-    readings: AttachmentListings,
-    seconds: float,
+    old_key: TrackedKey,
+    listings: AttachmentListings,
+    timeout: float,
     *,
     emergency: bool = False,
 ) -> dict[str, frozenset[Attachment]]:
-    """Read the old key's guardrail policies, by the same rule, and report its opt-outs.
+    """Read the old key's guardrail policies, and warn about those that cannot be copied.
 
-    Returns them by hash. For an unguarded key, those of the key before it are read too.
+    Returns:
+        The policies by key hash. If the old key is unguarded, those of its predecessor are
+            included.
+
+    Raises:
+        RejectedError: reading policies is forbidden, and the old key is known to have one.
+        ServiceError: a lookup failed.
     """
-    has = get_key_attachments(readings, old.hash)
-    lookup = read_key_policies(attempt.context, old, has, seconds)
+    attachments = get_key_attachments(listings, old_key.hash)
+    lookup = read_key_policies(attempt.context, old_key, attachments, timeout)
     if lookup.permission_error is not None:
-        # A budget that no guardrail explains comes from a policy. `_read_attachment_listings` has asked if it could not tell.
-        may_ask = (
+        # A budget that no guardrail explains must come from a policy. If guardrails are unreadable
+        # too, `_read_attachment_listings` has already checked for a budget.
+        should_check_budget = (
             not emergency
-            and not filter_guardrails(has)
-            and readings[AttachmentKind.GUARDRAIL].rejection is None
+            and not filter_guardrails(attachments)
+            and listings[AttachmentKind.GUARDRAIL].rejection is None
         )
-        if filter_policies(old.attached) - lookup.own_policies or (
-            may_ask and _has_guardrail_budget(attempt)
+        if filter_policies(old_key.attached) - lookup.own_policies or (
+            should_check_budget and _has_guardrail_budget(attempt)
         ):
             raise lookup.permission_error
         if (
             lookup.permission_error.status == 403
-            and readings[AttachmentKind.GUARDRAIL].rejection is None
+            and listings[AttachmentKind.GUARDRAIL].rejection is None
         ):
             report_not_inherited(
                 attempt,
@@ -162,21 +182,27 @@ def _read_guardrail_policies(
             f"The old key is opted out of {describe_opt_outs(lookup.opted_out)}, which OpenRouter's "
             "API cannot copy. Opt the new key out in OpenRouter's console.",
         )
-    is_unguarded = isinstance(old, ServedKey) and old.unguarded
-    before = attempt.snapshot.ledger.find_last_retired_key() if is_unguarded else None
+    is_unguarded = isinstance(old_key, ServedKey) and old_key.unguarded
+    previous_key = attempt.snapshot.ledger.find_last_retired_key() if is_unguarded else None
     return {
-        **look_up_policies(attempt.context, readings, [before], seconds),
-        old.hash: lookup.own_policies,
+        **look_up_policies(attempt.context, listings, [previous_key], timeout),
+        old_key.hash: lookup.own_policies,
     }
 
 
 def _compute_new_key_attachments(
-    attempt: ActionAttempt, readings: AttachmentListings, own: Mapping[str, frozenset[Attachment]]
+    attempt: ActionAttempt,
+    listings: AttachmentListings,
+    policies_by_key: Mapping[str, frozenset[Attachment]],
 ) -> Attachments:
-    attached = merge_policies(get_ledger_attachments(readings, attempt.snapshot.ledger), own)
+    """Combine the listings and the policies into the attachments that the next key must get."""
+    attached = merge_policies(
+        get_ledger_attachments(listings, attempt.snapshot.ledger), policies_by_key
+    )
     snapshot, served = replace(attempt.snapshot, attachments=attached), attempt.snapshot.served
     if served is not None and served.unguarded:
-        # Its repair has not run yet, and would be forgotten with the rotation.
+        # The served key's repair has not run yet. Include what it lacks, or the rotation would lose
+        # those attachments for good.
         repaired = merge_attachments(
             find_missing_attachments(snapshot), attached.get(served.hash, ())
         )
@@ -185,7 +211,11 @@ def _compute_new_key_attachments(
 
 
 def _has_guardrail_budget(attempt: ActionAttempt) -> bool:
-    """Ask the served key itself. It knows only of a guardrail or policy that has a budget."""
+    """Return whether the served key reports a budget from a guardrail or policy.
+
+    This authenticates with the served key, so it works without the management key's permissions. It
+    cannot detect a guardrail or policy that has no budget.
+    """
     context, secret = attempt.context, attempt.snapshot.target.secret
     value = extract_key(context.secrets.read(secret.path).fields, secret)
     caller = context.issuer.whoami(value) if value is not None else None
@@ -193,193 +223,246 @@ def _has_guardrail_budget(attempt: ActionAttempt) -> bool:
 
 
 def _get_recorded_attachments(attempt: ActionAttempt) -> Attachments:
-    """Return the same, as far as it is known without asking."""
-    snapshot, old = attempt.snapshot, find_attachment_source(attempt.snapshot)
-    if old is None:
+    """Return the next key's attachments from the ledger and the cache, without any request."""
+    snapshot, old_key = attempt.snapshot, find_attachment_source(attempt.snapshot)
+    if old_key is None:
         return compute_next_key_attachments(snapshot)
-    known = merge_attachments(snapshot.attachments.get(old.hash, ()), old.attached)
-    return compute_next_key_attachments(replace(snapshot, attachments={old.hash: known}))
+    known = merge_attachments(snapshot.attachments.get(old_key.hash, ()), old_key.attached)
+    return compute_next_key_attachments(replace(snapshot, attachments={old_key.hash: known}))
 
 
 def attach_key(
     attempt: ActionAttempt,
-    key: str,
+    key_hash: str,
     workspace: str | None,
     attachments: Iterable[Attachment],
-    seconds: float,
+    timeout: float,
 ) -> None:
-    """Attach a key to some things; tried again for some seconds.
+    """Apply attachments to a key, each with an audit event, retrying for up to `timeout` seconds.
 
     Raises:
-        ServiceError: one of them does not count yet.
+        ServiceError: an attachment was rejected, or did not take effect in time.
     """
     context, issuer = attempt.context, attempt.context.issuer
-    began = context.clock.monotonic()
-    ends = began + seconds
+    started_at = context.clock.monotonic()
+    deadline = started_at + timeout
     just_created = attempt.claim is not None and attempt.claim.kind is ClaimKind.ROTATE
 
-    def is_final(error: ServiceError) -> bool:
-        # OpenRouter responds with 400 until a new key has reached the service for guardrails.
-        may_lag = just_created and context.clock.monotonic() - began < _NEW_KEY_LAG_SECONDS
+    def is_permanent(error: ServiceError) -> bool:
+        # OpenRouter responds with 400 until a new key has reached its guardrail service.
+        may_lag = just_created and context.clock.monotonic() - started_at < _NEW_KEY_LAG_SECONDS
         if may_lag and error.status == 400 and not isinstance(error, TooLargeError):
             return False
         return isinstance(error, RejectedError | UnauthorizedError)
 
-    def tried(place: Attachment) -> None:
-        pauses = iter_retry_delays(_RETRY_DELAYS_SECONDS)
+    def attach_with_retries(attachment: Attachment) -> None:
+        delays = iter_retry_delays(_RETRY_DELAYS_SECONDS)
         while True:
             try:
-                left = max(_MIN_TIMEOUT_SECONDS, ends - context.clock.monotonic())
-                if place.kind.is_policy:
-                    return issuer.assign_policy(key, place, workspace, left)
-                return issuer.attach(key, place, left)
+                remaining = max(_MIN_TIMEOUT_SECONDS, deadline - context.clock.monotonic())
+                if attachment.kind.is_policy:
+                    return issuer.assign_policy(key_hash, attachment, workspace, remaining)
+                return issuer.attach(key_hash, attachment, remaining)
             except ServiceError as error:
-                pause = next(pauses)
-                too_late = ends - context.clock.monotonic() <= pause or context.is_stopping()
-                if too_late or is_final(error):
+                delay = next(delays)
+                too_late = deadline - context.clock.monotonic() <= delay or context.is_stopping()
+                if too_late or is_permanent(error):
                     raise
-            context.clock.sleep(pause)
+            context.clock.sleep(delay)
 
-    for place in _sort_for_attaching(attachments):
-        event = attempt.build_intent(KeyAttach, "attach", key_hash=key, to=place.kind, id=place.id)
+    for attachment in _sort_for_attaching(attachments):
+        event = attempt.build_intent(
+            KeyAttach, "attach", key_hash=key_hash, to=attachment.kind, id=attachment.id
+        )
         run_audited(
-            context, event, partial(tried, place), retry_seconds=attempt.audit_retry_seconds()
+            context,
+            event,
+            partial(attach_with_retries, attachment),
+            retry_seconds=attempt.audit_retry_seconds(),
         )
 
 
-def _sort_for_attaching(places: Iterable[Attachment]) -> list[Attachment]:
-    """Put the guardrail first, because its mirrors can replace a key's policies, and lists last."""
-    return sorted(places, key=lambda place: (place.kind.is_allowlist, place.kind.is_policy, place))
+def _sort_for_attaching(attachments: Iterable[Attachment]) -> list[Attachment]:
+    """Return attachments in the order of application: guardrail, policies, allowlists.
+
+    The guardrail is first because the policies that mirror it can replace a key's own policies.
+    """
+    return sorted(
+        attachments,
+        key=lambda attachment: (
+            attachment.kind.is_allowlist,
+            attachment.kind.is_policy,
+            attachment,
+        ),
+    )
 
 
 def attach_best_effort(attempt: ActionAttempt) -> bool:
-    """Attach the key that is to be served as far as that is quick; tell whether it may still lack some."""
-    patience, key = attempt.context.wait_budget, attempt.candidate_key.key
-    unsure = _inherit_best_effort(attempt)
+    """Give the candidate key as many inherited attachments as possible within a few seconds.
+
+    Errors from OpenRouter are only logged.
+
+    Returns:
+        Whether the key may still lack some attachments.
+    """
+    wait_budget, key = attempt.context.wait_budget, attempt.candidate_key.key
+    may_be_incomplete = _inherit_best_effort(attempt)
     if not attempt.attachments:
-        return unsure
+        return may_be_incomplete
     try:
-        with patience.charge_wait(only_on_error=True):
-            seconds = patience.attempt_timeout(_EMERGENCY_STEP_SECONDS)
-            attach_key(attempt, key.hash, key.workspace_id, attempt.attachments, seconds)
+        with wait_budget.charge_wait(only_on_error=True):
+            timeout = wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS)
+            attach_key(attempt, key.hash, key.workspace_id, attempt.attachments, timeout)
     except ServiceError as error:
         log.warning("target %s: %s", attempt.snapshot.target.name, error)
-        unsure = True
-    return unsure
+        may_be_incomplete = True
+    return may_be_incomplete
 
 
 def _inherit_best_effort(attempt: ActionAttempt) -> bool:
-    """Set `attempt.attached` to what can be read in time, and return whether more may be missing."""
-    clock, patience = attempt.context.clock, attempt.context.wait_budget
+    """Read the inherited attachments into `attempt.attachments`, within a short timeout.
+
+    Returns whether a read failed, so that some attachments may be missing.
+    """
+    clock, wait_budget = attempt.context.clock, attempt.context.wait_budget
     attempt.attachments = _get_recorded_attachments(attempt)
-    if (old := _find_existing_predecessor(attempt)) is None:
+    if (old_key := _find_existing_predecessor(attempt)) is None:
         return False
-    seconds = patience.attempt_timeout(_EMERGENCY_STEP_SECONDS)
-    ends = clock.monotonic() + seconds
+    timeout = wait_budget.attempt_timeout(_EMERGENCY_STEP_SECONDS)
+    deadline = clock.monotonic() + timeout
     try:
-        with patience.charge_wait(only_on_error=True):
-            readings = _read_attachment_listings(attempt, old, seconds, emergency=True)
+        with wait_budget.charge_wait(only_on_error=True):
+            listings = _read_attachment_listings(attempt, old_key, timeout, emergency=True)
             # If no time is left for the policies, the key still gets what the listings show.
             attempt.attachments = _compute_new_key_attachments(
-                attempt, readings, {old.hash: filter_policies(old.attached)}
+                attempt, listings, {old_key.hash: filter_policies(old_key.attached)}
             )
-            left = max(_MIN_TIMEOUT_SECONDS, ends - clock.monotonic())
-            own = _read_guardrail_policies(attempt, old, readings, left, emergency=True)
+            remaining = max(_MIN_TIMEOUT_SECONDS, deadline - clock.monotonic())
+            policies_by_key = _read_guardrail_policies(
+                attempt, old_key, listings, remaining, emergency=True
+            )
     except ServiceError as error:
         log.warning("target %s: %s", attempt.snapshot.target.name, error)
         return True
-    attempt.attachments = _compute_new_key_attachments(attempt, readings, own)
+    attempt.attachments = _compute_new_key_attachments(attempt, listings, policies_by_key)
     return False
 
 
 def repair_attachments(attempt: ActionAttempt, edit: RecordAttachments) -> None:
-    """Attach the served key to what it could not wait for, and give it a newly configured guardrail.
+    """Give the served key the attachments that it lacks, and apply a newly configured guardrail.
 
-    One that a person gave it stays.
+    A guardrail that an operator assigned manually stays. The result is recorded in the ledger.
 
     Raises:
-        ChangeFailed: it still lacks some.
+        ActionFailedError: a request to OpenRouter failed, so the key may still lack attachments.
     """
     context, snapshot, ledger = attempt.context, attempt.snapshot, attempt.snapshot.ledger
-    served, is_new = ledger.served, has_guardrail_changed(snapshot)
-    assert served is not None  # the plan names it
-    if is_new:
-        acquire_write_permit(attempt)  # so may thousands of others
+    served, guardrail_changed = ledger.served, has_guardrail_changed(snapshot)
+    # The planner repairs only a served key.
+    assert served is not None
+    if guardrail_changed:
+        # A change of the configuration can affect thousands of targets at the same time.
+        acquire_write_permit(attempt)
     try:
-        afresh, since = served.unguarded or not is_new, published_at_monotonic(context, snapshot)
-        readings = read_attachment_listings(
-            context, served.workspace, _READ_TIMEOUT_SECONDS, since=since, force_refresh=afresh
+        force_refresh, since = (
+            served.unguarded or not guardrail_changed,
+            published_at_monotonic(context, snapshot),
         )
-        if is_new and (refused := readings[AttachmentKind.GUARDRAIL].rejection) is not None:
-            raise refused
-        own = look_up_policies(
-            context, readings, (served, ledger.find_last_retired_key()), _READ_TIMEOUT_SECONDS
+        listings = read_attachment_listings(
+            context,
+            served.workspace,
+            _READ_TIMEOUT_SECONDS,
+            since=since,
+            force_refresh=force_refresh,
+        )
+        if (
+            guardrail_changed
+            and (rejection := listings[AttachmentKind.GUARDRAIL].rejection) is not None
+        ):
+            raise rejection
+        policies_by_key = look_up_policies(
+            context, listings, (served, ledger.find_last_retired_key()), _READ_TIMEOUT_SECONDS
         )
         snapshot = replace(
-            snapshot, attachments=merge_policies(get_ledger_attachments(readings, ledger), own)
+            snapshot,
+            attachments=merge_policies(get_ledger_attachments(listings, ledger), policies_by_key),
         )
-        has = get_key_attachments(readings, served.hash) | own[served.hash]
-        wanted = filter_guardrails(compute_next_key_attachments(snapshot) if is_new else has)
-        lacks, left = (
-            merge_attachments(find_missing_attachments(snapshot), wanted - has),
-            filter_guardrails(has) - wanted,
+        current = get_key_attachments(listings, served.hash) | policies_by_key[served.hash]
+        wanted_guardrails = filter_guardrails(
+            compute_next_key_attachments(snapshot) if guardrail_changed else current
         )
-        for off in (each for each in ledger.retiring if each.disabled_at is not None):
-            if lacks & get_key_attachments(readings, off.hash):
-                detach_from_allowlists(
-                    attempt, off
-                )  # in an emergency it stayed: a full list takes no other
-        if (filter_guardrails(lacks) or left) and (own_policies := filter_policies(has)):
+        to_attach, to_detach = (
+            merge_attachments(find_missing_attachments(snapshot), wanted_guardrails - current),
+            filter_guardrails(current) - wanted_guardrails,
+        )
+        for disabled_key in (entry for entry in ledger.retiring if entry.disabled_at is not None):
+            if to_attach & get_key_attachments(listings, disabled_key.hash):
+                # An emergency leaves the disabled key on its allowlists, and a full allowlist
+                # accepts no other key.
+                detach_from_allowlists(attempt, disabled_key)
+        if (filter_guardrails(to_attach) or to_detach) and (
+            own_policies := filter_policies(current)
+        ):
             # A change of the guardrail can replace the key's own policies. They are recorded first,
-            # so that a retry after a failure or a crash does not take their loss for a person's choice.
+            # so that a retry after a failure or a crash does not mistake their loss for an
+            # operator's choice.
             recorded = tuple(sorted(merge_attachments(own_policies, served.attached)))
             attempt.edit_ledger(
                 RecordAttachments(edit.key, recorded, served.guardrail, is_pending=True)
             )
-            lacks = merge_attachments(lacks, own_policies)
-        if not filter_guardrails(lacks):  # else it moves
-            for each in left:
-                _detach_key(attempt, served.hash, each)
-        gone = {
-            place
-            for place in _sort_for_attaching(lacks)
-            if not _attach_unless_deleted(attempt, served, place)
+            to_attach = merge_attachments(to_attach, own_policies)
+        # Attaching another guardrail replaces the old one, so the key is never without one.
+        if not filter_guardrails(to_attach):
+            for guardrail in to_detach:
+                _detach_key(attempt, served.hash, guardrail)
+        deleted = {
+            attachment
+            for attachment in _sort_for_attaching(to_attach)
+            if not _attach_unless_deleted(attempt, served, attachment)
         }
-        has = lacks | (has - left)
-        update_cached_attachments(context, served, has)  # a listing may lag behind
+        current = to_attach | (current - to_detach)
+        # Update the cache directly, because OpenRouter's listings may lag behind.
+        update_cached_attachments(context, served, current)
     except ServiceError as error:
-        after = error.retry_after
-        raise ActionFailedError(Reason.UNGUARDED, str(error), retry_after=after) from None
-    # What it was given is remembered, so that a person may take it away.
-    known = merge_attachments(has, {*served.attached} - left)
+        retry_after = error.retry_after
+        raise ActionFailedError(Reason.UNGUARDED, str(error), retry_after=retry_after) from None
+    # Record what the key was given, so that it is not attached again if an operator removes it.
+    known = merge_attachments(current, {*served.attached} - to_detach)
     attempt.edit_ledger(
         RecordAttachments(
-            edit.key, tuple(sorted(known - gone)), resolve_configured_guardrail(snapshot)
+            edit.key, tuple(sorted(known - deleted)), resolve_configured_guardrail(snapshot)
         )
     )
 
 
-def _attach_unless_deleted(attempt: ActionAttempt, key: ServedKey, place: Attachment) -> bool:
-    """Attach a key, unless somebody has deleted what it is to be attached to."""
+def _attach_unless_deleted(attempt: ActionAttempt, key: ServedKey, attachment: Attachment) -> bool:
+    """Apply one attachment to a key, and return False if that attachment no longer exists.
+
+    Raises:
+        ServiceError: the request failed, or the missing attachment is the configured guardrail.
+    """
     try:
-        attach_key(attempt, key.hash, key.workspace, [place], _REPAIR_TIMEOUT_SECONDS)
+        attach_key(attempt, key.hash, key.workspace, [attachment], _REPAIR_TIMEOUT_SECONDS)
     except RejectedError as error:
-        if error.status != 404 or place.id == attempt.snapshot.target.key.guardrail:
+        if error.status != 404 or attachment.id == attempt.snapshot.target.key.guardrail:
             raise
         return False
     return True
 
 
 def detach_from_allowlists(attempt: ActionAttempt, entry: RetiringKey) -> None:
-    """Take a key that is off from its lists, which take only so many. Its successor belongs there.
+    """Remove a disabled key from its allowlists, where the served key takes its place.
 
-    If that fails, the deleted key is taken from a list when it is in the way there.
+    Allowlists have a maximum size. A failure is only logged, because a deleted key is removed from
+    an allowlist later if its slot is needed.
     """
     served = attempt.snapshot.ledger.served
-    for place in (each for each in entry.attached if each.kind.is_allowlist):
-        new = served.hash if served is not None and place in served.attached else None
+    for allowlist in (attachment for attachment in entry.attached if attachment.kind.is_allowlist):
+        replacement_hash = (
+            served.hash if served is not None and allowlist in served.attached else None
+        )
         try:
-            _detach_key(attempt, entry.hash, place, new)
+            _detach_key(attempt, entry.hash, allowlist, replacement_hash)
         except ServiceError as error:
             log.warning("target %s: %s", attempt.snapshot.target.name, error)
 
@@ -387,8 +470,8 @@ def detach_from_allowlists(attempt: ActionAttempt, entry: RetiringKey) -> None:
 def detach_from_guardrail(attempt: ActionAttempt, entry: RetiringKey) -> None:
     """Remove a key from its guardrail right before the key is deleted.
 
-    OpenRouter keeps the assignments of deleted keys, which slows down every listing, and may refuse to
-    remove them later. A failure leaves one such row and does not stop the delete.
+    OpenRouter keeps the assignments of deleted keys, which slows down every listing, and may refuse
+    to remove them later. A failure leaves one such assignment and does not stop the delete.
     """
     for guardrail in filter_guardrails(entry.attached):
         try:
@@ -399,11 +482,23 @@ def detach_from_guardrail(attempt: ActionAttempt, entry: RetiringKey) -> None:
 
 def _detach_key(
     attempt: ActionAttempt,
-    key: str,
-    place: Attachment,
-    new: str | None = None,
+    key_hash: str,
+    attachment: Attachment,
+    replacement_hash: str | None = None,
     seconds: float = _DETACH_TIMEOUT_SECONDS,
 ) -> None:
-    event = attempt.build_intent(KeyDetach, "detach", key_hash=key, of=place.kind, id=place.id)
+    """Remove one attachment from a key, with an audit event.
+
+    Args:
+        replacement_hash: a key that must be on the allowlist afterwards, or None.
+        seconds: the timeout.
+    """
+    event = attempt.build_intent(
+        KeyDetach, "detach", key_hash=key_hash, of=attachment.kind, id=attachment.id
+    )
     issuer = attempt.context.issuer
-    run_audited(attempt.context, event, partial(issuer.detach, key, place, new, seconds))
+    run_audited(
+        attempt.context,
+        event,
+        partial(issuer.detach, key_hash, attachment, replacement_hash, seconds),
+    )

@@ -1,4 +1,17 @@
-"""One change being carried out: what it holds, and how it writes the ledger."""
+"""The state of one action in progress: its claim, and its writes to the ledger and the secret.
+
+There is no lock and no leader. Three mechanisms keep concurrent processes apart:
+
+* The *claim* is a lease on one target, stored in the target's ledger. It is written by
+  check-and-set before anything else is changed, so only one process can acquire it. It expires when
+  its holder has not written the ledger for `Claim.timeout`, by Vault's clock.
+* Every write to the secret is a check-and-set on the version that its fields were read from.
+* The *fence* (see `recover.py`) rewrites the secret unchanged when a claim is taken over, so that a
+  delayed write of the previous holder fails its check-and-set.
+
+OpenRouter has no conditional writes, so a request to it cannot be fenced. Instead, the holder stops
+sending requests well before its claim expires, and keeps the claim if a response is lost.
+"""
 
 from __future__ import annotations
 
@@ -58,12 +71,16 @@ E = TypeVar("E", bound=Event)
 T = TypeVar("T")
 
 USABLE_CLAIM_FRACTION = 0.75
-"""A holder sends nothing that changes anything in the last quarter of its claim."""
+"""The part of a claim's timeout in which its holder may send writes.
+
+The remainder gives requests in flight time to complete before another process recovers the claim.
+"""
 
 MAX_OBSERVATION_AGE_SECONDS = 60.0
-"""Seconds after which what was observed is neither acted on nor planned from again.
+"""The age from which an observation must be repeated before rotator plans or acts on it.
 
-Windows, due times and Vault's clock are as they were then; the process may have been paused.
+A snapshot has the clocks of the moment at which it was taken. Without this limit, a process that
+was stalled for hours would rotate after the rotation window had closed.
 """
 
 _MAX_WRITE_ATTEMPTS = 5
@@ -75,17 +92,20 @@ _PRIORITY_BY_REASON = {
     Reason.FIRST_KEY: WritePriority.SIGN_UP,
     Reason.ENDED: WritePriority.ACCESS_ENDED,
 }
-"""Why somebody may be refused until a change is made."""
+"""Priorities of the actions that affect a customer's access. Others are `SCHEDULED`."""
 
 
 class ActionFailedError(RotatorError):
-    """A change did not succeed; nothing more is tried for it now.
+    """An action stopped before it was complete. The next plan decides how to continue.
 
     Attributes:
-        reason: a stable code.
-        cause: that, with its particulars.
-        closing_edit: an edit that ends the claim truthfully, or None if it must expire.
-        is_expected: whether this is ordinary (somebody else was first) and no failure to remember.
+        reason: the stable reason code.
+        cause: the reason, with its detail and the delay before a retry.
+        closing_edit: the ledger edit that releases the claim and records what is known to have
+            happened. If it is None, the claim stays until it expires, because a request may still
+            take effect.
+        is_expected: whether this is a normal event, such as a lost race, and not a failure to
+            record and back off from.
     """
 
     reason: Reason
@@ -108,23 +128,26 @@ class ActionFailedError(RotatorError):
 
 @dataclass(slots=True)
 class ActionAttempt:
-    """One change being carried out.
+    """One attempt to execute an action, with everything that it has learned and written so far.
 
     Attributes:
-        observation: what the plan was made from.
-        observed_ledger: the ledger as it now is, as far as we know.
-        operation_id: names the change in the audit trail.
-        reason: why, for the audit trail.
-        urgent: whether it goes before other targets' work.
-        claim: our claim, once it was written.
-        claim_written_at: monotonic time before the claim was last written.
-        candidate: the key that is to be served, once it was created, or read from an older version.
-        written_secret: the secret as we left it, if we wrote it.
-        changed_keys: hashes of keys that were changed at OpenRouter.
-        attachments: what the key that is to be served gets, or may have got.
-        may_be_served: whether the answer to a publish was lost.
-        error: why the change stopped, or None.
-        recorded_failure: what the ledger remembers of that, or None.
+        observation: the observation that the plan was made from.
+        observed_ledger: the latest ledger version that this attempt has read or written. The next
+            write is a check-and-set on it.
+        operation_id: the prefix of the `op` of this attempt's audit events.
+        reason: the plan's reason, for the audit trail.
+        urgent: whether the action goes ahead of other targets' writes to OpenRouter.
+        claim: the claim that this attempt acquired or took over, or None.
+        claim_written_at: the monotonic time just before the claim was last written.
+        candidate: the key to publish, once it was created or read from an older secret version.
+        written_secret: the secret version that this attempt wrote, or None.
+        changed_keys: hashes of the keys that this attempt changed, or tried to, at OpenRouter.
+        attachments: the guardrail, policies and allowlists that the candidate gets or may have.
+        may_be_served: whether the response to a publish was lost, so that applications may have
+            read the candidate.
+        error: why the action stopped, or None.
+        recorded_failure: the failure record for `error`, or None if the error was expected. Writing
+            it to the ledger may have failed.
     """
 
     context: Context
@@ -147,65 +170,84 @@ class ActionAttempt:
     def start(
         cls, context: Context, observation: Observation, reason: Reason, *, urgent: bool = False
     ) -> ActionAttempt:
-        """Begin an attempt from what was just observed."""
+        """Create an attempt from an observation.
+
+        If the ledger has a claim, its operation id is reused, so that the audit events of a
+        recovery belong to the interrupted action.
+        """
         snapshot = observation.snapshot
-        op = snapshot.claim.op if snapshot.claim is not None else snapshot.claim_ids.op
-        return cls(context, observation, snapshot.observed_ledger, op, reason, urgent)
+        operation_id = snapshot.claim.op if snapshot.claim is not None else snapshot.claim_ids.op
+        return cls(context, observation, snapshot.observed_ledger, operation_id, reason, urgent)
 
     @property
     def snapshot(self) -> Snapshot:
-        """What the plan was made from."""
+        """The snapshot that the plan was made from."""
         return self.observation.snapshot
 
     @property
     def candidate_key(self) -> MintedKey:
-        """The key that is to be served, once there is one."""
+        """The key to publish. Only valid after `candidate` is set."""
         assert self.candidate is not None
         return self.candidate
 
     @property
     def held_claim(self) -> Claim:
-        """Our claim, once it was written."""
+        """This attempt's claim. Only valid after it was acquired or taken over."""
         assert self.claim is not None
         return self.claim
 
-    def snapshot_with_current_peers(self, key: str) -> Snapshot:
-        """Return what was seen, with what other targets' ledgers are known to say of a key by now."""
-        words = self.context.fleet.index.peer_entries(self.snapshot.target.name, [key])
-        return replace(self.snapshot, peer_entries=words, now=self.context.clock.now())
+    def snapshot_with_current_peers(self, key_hash: str) -> Snapshot:
+        """Return the snapshot with the current time, and other ledgers' latest entries for a key.
+
+        The entries come from this process's index. Call `refresh_peer_ledgers` first to re-read
+        them.
+        """
+        peer_entries = self.context.fleet.index.peer_entries(self.snapshot.target.name, [key_hash])
+        return replace(self.snapshot, peer_entries=peer_entries, now=self.context.clock.now())
 
     def latest_now(self) -> datetime:
-        """Return the later of the two clocks as of now, so that no wait begins too early.
+        """Return the later of the local clock and Vault's, as the start time of a waiting period.
 
-        Vault's was read a while ago, and in whole seconds.
+        A grace period or quarantine that started by a slow clock would be cut short when that clock
+        is corrected. Vault's time is extrapolated from the observation and rounded up, because
+        Vault reports whole seconds.
         """
         clock = self.context.clock
-        since = timedelta(seconds=clock.monotonic() - self.observation.started_at)
-        return max(clock.now(), self.snapshot.vault_now + VAULT_CLOCK_RESOLUTION + since)
+        elapsed = timedelta(seconds=clock.monotonic() - self.observation.started_at)
+        return max(clock.now(), self.snapshot.vault_now + VAULT_CLOCK_RESOLUTION + elapsed)
 
-    def build_intent(self, kind: type[E], step: str, **fields: Any) -> E:
-        """Return the intent event of a step of this change."""
-        usual = {"target": self.snapshot.target.name, "reason": self.reason}
-        return kind(phase=Phase.INTENT, op=f"{self.operation_id}/{step}", **(usual | fields))
+    def build_intent(self, event_type: type[E], step: str, **fields: Any) -> E:
+        """Build the audit event that announces one step of this action."""
+        defaults = {"target": self.snapshot.target.name, "reason": self.reason}
+        return event_type(
+            phase=Phase.INTENT, op=f"{self.operation_id}/{step}", **(defaults | fields)
+        )
 
     def claim_seconds_left(self, fraction: float = USABLE_CLAIM_FRACTION) -> float:
-        """Return for how many more seconds something may be sent under our claim."""
+        """Return the seconds until `fraction` of the claim's timeout has passed.
+
+        The result is negative after that point, and 0 without a claim.
+        """
         if self.claim is None:
             return 0.0
         held_for = self.context.clock.monotonic() - self.claim_written_at
         return self.claim.timeout.total_seconds() * fraction - held_for
 
     def require_claim_time(self) -> None:
-        """Refuse to act without a claim of ours, or in its last quarter.
+        """Check that this attempt has a claim with enough time left to send a write.
 
         Raises:
-            ChangeFailed: the claim would run out.
+            ActionFailedError: there is no claim, or it is in the last quarter of its timeout.
         """
         if self.claim_seconds_left() <= 0:
             raise ActionFailedError(Reason.CLAIM_RUNNING_OUT)
 
     def audit_retry_seconds(self) -> float:
-        """Return for how long a failing audit trail is waited for: only while there is a new key."""
+        """Return for how long a failed write to the audit trail is retried.
+
+        It is retried only while the attempt holds a candidate key, because the plaintext of a new
+        key exists only in memory and would be lost.
+        """
         return self.claim_seconds_left() if self.candidate is not None else 0.0
 
     def acquire_claim(
@@ -215,54 +257,67 @@ class ActionAttempt:
         spending: SpendingReading | None = None,
         mark_compromised: MarkCompromised | None = None,
     ) -> None:
-        """Write the claim before anything else is done.
+        """Claim the target by writing the claim to its ledger.
+
+        Args:
+            spending: the final spending of a key that is about to be deleted.
+            mark_compromised: marks the leaked keys in an emergency. Both are part of the same write
+                as the claim, so that they survive a crash.
 
         Raises:
-            ChangeFailed: another process was first.
-            ServiceError: as the write raised it.
+            ActionFailedError: the ledger has changed since it was observed.
+            ServiceError: the write failed.
         """
         claim = replace(claim, started_at=self.context.clock.now())
         self.edit_ledger(AcquireClaim(claim, spending, mark_compromised))
 
     def take_over_claim(self) -> None:
-        """Become the holder of the claim of a process that died or hangs.
+        """Take over another process's claim, which has expired or which an emergency preempts.
+
+        If the previous holder is still running, its next ledger write fails.
 
         Raises:
-            ChangeFailed: another process was first.
-            ServiceError: as the write raised it.
+            ActionFailedError: the ledger has changed since it was observed.
+            ServiceError: the write failed.
         """
         self.edit_ledger(TakeOverClaim(self.snapshot.identity.holder, self.context.clock.now()))
 
     def edit_ledger(self, edit: LedgerEdit) -> None:
-        """Apply an edit to the ledger by check-and-set.
+        """Apply an edit to the ledger and write it by check-and-set. This renews our claim, if any.
 
-        If somebody else wrote a version meanwhile (a hold, say) and our claim is still in it, the
-        edit is applied to that one.
+        After a conflict, the edit is applied to the newer version only if that still has our claim,
+        for example because an operator only placed a hold. Without a claim, every conflict fails
+        the action, because its plan was based on an outdated ledger.
 
         Raises:
-            ChangeFailed: the ledger changed under us, and our claim is not in it.
-            ServiceError: as the write raised it.
+            ActionFailedError: another process changed the ledger, and our claim is not in it.
+            ServiceError: the write failed.
         """
         for _ in range(_MAX_WRITE_ATTEMPTS):
             ledger = self.observed_ledger.ledger
             assert ledger is not None or isinstance(edit, CreateLedger)
-            started = self.context.clock.monotonic()
+            # Taken before the write, so that our estimate of the claim's age is never lower than
+            # the age that other processes compute from Vault's timestamp.
+            write_started_at = self.context.clock.monotonic()
             try:
-                changed = edit.apply(ledger)  # type: ignore[arg-type]
+                edited = edit.apply(ledger)  # type: ignore[arg-type]
                 if ledger is not None:
-                    changed = record_handover_spending(self.snapshot, ledger, changed)
-                    changed = apply_first_reading(self.snapshot, ledger, changed)
-                self._write_ledger_version(changed, edit)
+                    edited = record_handover_spending(self.snapshot, ledger, edited)
+                    edited = apply_first_reading(self.snapshot, ledger, edited)
+                self._write_ledger_version(edited, edit)
             except CheckAndSetConflictError:
                 self._reload_after_conflict()
                 continue
-            ours = self.claim is not None or isinstance(edit, AcquireClaim | TakeOverClaim)
+            holds_claim = self.claim is not None or isinstance(edit, AcquireClaim | TakeOverClaim)
             if (
-                ours
+                holds_claim
                 and self.observed_ledger.ledger is not None
                 and self.observed_ledger.ledger.claim is not None
             ):
-                self.claim, self.claim_written_at = self.observed_ledger.ledger.claim, started
+                self.claim, self.claim_written_at = (
+                    self.observed_ledger.ledger.claim,
+                    write_started_at,
+                )
             return
         raise ActionFailedError(Reason.CONFLICT, is_expected=True)
 
@@ -276,20 +331,22 @@ class ActionAttempt:
         outcome_fields: Callable[[T], dict[str, Any]] | None = None,
         reason_overrides: Mapping[Reason, Reason] = NO_REASON_OVERRIDES,
     ) -> T:
-        """Change one key at OpenRouter under our claim, with its events in the audit trail.
-
-        A definite no ends the claim. After a lost answer the claim must expire.
+        """Send one audited request that changes a key at OpenRouter, under our claim.
 
         Args:
-            event: its intent.
-            call: does it.
-            precondition: what allows the call, if that is more than the time that is left.
-            retry_seconds: as in `audited`.
-            outcome_fields: as in `audited`.
-            reason_overrides: reasons that have a name of their own in this step.
+            event: the intent to audit.
+            call: sends the request.
+            precondition: raises if the request may no longer be sent. By default, it checks that
+                the claim has time left.
+            retry_seconds: see `run_audited`.
+            outcome_fields: see `run_audited`.
+            reason_overrides: maps generic failure reasons to those that are specific to this step.
+
+        Returns:
+            The result of `call`.
 
         Raises:
-            ChangeFailed: it was not done, or may yet be.
+            ActionFailedError: the request failed, or its outcome is unknown.
         """
         if event.key_hash is not None:
             self.changed_keys = (*self.changed_keys, event.key_hash)
@@ -304,45 +361,66 @@ class ActionAttempt:
                 outcome_fields=outcome_fields,
             )
         except ServiceError as error:
-            gone = isinstance(error, RejectedError) and error.status == 404
-            reason = Reason.GONE if gone else Reason(error.reason)
+            is_not_found = isinstance(error, RejectedError) and error.status == 404
+            reason = Reason.GONE if is_not_found else Reason(error.reason)
             reason = reason_overrides.get(reason, reason)
             raise ActionFailedError(
                 reason,
                 str(error),
                 retry_after=error.retry_after,
+                # After a lost response, the request may still take effect. Keeping the claim until
+                # it expires stops other processes from acting on the key's old state.
                 closing_edit=None if isinstance(error, OutcomeUnknownError) else ReleaseClaim(),
                 is_expected=reason is Reason.GONE,
             ) from None
 
     def write_secret(
-        self, kind: type[E], step: str, fields: SecretFields, base: int, **about: Any
+        self,
+        event_type: type[E],
+        step: str,
+        fields: SecretFields,
+        base_version: int,
+        **event_fields: Any,
     ) -> ObservedSecret:
-        """Write the target's secret on the version that its fields were read from, and return it.
+        """Write the target's secret by check-and-set under our claim, and return the new version.
+
+        Args:
+            event_type: the audit event of this step.
+            step: the step's name in the audit trail.
+            fields: all fields of the secret.
+            base_version: the version that `fields` were read from.
+            event_fields: additional fields of the audit event.
 
         Raises:
-            ChangeFailed: the claim would run out.
-            ServiceError: as the call raised it; CheckAndSetConflict if the secret has changed.
+            ActionFailedError: the claim is about to expire.
+            CheckAndSetConflictError: the secret has changed since `base_version`.
+            ServiceError: the write failed.
         """
         path, secrets = self.snapshot.target.secret.path, self.context.secrets
         written = run_audited(
             self.context,
-            self.build_intent(kind, step, path=path, base_version=base, **about),
-            lambda: secrets.write(path, fields, base),
+            self.build_intent(
+                event_type, step, path=path, base_version=base_version, **event_fields
+            ),
+            lambda: secrets.write(path, fields, base_version),
             precondition=self.require_claim_time,
             retry_seconds=self.audit_retry_seconds(),
-            outcome_fields=lambda done: {"version": done.version},
+            outcome_fields=lambda result: {"version": result.version},
         )
-        ends = written.deletion_time
-        return ObservedSecret(written.version, written.created_time, live=True, deletion_time=ends)
+        deletion_time = written.deletion_time
+        return ObservedSecret(
+            written.version, written.created_time, live=True, deletion_time=deletion_time
+        )
 
     def next_observation(self) -> Observation:
-        """Return the observation to plan from next, without reading again.
+        """Return the observation for the next plan, updated with this attempt's own writes.
 
-        Everything that we wrote ourselves is known; the ledger's version guards the rest.
+        Nothing is read again. This is safe because the next ledger write is a check-and-set, which
+        fails if another process has written in the meantime. Key lookups, and the listing's entries
+        for changed keys, are dropped so that the planner requests them again.
         """
-        context, snapshot, stored = self.context, self.snapshot, self.observed_ledger
-        served = stored.ledger.served if stored.ledger is not None else None
+        context, snapshot, observed_ledger = self.context, self.snapshot, self.observed_ledger
+        served = observed_ledger.ledger.served if observed_ledger.ledger is not None else None
         secret = self.written_secret or snapshot.secret
         if (
             self.written_secret is None
@@ -352,115 +430,145 @@ class ActionAttempt:
             secret = ObservedSecret(served.secret_version, served.secret_created_time, live=True)
         listing = snapshot.listing
         if listing is not None and self.changed_keys:
-            kept = {
-                each: key for each, key in listing.keys.items() if each not in self.changed_keys
+            unchanged_keys = {
+                key_hash: key
+                for key_hash, key in listing.keys.items()
+                if key_hash not in self.changed_keys
             }
-            listing = replace(listing, keys=kept)
-        fresh = replace(
+            listing = replace(listing, keys=unchanged_keys)
+        next_snapshot = replace(
             snapshot,
             claim_ids=ClaimIds(context.new_id(), context.new_id()),
             now=context.clock.now(),
-            vault_now=max(snapshot.vault_now, stored.created_time or snapshot.vault_now),
-            observed_ledger=stored,
+            vault_now=max(snapshot.vault_now, observed_ledger.created_time or snapshot.vault_now),
+            observed_ledger=observed_ledger,
             secret=secret,
             lookups={},
             version_digests={},
             listing=listing,
             served_key_accepted=None,
         )
-        value = self.observation.secret_value if secret is snapshot.secret else None
-        return Observation(sync_with_fleet(context, fresh), context.clock.monotonic(), value)
+        secret_value = self.observation.secret_value if secret is snapshot.secret else None
+        return Observation(
+            sync_with_fleet(context, next_snapshot), context.clock.monotonic(), secret_value
+        )
 
     def _reload_after_conflict(self) -> None:
-        """Read the ledger that won, and go on only if our own claim is still in it."""
+        """Re-read the ledger after a check-and-set conflict.
+
+        Raises:
+            ActionFailedError: the ledger does not have our claim.
+        """
         name = self.snapshot.target.name
         record = self.context.ledgers.read(ledger_document_name(name))
-        seen = parse_ledger_record(record, lenient=self.context.allow_newer_ledgers)
-        theirs = seen.ledger.claim if seen.ledger is not None else None
-        ours = self.claim
-        if ours is None or theirs is None or (theirs.op, theirs.holder) != (ours.op, ours.holder):
+        current = parse_ledger_record(record, lenient=self.context.allow_newer_ledgers)
+        stored_claim = current.ledger.claim if current.ledger is not None else None
+        our_claim = self.claim
+        # A takeover keeps `op` and changes only `holder`, so both must be compared.
+        if (
+            our_claim is None
+            or stored_claim is None
+            or (stored_claim.op, stored_claim.holder) != (our_claim.op, our_claim.holder)
+        ):
             detail = "another process changed the ledger"
             raise ActionFailedError(Reason.CONFLICT, detail, is_expected=True)
-        self.observed_ledger = seen
+        self.observed_ledger = current
 
     def _write_ledger_version(self, ledger: Ledger, edit: LedgerEdit) -> None:
-        """Write one version of the ledger, with the audit trail's head and the policy in force."""
-        context, target, cas = self.context, self.snapshot.target, self.observed_ledger.version
+        """Write the edited ledger by audited check-and-set, and remember the new version."""
+        context, target, base_version = (
+            self.context,
+            self.snapshot.target,
+            self.observed_ledger.version,
+        )
         event = self.build_intent(
             LedgerChange,
             edit.audit_name,
             change=edit.audit_name,
-            base_version=cas,
+            base_version=base_version,
             key_hash=self.candidate.key.hash if self.candidate is not None else None,
         )
         ledger = replace(ledger, claim=self._preserve_claim_age(ledger.claim))
         if target.is_configured:
+            # Stored so that old keys keep their waiting periods if the target is removed from the
+            # configuration.
             ledger = replace(ledger, policy=RetirementPolicy.from_policy(target.policy))
         if HookEvent.PUBLISHED not in self.snapshot.hook_events and ledger.served is not None:
-            ledger = replace(
-                ledger, announced=ledger.served.hash
-            )  # else a new hook had much to say
+            # Mark the key as announced, or adding a hook later would fire it for every existing
+            # key.
+            ledger = replace(ledger, announced=ledger.served.hash)
 
         document: Mapping[str, Any] = {}
 
         def write() -> WrittenVersion:
             nonlocal ledger, document
+            # Read here, so that the stored head covers the intent of this very write.
             ledger = ledger.with_audit_head(context.audit.head())
             document = self._encode_document(ledger)
-            return context.ledgers.write(ledger_document_name(target.name), document, cas)
+            return context.ledgers.write(ledger_document_name(target.name), document, base_version)
 
         written = run_audited(
             context,
             event,
             write,
             retry_seconds=self.audit_retry_seconds(),
-            outcome_fields=lambda done: {"version": done.version},
+            outcome_fields=lambda result: {"version": result.version},
         )
-        kept = document if self.observed_ledger.raw_document is not None else None
+        raw_document = document if self.observed_ledger.raw_document is not None else None
         self.observed_ledger = ObservedLedger(
             written.version,
             written.created_time,
             ledger,
-            raw_document=kept,
+            raw_document=raw_document,
             deletion_time=written.deletion_time,
         )
 
     def _encode_document(self, ledger: Ledger) -> Mapping[str, Any]:
-        """Return what to store, with what a newer version wrote into the ledger."""
-        document, before = encode_ledger(ledger), self.observed_ledger
-        if before.raw_document is None or before.ledger is None:
+        """Encode a ledger for storage, preserving the fields that only a newer rotator knows."""
+        document, previous = encode_ledger(ledger), self.observed_ledger
+        if previous.raw_document is None or previous.ledger is None:
             return document
-        kept: Mapping[str, Any] = merge_preserving_unknown_fields(
-            before.raw_document, encode_ledger(before.ledger), document
+        merged: Mapping[str, Any] = merge_preserving_unknown_fields(
+            previous.raw_document, encode_ledger(previous.ledger), document
         )
-        return kept
+        return merged
 
     def _preserve_claim_age(self, claim: Claim | None) -> Claim | None:
-        """Return the claim with its age: only its holder's own writes make it young again."""
-        before = (
+        """Return the claim to store, with `written_at` set so that only its holder renews it.
+
+        A claim without `written_at` counts from the ledger version that contains it. A write by
+        another process therefore records the claim's previous time. Otherwise a hold that cron
+        repeats every minute would keep a crashed process's claim alive forever.
+        """
+        stored_claim = (
             self.observed_ledger.ledger.claim if self.observed_ledger.ledger is not None else None
         )
-        if claim is None or self.claim is not None or claim != before:
+        if claim is None or self.claim is not None or claim != stored_claim:
             return claim if claim is None else replace(claim, written_at=None)
         return replace(claim, written_at=claim.written_at or self.observed_ledger.created_time)
 
 
-def iter_retry_delays(pauses: tuple[float, ...]) -> Iterator[float]:
-    """Yield the seconds between the tries of a call; the last one repeats."""
-    return itertools.chain(pauses, itertools.repeat(pauses[-1]))
+def iter_retry_delays(delays: tuple[float, ...]) -> Iterator[float]:
+    """Yield the given delays in order, and then the last one forever."""
+    return itertools.chain(delays, itertools.repeat(delays[-1]))
 
 
 def acquire_write_permit(attempt: ActionAttempt) -> None:
-    """Wait for a place for a write to OpenRouter.
+    """Wait until the rate limiter allows one write to OpenRouter, at the action's priority.
+
+    Call this before acquiring the claim, so that the claim does not age in the queue.
 
     Raises:
-        ChangeFailed: the wait would be long; nothing failed, the target's turn comes later.
-        Stopping: the process was asked to stop.
+        ActionFailedError: the wait would be too long. The action is deferred, and does not count as
+            a failure.
+        ShutdownRequestedError: the process was asked to stop.
     """
     try:
-        rank = _PRIORITY_BY_REASON.get(attempt.reason, WritePriority.SCHEDULED)
-        attempt.context.rate_limiter.acquire(WritePriority.URGENT if attempt.urgent else rank)
+        priority = _PRIORITY_BY_REASON.get(attempt.reason, WritePriority.SCHEDULED)
+        attempt.context.rate_limiter.acquire(WritePriority.URGENT if attempt.urgent else priority)
     except TransientError as error:
         reason = Reason.RATE_LIMITED if error.pauses_writes else Reason.QUEUED
-        after = error.retry_after
-        raise ActionFailedError(reason, error.detail, retry_after=after, is_expected=True) from None
+        retry_after = error.retry_after
+        raise ActionFailedError(
+            reason, error.detail, retry_after=retry_after, is_expected=True
+        ) from None

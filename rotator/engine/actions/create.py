@@ -1,4 +1,4 @@
-"""The request that creates a key, and what the new key could not inherit."""
+"""Creates a key at OpenRouter, and reports the settings that it could not inherit."""
 
 from __future__ import annotations
 
@@ -19,33 +19,38 @@ CREATOR_ADVICE = (
 _INVALID_REQUEST_STATUSES = frozenset({400, 403, 404, 422})
 
 
-def create_key(attempt: ActionAttempt, new: NewKeySpec, *, emergency: bool) -> MintedKey:
-    """Create a key. If its tags are refused in an emergency, create it without them.
+def create_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool) -> MintedKey:
+    """Create a key. If a request with tags is rejected in an emergency, repeat it without tags.
 
-    The second request is safe, because a refusal proves that the first created no key.
+    The second request is safe, because a rejection proves that the first one created no key.
 
     Raises:
-        ServiceError: as the issuer raised it.
+        ServiceError: the request failed.
     """
     try:
-        return attempt.context.issuer.create(new)
+        return attempt.context.issuer.create(spec)
     except RejectedError as error:
         if error.status not in _INVALID_REQUEST_STATUSES:
             raise
-        if not (emergency and new.tags):
-            raise _add_rejection_advice(error, new) from None
-        why = error.detail.rstrip(".")
-    minted = create_key(attempt, replace(new, tags=()), emergency=emergency)
-    report_not_inherited(attempt, f"The new key has no tags, because they were refused: {why}.")
+        if not (emergency and spec.tags):
+            raise _add_rejection_advice(error, spec) from None
+        rejection = error.detail.rstrip(".")
+    minted = create_key(attempt, replace(spec, tags=()), emergency=emergency)
+    report_not_inherited(
+        attempt, f"The new key has no tags, because they were refused: {rejection}."
+    )
     return minted
 
 
-def _add_rejection_advice(error: RejectedError, new: NewKeySpec) -> RejectedError:
-    """Name the inherited settings that can cause a refusal; OpenRouter's wording is undocumented."""
+def _add_rejection_advice(error: RejectedError, spec: NewKeySpec) -> RejectedError:
+    """Return the error with advice on each inherited setting that can cause a rejection.
+
+    OpenRouter's error messages are undocumented, so they are not parsed to find the actual cause.
+    """
     advice = [error.advice] if error.advice else []
-    if new.creator_user_id is not None:
+    if spec.creator_user_id is not None:
         advice.append(CREATOR_ADVICE)
-    if new.tags:
+    if spec.tags:
         advice.append("if OpenRouter rejects the tags, remove them from the old key")
     detail = f"{error.detail}\n{'; '.join(advice)}"
     return RejectedError(error.service, error.operation, detail, status=error.status)
@@ -53,20 +58,21 @@ def _add_rejection_advice(error: RejectedError, new: NewKeySpec) -> RejectedErro
 
 def report_lost_settings(attempt: ActionAttempt, *, emergency: bool) -> None:
     """Log each setting that the old key has and the new key lacks, once for each process."""
-    context, before = attempt.context, find_predecessor(attempt.snapshot)
-    look = attempt.snapshot.find_lookup(before.hash) if before is not None else None
-    if look is None or look.key is None:
+    context, predecessor = attempt.context, find_predecessor(attempt.snapshot)
+    lookup = attempt.snapshot.find_lookup(predecessor.hash) if predecessor is not None else None
+    if lookup is None or lookup.key is None:
         return
-    old, warnings = look.key, context.fleet.inheritance
-    new = attempt.candidate_key.key
-    if not warnings.has_unreported_settings(find_lost_settings(old, new)):
+    old_key, warnings = lookup.key, context.fleet.inheritance
+    new_key = attempt.candidate_key.key
+    if not warnings.has_unreported_settings(find_lost_settings(old_key, new_key)):
         return
     if not emergency:
-        try:  # The response to a create may have fewer fields than a lookup.
-            new = context.issuer.get(new.hash) or new
+        # The response to a create may have fewer fields than a lookup.
+        try:
+            new_key = context.issuer.get(new_key.hash) or new_key
         except ServiceError:
             return
-    if lost := warnings.mark_settings_reported(find_lost_settings(old, new)):
+    if lost := warnings.mark_settings_reported(find_lost_settings(old_key, new_key)):
         report_not_inherited(
             attempt,
             f"The new key lacks settings of the old key: {', '.join(sorted(lost))}. Set them at "
@@ -74,8 +80,8 @@ def report_lost_settings(attempt: ActionAttempt, *, emergency: bool) -> None:
         )
 
 
-def report_not_inherited(attempt: ActionAttempt, sentence: str) -> None:
-    """Log what the new key does not get, and keep it for the command that asked for the rotation."""
+def report_not_inherited(attempt: ActionAttempt, message: str) -> None:
+    """Log what the new key did not inherit, and keep the warning for the command to print."""
     name = attempt.snapshot.target.name
-    log.warning("target %s: %s", name, sentence)
-    attempt.context.fleet.inheritance.add_warning(name, sentence)
+    log.warning("target %s: %s", name, message)
+    attempt.context.fleet.inheritance.add_warning(name, message)

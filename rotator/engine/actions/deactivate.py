@@ -1,4 +1,4 @@
-"""Switch off the keys of a paused target, and remove the field of one that has ended."""
+"""Disables the keys of a deactivated target, and removes the field of a target that has ended."""
 
 from __future__ import annotations
 
@@ -26,58 +26,74 @@ from rotator.events import KeyDisable, Phase, SecretWithdraw
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
 
-def deactivate_key(attempt: ActionAttempt, change: DeactivateKey) -> None:
-    """Disable a key of a paused target, served or not, unless another target serves it.
+def deactivate_key(attempt: ActionAttempt, action: DeactivateKey) -> None:
+    """Disable a served or retiring key of a deactivated target, unless the key is used elsewhere.
 
-    As in an emergency, other targets that cannot be read in time stop nothing.
+    A key that another target serves always stays enabled. A key in an unconfigured field stays
+    enabled too, except for a suspension. As in an emergency, targets that cannot be read within a
+    few seconds do not delay the action.
 
     Raises:
-        ChangeFailed: another target serves the key, or goes back to it; or OpenRouter refused (the claim
-            ends), or the answer was lost (it must expire).
+        ActionFailedError: the key is used elsewhere, another target is rolling back to it, or the
+            request failed. The claim is released, unless the outcome of the request is unknown.
     """
-    key, name = change.claim.key, attempt.snapshot.target.name
-    assert key is not None  # the plan names one
+    key_hash, name = action.claim.key, attempt.snapshot.target.name
+    # The planner always names the key in the claim.
+    assert key_hash is not None
+    # A command that has just started does not know yet which keys other targets serve.
     observe_stale_peers(attempt.context, name, EMERGENCY_WAIT_SECONDS)
-    known = next(each for each in attempt.snapshot.ledger.list_tracked_keys() if each.hash == key)
-    outside = find_unmanaged_refs(attempt.context, attempt.snapshot.target, known, final_check=True)
-    waits = outside and change.claim.reason is not Reason.SUSPENDED
-    if waits or attempt.context.fleet.index.other_targets_serving(key, name):
+    entry = next(
+        tracked
+        for tracked in attempt.snapshot.ledger.list_tracked_keys()
+        if tracked.hash == key_hash
+    )
+    unmanaged_refs = find_unmanaged_refs(
+        attempt.context, attempt.snapshot.target, entry, final_check=True
+    )
+    is_needed_elsewhere = unmanaged_refs and action.claim.reason is not Reason.SUSPENDED
+    if is_needed_elsewhere or attempt.context.fleet.index.other_targets_serving(key_hash, name):
         raise ActionFailedError(Reason.STILL_SERVED, is_expected=True)
     acquire_write_permit(attempt)
-    attempt.acquire_claim(change.claim)
+    attempt.acquire_claim(action.claim)
     abort_on_conflicting_claim(attempt, ClaimKind.ROLLBACK)
-    intent = attempt.build_intent(KeyDisable, "disable", key_hash=key)
-    disabled = attempt.change_key(
-        intent, lambda: attempt.context.issuer.set_disabled(key, disabled=True)
+    intent = attempt.build_intent(KeyDisable, "disable", key_hash=key_hash)
+    result = attempt.change_key(
+        intent, lambda: attempt.context.issuer.set_disabled(key_hash, disabled=True)
     )
-    record_propagation(attempt.context, intent, disabled.propagation_seconds)
-    attempt.edit_ledger(edits.RecordKeyDisabled(key, attempt.latest_now()))
+    record_propagation(attempt.context, intent, result.propagation_seconds)
+    attempt.edit_ledger(edits.RecordKeyDisabled(key_hash, attempt.latest_now()))
 
 
 def disable_keys_by_name(context: Context, target: Target, disabled_keys: set[str]) -> bool:
-    """Disable every key that was made for a target, as the keys' names say. This needs no Vault.
+    """Disable all keys that were created for a target, as identified by the markers in their names.
 
-    One stays on that is known to be served by another target.
+    This suspends a customer without Vault, so it uses no ledger and takes no claim. A key that
+    another target is known to serve stays enabled.
 
     Args:
-        target: whose keys they are, also those that it brought from another group.
-        disabled_keys: takes the hashes of those that worked until now.
+        target: the target. Keys that were created for the same customer in other groups count too.
+        disabled_keys: receives the hash of each enabled key just before its request is sent, so
+            that the caller has them even if this function raises.
 
     Returns:
-        Whether there is any such key.
+        Whether the target has any keys, including those that were already disabled.
 
     Raises:
-        ServiceError: OpenRouter did not do it.
-        AuditUnavailable: it could not be recorded, so it was not done.
+        ServiceError: a request to OpenRouter failed.
+        AuditUnavailableError: the audit trail could not be written.
     """
-    workspace, me = target.key.workspace_id, context.identity
+    workspace, identity = target.key.workspace_id, context.identity
     account = list_account_keys(context, frozenset({workspace} if workspace else ()))
-    found, names = False, (target.name, *target.sibling_targets)
+    has_keys, target_names = False, (target.name, *target.sibling_targets)
     for key in account.keys.values():
         marker = parse_marker(key.name)
-        if marker is None or marker.target not in names or not marker.matches_instance(me.instance):
+        if (
+            marker is None
+            or marker.target not in target_names
+            or not marker.matches_instance(identity.instance)
+        ):
             continue
-        found = True
+        has_keys = True
         if not key.disabled and not context.fleet.index.other_targets_serving(
             key.hash, target.name
         ):
@@ -94,26 +110,31 @@ def disable_keys_by_name(context: Context, target: Target, disabled_keys: set[st
             record_propagation(
                 context, event, run_audited(context, event, disable).propagation_seconds
             )
-    return found
+    return has_keys
 
 
-def withdraw_field(attempt: ActionAttempt, change: WithdrawField) -> None:
-    """Write the secret without the target's field. The next plan sees that nothing is served.
+def withdraw_field(attempt: ActionAttempt, action: WithdrawField) -> None:
+    """Remove the field of a target that has ended from its secret, preserving all other fields.
+
+    The next plan sees that the field is empty, and retires the key.
 
     Raises:
-        ChangeFailed: the secret changed meanwhile.
-        ServiceError: as the call raised it.
+        ActionFailedError: the ledger or the secret has changed since the plan was made.
+        ServiceError: a request to Vault failed. The claim stays, and its recovery fences the
+            secret, so that a delayed write cannot remove the key of a target that is active again.
     """
     secret = attempt.snapshot.target.secret
-    attempt.acquire_claim(change.claim)
-    read = attempt.context.secrets.read(secret.path)
-    dropped = edits.ReleaseClaim()
-    if read.fields is None or not change.claim.is_based_on(read.version, read.created_time):
-        raise ActionFailedError(Reason.READ_STALE, closing_edit=dropped, is_expected=True)
-    fields = read.fields.without_field(secret.field)
+    attempt.acquire_claim(action.claim)
+    current = attempt.context.secrets.read(secret.path)
+    release = edits.ReleaseClaim()
+    if current.fields is None or not action.claim.is_based_on(
+        current.version, current.created_time
+    ):
+        raise ActionFailedError(Reason.READ_STALE, closing_edit=release, is_expected=True)
+    fields = current.fields.without_field(secret.field)
     try:
-        written = attempt.write_secret(SecretWithdraw, "withdraw", fields, read.version)
+        written = attempt.write_secret(SecretWithdraw, "withdraw", fields, current.version)
     except CheckAndSetConflictError:
-        raise ActionFailedError(Reason.READ_STALE, closing_edit=dropped, is_expected=True) from None
+        raise ActionFailedError(Reason.READ_STALE, closing_edit=release, is_expected=True) from None
     attempt.written_secret = replace(written, value=ObservedValue(None))
-    attempt.edit_ledger(dropped)
+    attempt.edit_ledger(release)

@@ -25,15 +25,16 @@ def set_key_disabled(
 
     Raises:
         ServiceError: the request to OpenRouter failed.
-        AuditUnavailable: the intent could not be audited, so nothing was changed.
+        AuditUnavailableError: the audit trail could not be written. Without an audited intent,
+            nothing is changed.
     """
-    verb, event = ("disable", KeyDisable) if disabled else ("enable", KeyEnable)
-    op = context.new_id()
+    verb, event_type = ("disable", KeyDisable) if disabled else ("enable", KeyEnable)
+    operation_id = context.new_id()
     append_audit_event(
         context,
         OperatorCommand(
             phase=Phase.OUTCOME,
-            op=f"{op}/keys-{verb}",
+            op=f"{operation_id}/keys-{verb}",
             key_hash=key.hash,
             result=Result.DONE,
             command=command or f"keys {verb}",
@@ -41,7 +42,7 @@ def set_key_disabled(
         ),
     )
     context.rate_limiter.acquire(WritePriority.URGENT)
-    intent = event(phase=Phase.INTENT, op=f"{op}/{verb}", key_hash=key.hash)
+    intent = event_type(phase=Phase.INTENT, op=f"{operation_id}/{verb}", key_hash=key.hash)
     updated = run_audited(
         context, intent, lambda: context.issuer.set_disabled(key.hash, disabled=disabled)
     )
@@ -55,11 +56,11 @@ def force_delete_key(context: Context, key: IssuedKey, target: str | None) -> No
     """Delete a disabled key permanently, even if a target still serves it, and audit the change.
 
     Raises:
-        ServiceError, AuditUnavailable: as `set_key_disabled`.
+        ServiceError, AuditUnavailableError: see `set_key_disabled`.
     """
     context.rate_limiter.acquire(WritePriority.URGENT)
     intent = KeyDelete(
         phase=Phase.INTENT, op=f"{context.new_id()}/delete", key_hash=key.hash, target=target
     )
-    seconds = run_audited(context, intent, lambda: context.issuer.delete(key.hash))
-    record_propagation(context, intent, seconds, was_enabled=not key.disabled)
+    propagation_seconds = run_audited(context, intent, lambda: context.issuer.delete(key.hash))
+    record_propagation(context, intent, propagation_seconds, was_enabled=not key.disabled)

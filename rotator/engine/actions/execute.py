@@ -1,7 +1,7 @@
-"""Carry out one plan, and remember how it went.
+"""Executes the action of a plan, and records a failure in the ledger.
 
-There is no compensation and no resume pointer. A failure is remembered in the ledger if that can be
-done, and the next pass observes and plans anew.
+A failed action is neither undone nor resumed. The next reconcile observes the actual state and
+plans from there.
 """
 
 from __future__ import annotations
@@ -55,10 +55,16 @@ from rotator.errors import (
 
 
 def execute_plan(context: Context, observation: Observation, plan: Plan) -> ActionAttempt:
-    """Carry out a plan's change, and return how it went. Never raises a `ServiceError`."""
+    """Execute a plan's action, and return the attempt.
+
+    A failure is returned in the attempt's `error`, not raised, and is recorded in the ledger if
+    possible.
+    """
     assert plan.action is not None
     attempt = ActionAttempt.start(context, observation, plan.reason, urgent=plan.urgent)
     try:
+        # A graceful shutdown waits for the whole action. Exiting between the creation of a key and
+        # its publication would lose the key.
         with context.fleet.shutdown.track_change():
             _dispatch_action(attempt, plan.action)
     except (
@@ -72,15 +78,21 @@ def execute_plan(context: Context, observation: Observation, plan: Plan) -> Acti
     return attempt
 
 
-def _dispatch_action(attempt: ActionAttempt, change: Action) -> None:
+def _dispatch_action(attempt: ActionAttempt, action: Action) -> None:
+    """Call the function that implements an action.
+
+    Raises:
+        ShutdownRequestedError: the process is stopping, so the action was not started.
+        ActionFailedError: the action failed, or needs a management key that OpenRouter rejects.
+    """
     if attempt.context.is_stopping():
         raise ShutdownRequestedError("asked to stop")
-    refused = attempt.context.rate_limiter.blocked_reason()
-    if refused is not None and not isinstance(
-        change, UpdateLedger | RunHooks | RecoverClaim | FenceSecret
+    blocked_reason = attempt.context.rate_limiter.blocked_reason()
+    if blocked_reason is not None and not isinstance(
+        action, UpdateLedger | RunHooks | RecoverClaim | FenceSecret
     ):
-        raise ActionFailedError(Reason.UNAUTHORISED, refused)
-    match change:
+        raise ActionFailedError(Reason.UNAUTHORISED, blocked_reason)
+    match action:
         case UpdateLedger(edits.RecordLimitWarning() as edit):
             report_limit_warning(attempt, edit)
         case UpdateLedger(edits.RecordByokWarning() as edit):
@@ -89,59 +101,62 @@ def _dispatch_action(attempt: ActionAttempt, change: Action) -> None:
             report_lost_limit(attempt, edit)
         case UpdateLedger(edits.RecordAttachments() as edit):
             repair_attachments(attempt, edit)
-        case UpdateLedger(edits.RecordKeyDisabled() as edit):  # maybe only while it was asked for
+        case UpdateLedger(edits.RecordKeyDisabled() as edit):
+            # The key may have been disabled during the lookup, after the snapshot's time, so its
+            # quarantine starts now.
             attempt.edit_ledger(replace(edit, at=attempt.latest_now()))
         case UpdateLedger(edit):
             attempt.edit_ledger(edit)
         case RotateKey():
-            execute_rotation(attempt, change)
+            execute_rotation(attempt, action)
         case RollBackKey():
-            execute_rollback(attempt, change)
+            execute_rollback(attempt, action)
         case DisableOldKey():
-            disable_old_key(attempt, change)
+            disable_old_key(attempt, action)
         case DeleteOldKey():
-            delete_old_key(attempt, change)
+            delete_old_key(attempt, action)
         case EnableServedKey():
-            enable_served_key(attempt, change)
+            enable_served_key(attempt, action)
         case SetKeyLimit():
-            set_key_limit(attempt, change)
+            set_key_limit(attempt, action)
         case RunHooks():
-            run_publish_hooks(attempt, change)
+            run_publish_hooks(attempt, action)
         case DeactivateKey():
-            deactivate_key(attempt, change)
+            deactivate_key(attempt, action)
         case WithdrawField():
-            withdraw_field(attempt, change)
+            withdraw_field(attempt, action)
         case FenceSecret():
-            fence_secret(attempt, change)
+            fence_secret(attempt, action)
         case RecoverClaim():
-            recover_claim(attempt, change)
+            recover_claim(attempt, action)
         case _:
-            assert_never(change)
+            assert_never(action)
 
 
 def _to_action_error(
     error: ActionFailedError | AuditUnavailableError | ShutdownRequestedError | ServiceError,
 ) -> ActionFailedError:
-    """Turn what a change raised into the reason that the ledger and the operator see."""
+    """Convert an error to an `ActionFailedError`. A shutdown does not count as a failure."""
     if isinstance(error, ActionFailedError):
         return error
-    cause, quiet = to_failure_cause(error), isinstance(error, ShutdownRequestedError)
+    cause, is_shutdown = to_failure_cause(error), isinstance(error, ShutdownRequestedError)
     return ActionFailedError(
-        cause.reason, cause.detail, retry_after=cause.retry_after, is_expected=quiet
+        cause.reason, cause.detail, retry_after=cause.retry_after, is_expected=is_shutdown
     )
 
 
 def _record_action_failure(
-    attempt: ActionAttempt, failed: ActionFailedError
+    attempt: ActionAttempt, error: ActionFailedError
 ) -> FailureRecord | None:
-    """Write the failure into the ledger, ending our claim if that is the truth.
+    """Write a failure to the ledger, and release the claim if the error allows it.
 
-    Best effort: if Vault is what failed, only the caller keeps the failure.
+    Returns the failure record, or None for an expected error. The write is best effort: if Vault is
+    unavailable, only the caller knows of the failure.
     """
     failure = None
-    if not failed.is_expected:
-        failure = build_target_failure(attempt.snapshot, failed.cause, attempt.context.clock.now())
-    edit = _choose_failure_edit(attempt, failed, failure)
+    if not error.is_expected:
+        failure = build_target_failure(attempt.snapshot, error.cause, attempt.context.clock.now())
+    edit = _choose_failure_edit(attempt, error, failure)
     if edit is not None and attempt.observed_ledger.ledger is not None:
         _try_edit_ledger(attempt, edit)
     return failure
@@ -150,7 +165,7 @@ def _record_action_failure(
 def record_observation_failure(
     context: Context, observation: Observation, failure: FailureRecord
 ) -> None:
-    """Keep a failure to observe in the ledger, so that `status` shows it and a restart knows it."""
+    """Record a failed observation in the ledger, so that `status` shows it even after a restart."""
     if observation.snapshot.observed_ledger.ledger is not None:
         _try_edit_ledger(
             ActionAttempt.start(context, observation, failure.reason), edits.set_failure(failure)
@@ -158,9 +173,10 @@ def record_observation_failure(
 
 
 def record_unreadable_secret(context: Context, target: Target) -> None:
-    """Keep in the ledger since when the target's secret does not answer, if that is not Vault itself.
+    """Record in the ledger since when a target's secret is unreadable, if the ledger is readable.
 
-    Other targets wait for it before they disable a key, but only for one resync.
+    Before other targets disable a key, they wait for this secret, but for one resync interval at
+    most. The start time is stored because `run --once` does not live long enough to measure that.
     """
     try:
         observation = observe_unreadable_target(context, target)
@@ -169,16 +185,20 @@ def record_unreadable_secret(context: Context, target: Target) -> None:
     if observation is None or observation.snapshot.observed_ledger.error is not None:
         return
     snapshot = observation.snapshot
-    unread, ledger = edits.set_unreadable_since(snapshot.vault_now), snapshot.observed_ledger.ledger
+    mark_unreadable, ledger = (
+        edits.set_unreadable_since(snapshot.vault_now),
+        snapshot.observed_ledger.ledger,
+    )
     if ledger is None or ledger.unread_since is None:
-        first = edits.CreateLedger(unread.apply(build_empty_ledger(snapshot)))
+        create_ledger = edits.CreateLedger(mark_unreadable.apply(build_empty_ledger(snapshot)))
         _try_edit_ledger(
             ActionAttempt.start(context, observation, Reason.UNAVAILABLE),
-            unread if ledger else first,
+            mark_unreadable if ledger else create_ledger,
         )
 
 
 def _try_edit_ledger(attempt: ActionAttempt, edit: edits.LedgerEdit) -> None:
+    """Edit the ledger, and only log an error."""
     try:
         attempt.edit_ledger(edit)
     except (RotatorError, ServiceError) as error:
@@ -186,17 +206,22 @@ def _try_edit_ledger(attempt: ActionAttempt, edit: edits.LedgerEdit) -> None:
 
 
 def _choose_failure_edit(
-    attempt: ActionAttempt, failed: ActionFailedError, failure: FailureRecord | None
+    attempt: ActionAttempt, error: ActionFailedError, failure: FailureRecord | None
 ) -> edits.LedgerEdit | None:
-    """Return the edit to write after a failure, or None."""
-    if failed.reason in (Reason.CONFLICT, Reason.AUDIT_UNAVAILABLE) and failed.closing_edit is None:
+    """Return the edit that records a failure and, if the error allows it, releases the claim.
+
+    Returns None if there is nothing to write.
+    """
+    # After these errors, another ledger write would fail in the same way.
+    if error.reason in (Reason.CONFLICT, Reason.AUDIT_UNAVAILABLE) and error.closing_edit is None:
         return None
-    ending = failed.closing_edit if attempt.claim is not None else None
+    # Without a claim of our own, the edit would release the claim of another process.
+    closing_edit = error.closing_edit if attempt.claim is not None else None
     if isinstance(
-        ending,
+        closing_edit,
         edits.ReleaseClaim | edits.AbandonAttempt | edits.AddRetiringKeys | edits.RestartGrace,
     ):
-        return replace(ending, failure=failure)
-    if ending is not None:
-        return ending
+        return replace(closing_edit, failure=failure)
+    if closing_edit is not None:
+        return closing_edit
     return edits.set_failure(failure) if failure is not None else None

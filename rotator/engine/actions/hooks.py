@@ -1,4 +1,4 @@
-"""Run the hooks of the configuration. None of them gets a secret."""
+"""Runs the configured hooks. A hook gets paths and hashes, but never a key's plaintext."""
 
 from __future__ import annotations
 
@@ -12,49 +12,50 @@ from rotator.errors import ServiceError
 from rotator.events import HookRun
 
 
-def run_publish_hooks(attempt: ActionAttempt, change: RunHooks) -> None:
-    """Run the hooks for a published key, and remember that it is done.
+def run_publish_hooks(attempt: ActionAttempt, action: RunHooks) -> None:
+    """Run the `published` hooks for the served key, and record in the ledger that they ran.
 
-    If the process dies in between, they run once more.
+    Hooks run at least once: if the process dies before the ledger is written, they run again.
 
     Raises:
-        ChangeFailed: a hook failed; all of them run again later.
+        ActionFailedError: a hook failed. All of the hooks run again on the retry.
     """
     served = attempt.snapshot.ledger.served
-    assert served is not None  # the plan is about it
+    # The planner runs these hooks only for a served key.
+    assert served is not None
     version = served.secret_version
     run_hooks(
-        attempt, HookEvent.PUBLISHED, change.key, attempt.snapshot.target.secret, version=version
+        attempt, HookEvent.PUBLISHED, action.key, attempt.snapshot.target.secret, version=version
     )
-    attempt.edit_ledger(edits.RecordHooksRun(change.key))
+    attempt.edit_ledger(edits.RecordHooksRun(action.key))
 
 
 def run_hooks(
     attempt: ActionAttempt,
     event: HookEvent,
-    key: str,
+    key_hash: str,
     secret: SecretRef,
     *,
     version: int | None = None,
 ) -> None:
-    """Run the hooks for an event, if there are any.
+    """Run the target's hooks for an event, if it has any, and audit the run.
 
     Raises:
-        ChangeFailed: one failed.
+        ActionFailedError: a hook failed.
     """
     context, target = attempt.context, attempt.snapshot.target
     if event not in attempt.snapshot.hook_events:
         return
-    facts = {
+    variables = {
         "event": str(event),
         "target": target.name,
         "secret": secret.path,
         "field": secret.field,
-        "key": key,
+        "key": key_hash,
         "version": str(version or ""),
     }
-    intent = attempt.build_intent(HookRun, str(event), key_hash=key, on=str(event))
+    intent = attempt.build_intent(HookRun, str(event), key_hash=key_hash, on=str(event))
     try:
-        run_audited(context, intent, lambda: context.hooks.run(event, target.name, facts))
+        run_audited(context, intent, lambda: context.hooks.run(event, target.name, variables))
     except ServiceError as error:
         raise ActionFailedError(Reason.HOOK_FAILED, str(error)) from None

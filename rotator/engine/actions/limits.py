@@ -1,4 +1,4 @@
-"""Set what a key may spend."""
+"""Sets the spending limits of keys, and reports warnings about limits."""
 
 from __future__ import annotations
 
@@ -13,77 +13,81 @@ from rotator.errors import RejectedError, ServiceError
 from rotator.events import KeyLimitSet, Phase, Result, TargetByokSpending, TargetSpending
 
 _RETRY_AFTER_REJECTION_SECONDS = 3600.0
-"""Seconds after which a refused limit is tried again."""
+"""The delay before a rejected or contested limit is set again."""
 
 _MAX_DAILY_REPEATS = 2
-"""How often in a day a key gets the same lower limit, although another writer keeps raising it."""
+"""How often a key is lowered to the same limit in one day, if another writer keeps raising it."""
 
 
-def set_key_limit(attempt: ActionAttempt, change: SetKeyLimit) -> None:
-    """Set what a key may spend. To do it twice does no harm, so it needs no claim.
+def set_key_limit(attempt: ActionAttempt, action: SetKeyLimit) -> None:
+    """Set a key's spending limit at OpenRouter. This is idempotent, so it takes no claim.
 
     Raises:
-        ChangeFailed: OpenRouter did not do it, or its answer was lost; somebody raises the limit again
-            each time; or a person has given the customer another one while this one waited for its place.
+        ActionFailedError: the request failed, another writer keeps raising the limit, or the
+            target's settings changed during the wait for the rate limiter.
     """
-    limit = change.limit
-    if _is_limit_contested(attempt, change):
-        why = f"it is ${limit.amount:g} here, but is raised each time: by another rotator, with other settings?"
+    limit = action.limit
+    if _is_limit_contested(attempt, action):
+        detail = f"it is ${limit.amount:g} here, but is raised each time: by another rotator, with other settings?"
         raise ActionFailedError(
-            Reason.LIMIT_NOT_SET, why, retry_after=_RETRY_AFTER_REJECTION_SECONDS
+            Reason.LIMIT_NOT_SET, detail, retry_after=_RETRY_AFTER_REJECTION_SECONDS
         )
     acquire_write_permit(attempt)
     target = attempt.snapshot.target
+    # Checked after the wait, or an outdated limit could overwrite one that a command has just set.
     if attempt.context.refresh_target(target) != target:
         raise ActionFailedError(Reason.READ_STALE, is_expected=True)
     event = attempt.build_intent(
         KeyLimitSet,
         "limit",
-        key_hash=change.key,
+        key_hash=action.key,
         limit=limit.amount,
         limit_reset=limit.reset,
         include_byok_in_limit=limit.include_byok,
     )
-    attempt.changed_keys = (*attempt.changed_keys, change.key)
+    attempt.changed_keys = (*attempt.changed_keys, action.key)
     issuer = attempt.context.issuer
     try:
-        run_audited(attempt.context, event, lambda: issuer.set_limit(change.key, limit))
+        run_audited(attempt.context, event, lambda: issuer.set_limit(action.key, limit))
     except ServiceError as error:
-        wait = (
+        retry_after = (
             _RETRY_AFTER_REJECTION_SECONDS
             if isinstance(error, RejectedError)
             else error.retry_after
         )
-        raise ActionFailedError(Reason.LIMIT_NOT_SET, str(error), retry_after=wait) from None
+        raise ActionFailedError(Reason.LIMIT_NOT_SET, str(error), retry_after=retry_after) from None
     now = attempt.context.clock.monotonic()
-    attempt.context.fleet.limit_history.record_write(change.key, limit, now)
+    attempt.context.fleet.limit_history.record_write(action.key, limit, now)
 
 
-def _is_limit_contested(attempt: ActionAttempt, change: SetKeyLimit) -> bool:
-    """Tell whether to lower a limit is in vain. To raise it never is: nobody is refused for a dispute."""
-    look, amount = attempt.snapshot.find_lookup(change.key), change.limit.amount
-    present = look.key.limit if look is not None and look.key is not None else None
-    lowers = amount is not None and (present is None or present > amount)
+def _is_limit_contested(attempt: ActionAttempt, action: SetKeyLimit) -> bool:
+    """Return whether the action lowers a limit that another writer keeps raising again.
+
+    An increase never counts as contested, so that a dispute cannot get requests rejected.
+    """
+    lookup, amount = attempt.snapshot.find_lookup(action.key), action.limit.amount
+    current_limit = lookup.key.limit if lookup is not None and lookup.key is not None else None
+    lowers = amount is not None and (current_limit is None or current_limit > amount)
     history, now = attempt.context.fleet.limit_history, attempt.context.clock.monotonic()
     return (
-        lowers and history.count_recent_writes(change.key, change.limit, now) >= _MAX_DAILY_REPEATS
+        lowers and history.count_recent_writes(action.key, action.limit, now) >= _MAX_DAILY_REPEATS
     )
 
 
 def report_limit_warning(attempt: ActionAttempt, edit: RecordLimitWarning) -> None:
-    """Write into the ledger that a target nears its limit, and tell people.
+    """Record, log and audit that a target is approaching its limit.
 
-    In this order: of several processes that see it, one may say it.
+    The ledger is written first, so that only the process that wins the check-and-set reports it.
 
     Raises:
-        ChangeFailed, ServiceError: the ledger could not be written.
-        AuditUnavailable: the warning could not be.
+        ActionFailedError, ServiceError: the ledger could not be written.
+        AuditUnavailableError: the audit event could not be written.
     """
     attempt.edit_ledger(edit)
-    warned, name = edit.warning, attempt.snapshot.target.name
+    warning, name = edit.warning, attempt.snapshot.target.name
     log.warning(
         "target %s has spent %d %% of its limit: $%.2f of $%.2f",
-        name, warned.share, warned.spent, warned.limit,
+        name, warning.share, warning.spent, warning.limit,
     )  # fmt: skip
     event = TargetSpending(
         phase=Phase.OUTCOME,
@@ -91,10 +95,10 @@ def report_limit_warning(attempt: ActionAttempt, edit: RecordLimitWarning) -> No
         target=name,
         reason=str(Reason.LIMIT_NEAR),
         result=Result.FOUND,
-        share=warned.share,
-        spent=warned.spent,
-        limit=warned.limit,
-        limit_reset=warned.reset,
+        share=warning.share,
+        spent=warning.spent,
+        limit=warning.limit,
+        limit_reset=warning.reset,
     )
     append_audit_event(attempt.context, event)
 
@@ -105,15 +109,15 @@ def report_byok_warning(attempt: ActionAttempt, edit: RecordByokWarning) -> None
     The ledger is written first, so that only the process that wins the check-and-set reports it.
 
     Raises:
-        ChangeFailed, ServiceError: the ledger could not be written.
-        AuditUnavailable: the audit event could not be written.
+        ActionFailedError, ServiceError: the ledger could not be written.
+        AuditUnavailableError: the audit event could not be written.
     """
     attempt.edit_ledger(edit)
-    warned, name = edit.warning, attempt.snapshot.target.name
+    warning, name = edit.warning, attempt.snapshot.target.name
     log.warning(
         "target %s has spent $%.2f including BYOK, but its limit of $%.2f does not count BYOK: "
         "set `include_byok_in_limit = true` to enforce the limit on both",
-        name, warned.spent, warned.limit,
+        name, warning.spent, warning.limit,
     )  # fmt: skip
     event = TargetByokSpending(
         phase=Phase.OUTCOME,
@@ -121,9 +125,9 @@ def report_byok_warning(attempt: ActionAttempt, edit: RecordByokWarning) -> None
         target=name,
         reason=str(attempt.reason),
         result=Result.FOUND,
-        spent=warned.spent,
-        limit=warned.limit,
-        limit_reset=warned.reset,
+        spent=warning.spent,
+        limit=warning.limit,
+        limit_reset=warning.reset,
     )
     append_audit_event(attempt.context, event)
 
@@ -131,14 +135,17 @@ def report_byok_warning(attempt: ActionAttempt, edit: RecordByokWarning) -> None
 def report_lost_limit(attempt: ActionAttempt, edit: MarkLostLimitReported) -> None:
     """Record and report that the served key lacks the limit of an earlier key.
 
+    The ledger is written first, so that only the process that wins the check-and-set reports it.
+
     Raises:
-        ChangeFailed, ServiceError: the ledger could not be written.
-        AuditUnavailable: the audit event could not be written.
+        ActionFailedError, ServiceError: the ledger could not be written.
+        AuditUnavailableError: the audit event could not be written.
     """
     ledger, name = attempt.snapshot.ledger, attempt.snapshot.target.name
-    assert ledger.lost_limit is not None  # the plan found both
+    # The planner has checked both.
+    assert ledger.lost_limit is not None
     assert ledger.served is not None
     attempt.edit_ledger(edit)
-    text = describe_lost_limit(ledger.lost_limit, ledger.served)
-    log.warning("target %s: %s", name, text)
-    audit_attention(attempt.context, name, text, key=ledger.served.hash)
+    message = describe_lost_limit(ledger.lost_limit, ledger.served)
+    log.warning("target %s: %s", name, message)
+    audit_attention(attempt.context, name, message, key=ledger.served.hash)

@@ -1,6 +1,8 @@
-"""End what another process left half-done, and fence: write a secret again unchanged.
+"""Recovery of interrupted actions, and fencing.
 
-After a fence, a publish that was based on the version before it fails, however late it lands.
+A process whose claim has expired may only be slow, and its write to the secret may still be in
+flight. A *fence* rewrites the secret unchanged, which increments its version. Every delayed write
+that was based on an earlier version then fails its check-and-set, however late it arrives.
 """
 
 from __future__ import annotations
@@ -24,62 +26,79 @@ _AUDIT_STEPS_BY_CLAIM_KIND = {
     ClaimKind.DELETE: ("claim", "delete", "removed"),
     ClaimKind.FENCE: ("claim", "fence", "withdraw"),
 }
-"""What may be open in the audit trail of a change that was interrupted."""
+"""The steps for which an interrupted action may have audited an intent but no outcome."""
 
 
-def recover_claim(attempt: ActionAttempt, change: RecoverClaim) -> None:
-    """Write the outcomes that were left open, and then what is true now.
+def recover_claim(attempt: ActionAttempt, action: RecoverClaim) -> None:
+    """Finish the interrupted action of another process, and release its claim.
+
+    This closes the action's open audit intents, fences the secret if the plan requires it, and
+    applies the edit that the planner derived from the observed state.
 
     Raises:
-        ChangeFailed, ServiceError: it stopped; the next pass begins anew.
+        ActionFailedError, ServiceError: the recovery stopped. The next reconcile starts it again.
     """
-    claim = change.claim
-    served = change.edit.served.hash if isinstance(change.edit, PromoteKey) else None
+    claim = action.claim
+    served_hash = action.edit.served.hash if isinstance(action.edit, PromoteKey) else None
+    # The outcomes are audited first, because the claim is the only record of the operation id.
+    # After a crash here, the next recovery only repeats them.
     for step in _AUDIT_STEPS_BY_CLAIM_KIND[claim.kind]:
         result = Result.INTERRUPTED
-        # The ledger has the claim, and the secret the key.
-        if step == "claim" or served is not None:
+        # The claim in the ledger proves the claim step. If the secret contains the key, all steps
+        # except the promotion have happened.
+        if step == "claim" or served_hash is not None:
             result = Result.NOT_FOUND if step == "promote" else Result.FOUND
         event = StepSettled(
             phase=Phase.OUTCOME,
             op=f"{claim.op}/{step}",
             target=attempt.snapshot.target.name,
             reason=claim.reason,
-            key_hash=served if served is not None else claim.key,
+            key_hash=served_hash if served_hash is not None else claim.key,
             result=result,
         )
         append_audit_event(attempt.context, event)
-    if change.fence:
+    if action.fence:
+        # Take over before fencing. A holder that is still running would otherwise see the fence as
+        # an unrelated write, renew its claim on the new version and publish anyway.
         attempt.take_over_claim()
         _rewrite_secret_unchanged(attempt)
-    attempt.edit_ledger(change.edit)
+    # Only now can the edit abandon the attempt's key, because no delayed publish can succeed.
+    attempt.edit_ledger(action.edit)
 
 
-def fence_secret(attempt: ActionAttempt, change: FenceSecret) -> None:
-    """Claim the target, write its secret again unchanged, and record something.
+def fence_secret(attempt: ActionAttempt, action: FenceSecret) -> None:
+    """Claim the target, fence its secret, and then apply the action's ledger edit.
+
+    The planner uses this before it retires an orphaned key, whose publish may still be in flight.
 
     Raises:
-        ChangeFailed, ServiceError: it stopped; the next pass begins anew.
+        ActionFailedError, ServiceError: the action stopped. The next reconcile plans again.
     """
-    attempt.acquire_claim(change.claim)
+    attempt.acquire_claim(action.claim)
     _rewrite_secret_unchanged(attempt)
-    attempt.edit_ledger(change.edit)
+    attempt.edit_ledger(action.edit)
 
 
 def _rewrite_secret_unchanged(attempt: ActionAttempt) -> None:
-    """Write the secret again unchanged.
+    """Fence the secret: rewrite the observed version unchanged, and base the claim on the new one.
 
     Raises:
-        ChangeFailed: it changed meanwhile; then the next pass sees that it moved.
+        ActionFailedError: the secret has changed since it was observed, or the claim is about to
+            expire.
     """
-    seen = attempt.snapshot.secret
-    read = attempt.context.secrets.read(attempt.snapshot.target.secret.path)
-    if read.fields is None or not seen.is_same_version(read.version, read.created_time):
+    observed = attempt.snapshot.secret
+    current = attempt.context.secrets.read(attempt.snapshot.target.secret.path)
+    # A newer version may be the delayed publish itself, which invalidates the plan.
+    if current.fields is None or not observed.is_same_version(
+        current.version, current.created_time
+    ):
         raise ActionFailedError(Reason.READ_STALE, is_expected=True)
     attempt.require_claim_time()
     try:
-        written = attempt.write_secret(SecretFence, "fence", read.fields, read.version)
+        written = attempt.write_secret(SecretFence, "fence", current.fields, current.version)
     except CheckAndSetConflictError:
         raise ActionFailedError(Reason.READ_STALE, is_expected=True) from None
-    attempt.written_secret = replace(written, value=seen.value)
+    attempt.written_secret = replace(written, value=observed.value)
+    # If the process dies before this write, the next recovery finds a version that the claim does
+    # not know, and gives the key a full grace period. That errs on the safe side.
     attempt.edit_ledger(edits.RenewClaim(written.version, written.created_time))

@@ -1,7 +1,13 @@
-"""Disable and delete old keys, and enable a served key that rotator had disabled.
+"""Disables and deletes retiring keys, and re-enables a served key that rotator had disabled.
 
-Right before a disable or delete the secret is read once more, and every other target that was not
-looked at for one resync: the key must not be served anywhere.
+A key must not be removed while any secret serves it, but Vault and OpenRouter share no transaction.
+A removal therefore narrows the race in these steps:
+
+1. Find out which keys all other targets serve, and what their ledgers say about this key.
+2. Look the key up again if the wait for the rate limiter made the last lookup stale.
+3. Claim the target, and then check that no other target has claimed the key for a rollback.
+4. Read the secret, and send the request only within a few seconds of that read.
+5. After a disable, read the secret again, and undo the disable if the key was put back.
 """
 
 from __future__ import annotations
@@ -53,57 +59,69 @@ _MAX_FRESHNESS_WINDOW = timedelta(seconds=10)
 _MIN_FRESHNESS_WINDOW = timedelta(seconds=1)
 
 _PEER_RETRY_SECONDS = 15.0
+"""The delay before a removal is retried that had to wait for other targets."""
 
 
-def disable_old_key(attempt: ActionAttempt, change: DisableOldKey) -> None:
-    """Disable a key that no target serves; if it turns out to be served after all, enable it.
+def disable_old_key(attempt: ActionAttempt, action: DisableOldKey) -> None:
+    """Disable a retiring key that no target serves, and start its quarantine.
 
-    A compromised key stays off: it is replaced, wherever its value went.
+    If the key turns out to be served after all, it is enabled again, unless it is compromised or
+    the target is deactivated.
 
     Raises:
-        ChangeFailed: the secret changed, or serves the key, or OpenRouter refused (the claim
-            ends); or the answer was lost (the claim must expire).
+        ActionFailedError: the key is served or in use, the secret has changed, other targets could
+            not be checked, or the request failed. The claim is released, unless the outcome of the
+            request is unknown.
     """
-    entry = _claim_for_removal(attempt, change)
-    read_at = _require_not_served(attempt, change, entry)
+    entry = _claim_for_removal(attempt, action)
+    read_at = _require_not_served(attempt, action, entry)
     intent = attempt.build_intent(KeyDisable, "disable", key_hash=entry.hash)
-    disabled = attempt.change_key(
+    result = attempt.change_key(
         intent,
         lambda: attempt.context.issuer.set_disabled(entry.hash, disabled=True),
         precondition=lambda: _require_fresh_read(attempt, read_at),
     )
-    seconds, was_enabled = disabled.propagation_seconds, attempt.snapshot.is_key_valid(entry.hash)
-    record_propagation(attempt.context, intent, seconds, was_enabled=was_enabled)
-    read = attempt.context.secrets.read(change.secret.path)
-    if _is_served_in_version(change.secret, entry, read) or _is_served_at_configured_path(
-        attempt, change, entry, read
+    propagation_seconds, was_enabled = (
+        result.propagation_seconds,
+        attempt.snapshot.is_key_valid(entry.hash),
+    )
+    record_propagation(attempt.context, intent, propagation_seconds, was_enabled=was_enabled)
+    # An operator or a pipeline takes no claim, and may have written the key back into the secret
+    # between the last read and the disable.
+    current = attempt.context.secrets.read(action.secret.path)
+    if _is_served_in_version(action.secret, entry, current) or _is_served_at_configured_path(
+        attempt, action, entry, current
     ):
         if can_reenable_key(attempt.snapshot_with_current_peers(entry.hash), entry.hash):
             try:
                 _reenable_key(attempt, entry.hash)
-            except (ServiceError, ActionFailedError) as error:  # the next pass tries again at once
+            except (ServiceError, ActionFailedError) as error:
+                # The ledger has `disable_claimed`, so the next plan enables the key.
                 log.error("target %s: %s", attempt.snapshot.target.name, error)
         raise ActionFailedError(
             Reason.STILL_SERVED, closing_edit=edits.ReleaseClaim(), is_expected=True
         )
     attempt.edit_ledger(edits.RecordKeyDisabled(entry.hash, attempt.latest_now()))
-    if not entry.compromised:  # others that leaked may wait; it leaves them once it is deleted
+    # Other leaked keys may be waiting to be disabled, so a leaked key stays on its allowlists until
+    # it is deleted.
+    if not entry.compromised:
         detach_from_allowlists(attempt, entry)
 
 
-def delete_old_key(attempt: ActionAttempt, change: DeleteOldKey) -> None:
-    """Delete a disabled key that no target serves.
+def delete_old_key(attempt: ActionAttempt, action: DeleteOldKey) -> None:
+    """Delete a disabled retiring key that no target serves, and record the deletion.
 
     Raises:
-        ChangeFailed: as `disable`.
+        ActionFailedError: see `disable_old_key`.
     """
-    entry = _claim_for_removal(attempt, change)
+    entry = _claim_for_removal(attempt, action)
+    # Detach first, because OpenRouter may reject the hash of a deleted key. The first read keeps a
+    # key that is served again in its guardrail. The second one is needed because detaching takes
+    # time, and the delete must be based on a fresh read.
     if filter_guardrails(entry.attached):
-        _require_not_served(
-            attempt, change, entry
-        )  # a key that is served again keeps its guardrail
+        _require_not_served(attempt, action, entry)
         detach_from_guardrail(attempt, entry)
-    read_at = _require_not_served(attempt, change, entry)
+    read_at = _require_not_served(attempt, action, entry)
     attempt.change_key(
         attempt.build_intent(KeyDelete, "delete", key_hash=entry.hash),
         lambda: attempt.context.issuer.delete(entry.hash),
@@ -113,224 +131,277 @@ def delete_old_key(attempt: ActionAttempt, change: DeleteOldKey) -> None:
     detach_from_allowlists(attempt, entry)
 
 
-def enable_served_key(attempt: ActionAttempt, change: EnableServedKey) -> None:
-    """Enable a served key; this needs no claim.
+def enable_served_key(attempt: ActionAttempt, action: EnableServedKey) -> None:
+    """Enable a served key that rotator had disabled, unless any ledger marks it as compromised.
+
+    This takes no claim, because applications are being rejected and must not wait for one.
 
     Raises:
-        ChangeFailed: it leaked from a target that this process had not looked at, or may have
-            while this process stood still.
-        ServiceError: as the call raised it.
+        ActionFailedError: another ledger marks the key as compromised, or the observation is too
+            old to rule that out.
+        ServiceError: a request failed.
     """
+    # The key may have been disabled because it leaked from another target that shares it.
     observe_stale_peers(attempt.context, attempt.snapshot.target.name, EMERGENCY_WAIT_SECONDS)
     scan_peer_ledgers(attempt.context, EMERGENCY_WAIT_SECONDS)
-    refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, change.key)
-    if is_compromised(attempt.snapshot_with_current_peers(change.key), change.key):
+    refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, action.key)
+    if is_compromised(attempt.snapshot_with_current_peers(action.key), action.key):
         raise ActionFailedError(Reason.PUT_BACK_COMPROMISED, is_expected=True)
     acquire_write_permit(attempt)
-    _reenable_key(attempt, change.key)
+    _reenable_key(attempt, action.key)
 
 
-def _reenable_key(attempt: ActionAttempt, key: str) -> None:
-    event = attempt.build_intent(KeyEnable, "enable", reason=Reason.DISABLED_BY_US, key_hash=key)
-    attempt.changed_keys = (*attempt.changed_keys, key)
+def _reenable_key(attempt: ActionAttempt, key_hash: str) -> None:
+    """Send the audited request that enables a key, unless the snapshot has become too old."""
+    event = attempt.build_intent(
+        KeyEnable, "enable", reason=Reason.DISABLED_BY_US, key_hash=key_hash
+    )
+    attempt.changed_keys = (*attempt.changed_keys, key_hash)
     context = attempt.context
 
-    def assert_not_stalled() -> None:  # no claim keeps an emergency away meanwhile
+    def require_recent_snapshot() -> None:
+        # No claim keeps an emergency away here. The key may have been disabled as leaked while this
+        # process was stalled.
         if (
             context.clock.now() - attempt.snapshot.now
         ).total_seconds() > MAX_OBSERVATION_AGE_SECONDS:
             raise ActionFailedError(Reason.READ_STALE, is_expected=True)
 
-    call = partial(context.issuer.set_disabled, key, disabled=False)
-    run_audited(context, event, call, precondition=assert_not_stalled)
+    call = partial(context.issuer.set_disabled, key_hash, disabled=False)
+    run_audited(context, event, call, precondition=require_recent_snapshot)
 
 
-def _claim_for_removal(attempt: ActionAttempt, change: DisableOldKey | DeleteOldKey) -> RetiringKey:
-    """Make sure that the key may go, and claim the target.
+def _claim_for_removal(attempt: ActionAttempt, action: DisableOldKey | DeleteOldKey) -> RetiringKey:
+    """Run the checks and hooks that precede a disable or delete, and claim the target.
+
+    Returns:
+        The key's ledger entry, with `last_used_at` from the latest lookup.
 
     Raises:
-        ChangeFailed: it may not go now, or another process was first.
+        ActionFailedError: the key may not be removed now, or another process changed the ledger.
     """
-    key = change.claim.key
-    entry = attempt.snapshot.ledger.find_retiring_key(key) if key is not None else None
-    assert entry is not None  # the plan names a retiring key
-    hurried = entry.compromised and isinstance(change, DisableOldKey)
-    _require_peers_known(attempt, entry, emergency=hurried)
-    if isinstance(change, DisableOldKey) and entry.removal is not RemovalMode.AT_ONCE:
-        run_hooks(attempt, HookEvent.BEFORE_DISABLE, entry.hash, change.secret)
+    key_hash = action.claim.key
+    entry = attempt.snapshot.ledger.find_retiring_key(key_hash) if key_hash is not None else None
+    # The planner removes only retiring keys.
+    assert entry is not None
+    emergency = entry.compromised and isinstance(action, DisableOldKey)
+    _require_peers_known(attempt, entry, emergency=emergency)
+    if isinstance(action, DisableOldKey) and entry.removal is not RemovalMode.AT_ONCE:
+        run_hooks(attempt, HookEvent.BEFORE_DISABLE, entry.hash, action.secret)
     acquire_write_permit(attempt)
-    _recheck_key_if_stale(attempt, change, entry)
-    attempt.acquire_claim(change.claim, spending=_get_final_spending(attempt, change, entry))
-    if not hurried:
+    # After the hooks and the rate limiter, because both can take long.
+    _recheck_key_if_stale(attempt, action, entry)
+    attempt.acquire_claim(action.claim, spending=_get_final_spending(attempt, action, entry))
+    # Disabling a leaked key does not yield to a rollback.
+    if not emergency:
         abort_on_conflicting_claim(attempt, ClaimKind.ROLLBACK)
-    seen = attempt.snapshot.lookups[entry.hash].key
-    return replace(entry, last_used_at=seen.last_used_at) if seen is not None else entry
+    key = attempt.snapshot.lookups[entry.hash].key
+    return replace(entry, last_used_at=key.last_used_at) if key is not None else entry
 
 
 def _get_final_spending(
-    attempt: ActionAttempt, change: DisableOldKey | DeleteOldKey, entry: RetiringKey
+    attempt: ActionAttempt, action: DisableOldKey | DeleteOldKey, entry: RetiringKey
 ) -> SpendingReading | None:
-    """Return what a key spent that is deleted now, by the look that allowed it."""
+    """Return what a key has spent according to its last lookup, or None unless it is being deleted.
+
+    The claim stores this reading, because OpenRouter cannot report it after the delete.
+    """
     key = attempt.snapshot.lookups[entry.hash].key
-    if key is None or isinstance(change, DisableOldKey):
+    if key is None or isinstance(action, DisableOldKey):
         return None
     return SpendingReading(attempt.context.clock.now(), key.credits, key.byok)
 
 
 def _require_peers_known(attempt: ActionAttempt, entry: RetiringKey, *, emergency: bool) -> None:
-    """Look at the other targets whose keys this process does not know, or no longer surely.
+    """Refresh what is known of other targets, because any of them may serve the key to be removed.
 
-    A leaked key that works is hurried: it does not wait for them.
+    Args:
+        emergency: whether a leaked key is being disabled. Other targets are then read for a few
+            seconds at most, and none of them defers the action.
 
     Raises:
-        ChangeFailed: some could not be read; the target's turn comes later.
+        ActionFailedError: the list of targets is incomplete, or another target is unreadable or has
+            a claim on the key. The action is deferred.
+        ServiceError: another ledger that lists the key could not be read.
     """
     if not (attempt.context.fleet.index.is_complete or emergency or entry.never_served):
         detail = "The configuration has a mistake or a group cannot be read: mend that first."
         raise ActionFailedError(
             Reason.OTHERS_UNREAD, detail, retry_after=_PEER_RETRY_SECONDS, is_expected=True
         )
-    seconds = EMERGENCY_WAIT_SECONDS if emergency else None
-    unread = observe_stale_peers(attempt.context, attempt.snapshot.target.name, seconds)
+    timeout = EMERGENCY_WAIT_SECONDS if emergency else None
+    unavailable_peers = observe_stale_peers(attempt.context, attempt.snapshot.target.name, timeout)
     if not (emergency or entry.never_served):
-        if not unread:
-            unheard = scan_peer_ledgers(attempt.context)
-            unread = (
-                ("other configurations' ledgers",) if isinstance(unheard, TransientError) else ()
+        if not unavailable_peers:
+            scan_error = scan_peer_ledgers(attempt.context)
+            unavailable_peers = (
+                ("other configurations' ledgers",) if isinstance(scan_error, TransientError) else ()
             )
-        unread += tuple(
+        # Re-read after the key lookup, which may show half of another target's action: for example,
+        # a key that is already disabled but not yet recorded as such.
+        unavailable_peers += tuple(
             refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, entry.hash)
         )
-    if unread and not emergency:
-        raise _build_peer_wait_error(attempt, unread)
+    if unavailable_peers and not emergency:
+        raise _build_peer_wait_error(attempt, unavailable_peers)
 
 
 def abort_on_conflicting_claim(attempt: ActionAttempt, *kinds: ClaimKind) -> None:
-    """End our claim if another target has claimed the same key, for one of these.
+    """Abort the action if another target has a claim of one of these kinds on the same key.
 
-    Each reads after it has claimed, so of two at least one sees the other.
+    Call this after acquiring the claim. Each side writes its own claim before it reads the other's,
+    so in a race at least one side sees the conflict. Both may abort, which is safe.
 
     Raises:
-        ChangeFailed: one has; the target's turn comes later.
+        ActionFailedError: there is such a claim. Ours is released, and the action is deferred.
     """
-    with suppress(ServiceError):  # a suspension must not wait for a ledger that cannot be read
-        key = attempt.held_claim.key or ""
-        busy = refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, key)
-        if others := [name for name, kind in busy.items() if kind in kinds]:
-            raise _build_peer_wait_error(attempt, others)
+    # A suspension must not wait for a ledger that cannot be read.
+    with suppress(ServiceError):
+        key_hash = attempt.held_claim.key or ""
+        peer_claims = refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, key_hash)
+        if conflicting := [name for name, kind in peer_claims.items() if kind in kinds]:
+            raise _build_peer_wait_error(attempt, conflicting)
 
 
-def _build_peer_wait_error(attempt: ActionAttempt, others: Collection[str]) -> ActionFailedError:
-    """Return what puts a change off until it is known what other targets do with its key."""
-    detail = build_unreadable_peers_finding(others).detail
-    after = min(_PEER_RETRY_SECONDS, attempt.context.settings.claim_timeout.total_seconds() / 4)
+def _build_peer_wait_error(
+    attempt: ActionAttempt, peer_names: Collection[str]
+) -> ActionFailedError:
+    """Build the error that releases our claim, if any, and defers the action for other targets."""
+    detail = build_unreadable_peers_finding(peer_names).detail
+    retry_after = min(
+        _PEER_RETRY_SECONDS, attempt.context.settings.claim_timeout.total_seconds() / 4
+    )
     return ActionFailedError(
         Reason.OTHERS_UNREAD,
         detail,
-        retry_after=after,
+        retry_after=retry_after,
         closing_edit=edits.ReleaseClaim(),
         is_expected=True,
     )
 
 
 def _freshness_window_seconds(attempt: ActionAttempt) -> float:
-    """Return for how many seconds a read or look allows a disable or delete.
+    """Return for how long a secret read or a key lookup is recent enough to justify a removal.
 
-    At most ten seconds, half of the grace period and half of the quarantine, and at least one.
+    This is the smallest of ten seconds, half the grace period and half the quarantine, but at least
+    one second.
     """
     policy = get_retirement_policy(attempt.snapshot)
-    longest = min(_MAX_FRESHNESS_WINDOW, policy.grace / 2, policy.quarantine / 2)
-    return max(_MIN_FRESHNESS_WINDOW, longest).total_seconds()
+    window = min(_MAX_FRESHNESS_WINDOW, policy.grace / 2, policy.quarantine / 2)
+    return max(_MIN_FRESHNESS_WINDOW, window).total_seconds()
 
 
 def _recheck_key_if_stale(
-    attempt: ActionAttempt, change: DisableOldKey | DeleteOldKey, entry: RetiringKey
+    attempt: ActionAttempt, action: DisableOldKey | DeleteOldKey, entry: RetiringKey
 ) -> None:
-    """Repeat the look that allowed a removal, if waiting for a place made it stale.
-
-    Or if another target says something else of the key, which this process may have heard just now.
+    """Look the key up again if its lookup is stale, or if other ledgers' entries for it changed.
 
     Raises:
-        ChangeFailed: the look no longer allows it; the next pass plans anew.
+        ActionFailedError: the key is gone, was enabled manually, or is no longer due for removal;
+            or the observation is too old to act on. The target is planned again.
     """
-    looked = attempt.observation.lookup_times.get(entry.hash)
+    looked_up_at = attempt.observation.lookup_times.get(entry.hash)
     now = attempt.context.clock.monotonic()
-    heard = attempt.snapshot_with_current_peers(entry.hash)
-    news = heard.peer_entries.get(entry.hash) != attempt.snapshot.peer_entries.get(entry.hash)
-    if looked is not None and now - looked <= _freshness_window_seconds(attempt) and not news:
+    snapshot = attempt.snapshot_with_current_peers(entry.hash)
+    peers_changed = snapshot.peer_entries.get(entry.hash) != attempt.snapshot.peer_entries.get(
+        entry.hash
+    )
+    if (
+        looked_up_at is not None
+        and now - looked_up_at <= _freshness_window_seconds(attempt)
+        and not peers_changed
+    ):
         return
     if (
-        looked is not None
-        and now - looked > MAX_OBSERVATION_AGE_SECONDS
+        looked_up_at is not None
+        and now - looked_up_at > MAX_OBSERVATION_AGE_SECONDS
         and entry.removal is not RemovalMode.AT_ONCE
     ):
         raise ActionFailedError(Reason.READ_STALE, is_expected=True)
     look_up_key(attempt.context, attempt.observation, entry.hash)
-    seen = attempt.snapshot.lookups[entry.hash].key
-    if seen is None:
+    key = attempt.snapshot.lookups[entry.hash].key
+    if key is None:
         raise ActionFailedError(Reason.GONE, is_expected=True)
-    if isinstance(change, DeleteOldKey) and not seen.disabled:
+    if isinstance(action, DeleteOldKey) and not key.disabled:
         raise ActionFailedError(Reason.ENABLED_BY_HAND, is_expected=True)
-    wished = compute_desired_state(heard, entry, seen)
-    if wished.state is KeyState.UNCHANGED or not wished.is_due(heard.earliest_now):
+    desired = compute_desired_state(snapshot, entry, key)
+    if desired.state is KeyState.UNCHANGED or not desired.is_due(snapshot.earliest_now):
         raise ActionFailedError(Reason.STILL_USED, is_expected=True)
 
 
 def _require_not_served(
-    attempt: ActionAttempt, change: DisableOldKey | DeleteOldKey, entry: RetiringKey
+    attempt: ActionAttempt, action: DisableOldKey | DeleteOldKey, entry: RetiringKey
 ) -> float:
-    """Read the secret, and refuse if it serves the key or is not as it was planned for.
+    """Check, by fresh reads under the claim, that no known secret serves the key to be removed.
 
-    Returns the monotonic time before the read.
+    This covers the secret in which the key was served, the target's configured secret, and all
+    other fields that are known to have contained the key.
+
+    Returns:
+        The monotonic time just before the secret was read, for `_require_fresh_read`.
+
+    Raises:
+        ActionFailedError: the key is or may be served, the secret is deleted or has changed since
+            the plan was made, or the checks took too long.
     """
     attempt.require_claim_time()
     context, target = attempt.context, attempt.snapshot.target
-    started = context.clock.monotonic()
-    read = context.secrets.read(change.secret.path)
-    if context.clock.monotonic() - started > _freshness_window_seconds(attempt):
-        started = context.clock.monotonic()
-        read = context.secrets.read(change.secret.path)
-    dropped = edits.ReleaseClaim()
-    elsewhere = change.secret != target.secret
-    if _is_served_in_version(change.secret, entry, read):
-        ending = edits.MarkLeftBehind(entry.hash) if elsewhere else dropped
-        raise ActionFailedError(Reason.STILL_SERVED, closing_edit=ending, is_expected=True)
-    unfollowed = elsewhere or not target.is_configured
+    read_at = context.clock.monotonic()
+    current = context.secrets.read(action.secret.path)
+    if context.clock.monotonic() - read_at > _freshness_window_seconds(attempt):
+        # The read took so long that it is already stale, so repeat it once.
+        read_at = context.clock.monotonic()
+        current = context.secrets.read(action.secret.path)
+    release = edits.ReleaseClaim()
+    is_former_location = action.secret != target.secret
+    if _is_served_in_version(action.secret, entry, current):
+        closing_edit = edits.MarkLeftBehind(entry.hash) if is_former_location else release
+        raise ActionFailedError(Reason.STILL_SERVED, closing_edit=closing_edit, is_expected=True)
+    is_unwatched = is_former_location or not target.is_configured
     if (
-        unfollowed
-        and isinstance(change, DisableOldKey)
+        is_unwatched
+        and isinstance(action, DisableOldKey)
         and entry.removal is RemovalMode.AFTER_GRACE
     ):
-        _require_secret_unchanged_in_grace(entry, read)
-    if _is_served_at_configured_path(attempt, change, entry, read):
-        raise ActionFailedError(Reason.STILL_SERVED, closing_edit=dropped, is_expected=True)
-    outside = find_unmanaged_refs(context, target, entry, final_check=True)
-    if outside or context.fleet.index.other_targets_serving(entry.hash, target.name):
-        raise ActionFailedError(Reason.STILL_SERVED, closing_edit=dropped, is_expected=True)
-    own = change.secret.path == target.secret.path
-    needed = not (entry.compromised or attempt.snapshot.ledger.has_ended())
-    if own and read.fields is None and needed:
-        raise ActionFailedError(Reason.NO_LIVE_VERSION, closing_edit=dropped, is_expected=True)
-    if own and not attempt.held_claim.is_based_on(read.version, read.created_time):
-        raise ActionFailedError(Reason.READ_STALE, closing_edit=dropped, is_expected=True)
-    _require_fresh_read(attempt, started)
-    return started
+        _require_secret_unchanged_in_grace(entry, current)
+    if _is_served_at_configured_path(attempt, action, entry, current):
+        raise ActionFailedError(Reason.STILL_SERVED, closing_edit=release, is_expected=True)
+    unmanaged_refs = find_unmanaged_refs(context, target, entry, final_check=True)
+    if unmanaged_refs or context.fleet.index.other_targets_serving(entry.hash, target.name):
+        raise ActionFailedError(Reason.STILL_SERVED, closing_edit=release, is_expected=True)
+    is_own_secret = action.secret.path == target.secret.path
+    needs_live_version = not (entry.compromised or attempt.snapshot.ledger.has_ended())
+    # If the secret is deleted, applications cannot get a new key and may depend on this one.
+    if is_own_secret and current.fields is None and needs_live_version:
+        raise ActionFailedError(Reason.NO_LIVE_VERSION, closing_edit=release, is_expected=True)
+    # The key may have been served in a version that the planner has not seen.
+    if is_own_secret and not attempt.held_claim.is_based_on(current.version, current.created_time):
+        raise ActionFailedError(Reason.READ_STALE, closing_edit=release, is_expected=True)
+    _require_fresh_read(attempt, read_at)
+    return read_at
 
 
-def _require_secret_unchanged_in_grace(entry: RetiringKey, read: SecretVersion) -> None:
-    """Start the grace period again if the secret was written since it began.
+def _require_secret_unchanged_in_grace(entry: RetiringKey, current: SecretVersion) -> None:
+    """Restart the key's grace period if its secret was written after that period began.
 
     This is for secrets that are no longer configured. rotator does not watch them, so the key may
     have been served there until that write.
+
+    Raises:
+        ActionFailedError: the secret was written. The error's closing edit restarts the period.
     """
-    written = read.created_time
-    if written is not None and written > entry.since + VAULT_CLOCK_RESOLUTION:
-        afresh = edits.RestartGrace(entry.hash, written, keeps_deadline=True)
-        raise ActionFailedError(Reason.MAYBE_SERVED, closing_edit=afresh, is_expected=True)
+    written_at = current.created_time
+    if written_at is not None and written_at > entry.since + VAULT_CLOCK_RESOLUTION:
+        restart = edits.RestartGrace(entry.hash, written_at, keeps_deadline=True)
+        raise ActionFailedError(Reason.MAYBE_SERVED, closing_edit=restart, is_expected=True)
 
 
 def _require_fresh_read(attempt: ActionAttempt, read_at: float) -> None:
-    """Refuse to act on a read that grew too old, or in the last quarter of our claim."""
+    """Check that the secret read at `read_at` is still recent, and that the claim has time left.
+
+    Raises:
+        ActionFailedError: the read is stale, or the claim is about to expire.
+    """
     attempt.require_claim_time()
     if attempt.context.clock.monotonic() - read_at > _freshness_window_seconds(attempt):
         raise ActionFailedError(
@@ -338,31 +409,35 @@ def _require_fresh_read(attempt: ActionAttempt, read_at: float) -> None:
         )
 
 
-def _is_served_in_version(secret: SecretRef, entry: RetiringKey, read: SecretVersion) -> bool:
-    """Tell whether a read of a secret shows that a key is served there.
+def _is_served_in_version(secret: SecretRef, entry: RetiringKey, version: SecretVersion) -> bool:
+    """Return whether the field in a version of a secret contains a retiring key.
 
-    One that leaked is not if the field has others, too: nobody would ever replace it.
+    A leaked key in a field with several keys does not count. rotator never replaces such a value,
+    so the leaked key would stay enabled forever.
     """
-    key = extract_key(read.fields, secret)
+    key = extract_key(version.fields, secret)
     if entry.compromised and key is not None and len(key.extract_keys()) > 1:
         return False
-    return field_contains_key(read.fields, secret, entry.hash, entry.value_sha256)
+    return field_contains_key(version.fields, secret, entry.hash, entry.value_sha256)
 
 
 def _is_served_at_configured_path(
     attempt: ActionAttempt,
-    change: DisableOldKey | DeleteOldKey,
+    action: DisableOldKey | DeleteOldKey,
     entry: RetiringKey,
-    read: SecretVersion,
+    version: SecretVersion,
 ) -> bool:
-    """Tell whether the key is served at the configured path, if its entry names another.
+    """Return whether the configured field serves the key, if the action names a different field.
 
-    The entry comes from the ledger. Somebody who can write there must not be able to point away
-    from the secret that counts.
+    The action's field comes from the ledger. Write access to the ledger must not be enough to
+    divert the check from the secret that applications read.
+
+    Args:
+        version: the current version of the action's secret. It is reused if only the field differs.
     """
     target = attempt.snapshot.target
-    if not target.is_configured or target.secret == change.secret:
+    if not target.is_configured or target.secret == action.secret:
         return False
-    if target.secret.path != change.secret.path:
-        read = attempt.context.secrets.read(target.secret.path)
-    return _is_served_in_version(target.secret, entry, read)
+    if target.secret.path != action.secret.path:
+        version = attempt.context.secrets.read(target.secret.path)
+    return _is_served_in_version(target.secret, entry, version)

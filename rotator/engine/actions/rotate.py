@@ -1,7 +1,8 @@
-"""Bring another key to the consumers: a new one (`rotate`), or an old one again (`execute_rollback`).
+"""Rotation to a new key (`execute_rotation`) and rollback to an old one (`execute_rollback`).
 
-Both functions read from top to bottom in the order in which things happen. If one stops half-way,
-the claim in the ledger says what was begun, and the next pass settles it.
+Both follow the same order: claim the target, create or enable the key, attach it, verify it,
+publish it to the secret, and record it in the ledger. If either stops halfway, the claim shows what
+was started, and `recover.py` finishes from what the secret contains.
 """
 
 from __future__ import annotations
@@ -64,106 +65,132 @@ _CREATE_REASON_OVERRIDES = {
     Reason.GONE: Reason.MINT_REFUSED,
     Reason.UNKNOWN_OUTCOME: Reason.MINT_UNKNOWN,
 }
-"""What an error is called if it happens while a key is created."""
+"""The more specific failure reasons that apply while a key is created."""
 
 _MAX_PUBLISH_CONFLICTS = 4
 _RETRY_DELAYS_SECONDS = (1.0, 2.0, 4.0, 8.0)
-# Seconds between the tries of a call while a key waits to be published; the last one repeats.
+"""Delays between retries while a key is verified, published and recorded. The last one repeats."""
 
 
-def execute_rotation(attempt: ActionAttempt, change: RotateKey) -> None:
-    """Create a key, prove that it works, publish it, and record that it is served.
+def execute_rotation(attempt: ActionAttempt, action: RotateKey) -> None:
+    """Create a key, verify that it works, publish it, and record it as the served key.
+
+    Normally the new key gets all attachments of the old key before it is published. In an
+    emergency, when the served key is invalid or has leaked, they are best effort and are repaired
+    later.
 
     Raises:
-        ChangeFailed, ServiceError: it stopped; the message says where.
+        ActionFailedError, ServiceError: the rotation stopped at the step that the error names.
     """
     _require_still_compromised(attempt)
     acquire_write_permit(attempt)
+    # Discard the warnings of the previous rotation.
     attempt.context.fleet.inheritance.pop_warnings(attempt.snapshot.target.name)
-    is_refused = attempt.urgent and attempt.reason is not Reason.EXPIRING
-    hurried = is_refused or change.mark_compromised is not None
-    attempt.attachments, unguarded = () if hurried else read_inherited_attachments(attempt), False
-    attempt.acquire_claim(change.claim, mark_compromised=change.mark_compromised)
-    _create_new_key(attempt, change.new_key, emergency=hurried)
-    if hurried:
+    is_served_key_unusable = attempt.urgent and attempt.reason is not Reason.EXPIRING
+    emergency = is_served_key_unusable or action.mark_compromised is not None
+    # Read before the claim, because this can take longer than the claim lasts.
+    attempt.attachments, unguarded = () if emergency else read_inherited_attachments(attempt), False
+    # The claim stores the nonce that is part of the new key's name. After a crash or a lost
+    # response, the nonce identifies the key in a listing.
+    attempt.acquire_claim(action.claim, mark_compromised=action.mark_compromised)
+    _create_new_key(attempt, action.new_key, emergency=emergency)
+    if emergency:
         unguarded = attach_best_effort(attempt)
     else:
         _attach_new_key(attempt)
     _verify_key(attempt)
-    seen, key = _publish_key(attempt), attempt.candidate_key
-    claimed_at, digest = attempt.held_claim.started_at, key.secret.sha256()
-    served = build_served_key(seen, key.key, value_sha256=digest, claimed_at=claimed_at)
+    # Publish before recording. The promotion starts the old key's grace period, which must not run
+    # while applications can still read only the old key.
+    snapshot, candidate = _publish_key(attempt), attempt.candidate_key
+    claimed_at, digest = attempt.held_claim.started_at, candidate.secret.sha256()
+    served = build_served_key(snapshot, candidate.key, value_sha256=digest, claimed_at=claimed_at)
     served = replace(served, attached=attempt.attachments, unguarded=unguarded)
     served = replace(served, guardrail=resolve_configured_guardrail(attempt.snapshot))
-    _record_promotion(attempt, edits.PromoteKey(keep_last_observed_version(seen.ledger, served)))
-    report_lost_settings(attempt, emergency=hurried)
+    _record_promotion(
+        attempt, edits.PromoteKey(keep_last_observed_version(snapshot.ledger, served))
+    )
+    report_lost_settings(attempt, emergency=emergency)
 
 
-def execute_rollback(attempt: ActionAttempt, change: RollBackKey) -> None:
-    """Read an old key's value, enable it, prove it, publish it, and record that it is served.
-
-    Its value is at hand before anything is changed.
+def execute_rollback(attempt: ActionAttempt, action: RollBackKey) -> None:
+    """Serve a retiring key again: enable it if necessary, verify it, publish it and record it.
 
     Raises:
-        ChangeFailed, ServiceError: it stopped; the message says where.
+        ActionFailedError, ServiceError: the rollback stopped at the step that the error names.
     """
-    attempt.candidate = _read_previous_value(attempt, change)
-    if change.enable:
+    # Read the value first, so that nothing is changed if it is no longer available.
+    attempt.candidate = _read_previous_value(attempt, action)
+    if action.enable:
         acquire_write_permit(attempt)
-    attempt.acquire_claim(change.claim)
+    attempt.acquire_claim(action.claim)
+    # Our claim covers only this target. Another target may be removing the same key.
     abort_on_conflicting_claim(attempt, ClaimKind.DISABLE, ClaimKind.DELETE)
-    if change.enable:
+    if action.enable:
         _enable_previous_key(attempt)
     unguarded = attach_best_effort(attempt)
     _verify_key(attempt)
-    seen, key = _publish_key(attempt), attempt.candidate_key.key
-    entry = seen.ledger.find_retiring_key(key.hash)
-    assert entry is not None  # the plan names a retiring key
+    snapshot, key = _publish_key(attempt), attempt.candidate_key.key
+    entry = snapshot.ledger.find_retiring_key(key.hash)
+    # The planner rolls back only to a retiring key.
+    assert entry is not None
     served = replace(
-        keep_last_observed_version(seen.ledger, build_restored_key(seen, entry)),
+        keep_last_observed_version(snapshot.ledger, build_restored_key(snapshot, entry)),
         workspace=key.workspace_id or entry.workspace,
         expires_at=key.expires_at or entry.expires_at,
         terms=extract_key_terms(key) or entry.terms,
         attached=tuple(sorted(merge_attachments(attempt.attachments, entry.attached))),
         unguarded=unguarded,
     )
+    # A leaked key stays marked until the secret serves it, so that it is disabled again if the
+    # rollback fails. Only a mark that existed when the rollback was planned is cleared.
     _record_promotion(
         attempt, edits.PromoteKey(served, Reason.PUT_ASIDE, clears_compromised=entry.compromised)
     )
 
 
 def _require_still_compromised(attempt: ActionAttempt) -> None:
-    """Ask again before another ledger's word becomes ours: a person may have wanted the key back there."""
+    """Re-read peer ledgers before a rotation copies their `compromised` flag for the served key.
+
+    An operator may have cleared the flag with a rollback since this process last read them.
+
+    Raises:
+        ActionFailedError: no ledger marks the key as compromised any more.
+    """
     served = attempt.snapshot.ledger.served
     if attempt.reason is Reason.PUT_BACK_COMPROMISED and served and not served.compromised:
-        with suppress(ServiceError):  # then it has leaked
+        # If a ledger cannot be read, its cached flag stays and the key counts as leaked.
+        with suppress(ServiceError):
             refresh_peer_ledgers(attempt.context, attempt.snapshot.target.name, served.hash)
         if not is_compromised(attempt.snapshot_with_current_peers(served.hash), served.hash):
             raise ActionFailedError(Reason.READ_STALE, is_expected=True)
 
 
-def _create_new_key(attempt: ActionAttempt, new: NewKeySpec, *, emergency: bool) -> None:
-    """Create the key, once.
+def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool) -> None:
+    """Create the new key, check it against `spec`, and store it as the attempt's candidate.
+
+    A request with an unknown outcome is never repeated. It may take effect a minute later, and a
+    retry would then create a second key.
 
     Raises:
-        ChangeFailed: it was refused (the claim ends), is unknown (the claim must expire), or is
-            not what was asked for (the key is given up).
+        ActionFailedError: the request failed (the claim is released), its outcome is unknown (the
+            claim stays until it expires), or the key does not match `spec` (the key is abandoned).
     """
     context = attempt.context
     event = attempt.build_intent(
         KeyCreate,
         "mint",
-        key_name=new.name,
-        limit=new.limit,
-        limit_reset=new.limit_reset,
-        expires_at=new.expires_at,
-        workspace_id=new.workspace_id,
+        key_name=spec.name,
+        limit=spec.limit,
+        limit_reset=spec.limit_reset,
+        expires_at=spec.expires_at,
+        workspace_id=spec.workspace_id,
     )
 
     def create() -> IssuedKey:
-        minted = create_key(attempt, new, emergency=emergency)
-        if minted.key.name != new.name:
-            # The answer to somebody else's call: that key must not be taken for ours, and deleted.
+        minted = create_key(attempt, spec, emergency=emergency)
+        if minted.key.name != spec.name:
+            # This is the response to a different request. If that key were taken for ours, it would
+            # be abandoned and deleted.
             raise OutcomeUnknownError(
                 "openrouter", "create a key", "the answer is about another key"
             )
@@ -178,32 +205,36 @@ def _create_new_key(attempt: ActionAttempt, new: NewKeySpec, *, emergency: bool)
             outcome_fields=lambda key: {"key_hash": key.hash},
             reason_overrides=_CREATE_REASON_OVERRIDES,
         )
-    except ActionFailedError as failed:
-        if failed.reason in CREATE_REJECTED_REASONS:
-            context.rate_limiter.record_create_rejection(failed.cause.detail)
+    except ActionFailedError as error:
+        if error.reason in CREATE_REJECTED_REASONS:
+            context.rate_limiter.record_create_rejection(error.cause.detail)
         raise
     minted, claim = attempt.candidate_key, attempt.held_claim
-    if detail := describe_spec_mismatch(new, minted.key):
-        if new.creator_user_id is not None and minted.key.creator_user_id not in (
+    # A key that differs from the request must not be published: a higher limit would lift the old
+    # one, and another workspace would hide the key from our listings.
+    if detail := describe_spec_mismatch(spec, minted.key):
+        if spec.creator_user_id is not None and minted.key.creator_user_id not in (
             None,
-            new.creator_user_id,
+            spec.creator_user_id,
         ):
             detail = f"{detail}; {CREATOR_ADVICE}"
         raise ActionFailedError(
             Reason.NOT_AS_ORDERED, detail, closing_edit=_build_abandon_edit(attempt)
         )
-    attempt.candidate = replace(minted, key=fill_missing_fields(new, minted.key))
+    attempt.candidate = replace(minted, key=fill_missing_fields(spec, minted.key))
     digest = minted.secret.sha256()
     if digest != minted.key.hash:
+        # Recovery normally finds the key by the SHA-256 of the published value. This key has a
+        # different hash, so the claim must link the two before the key is published.
         base = (claim.base_version, claim.base_created_time)
         attempt.edit_ledger(edits.RenewClaim(*base, key=minted.key.hash, value_sha256=digest))
 
 
 def _attach_new_key(attempt: ActionAttempt) -> None:
-    """Attach the new key to what the old one is, before half of the claim is gone.
+    """Give the new key its inherited attachments, retrying until half of the claim has passed.
 
     Raises:
-        ChangeFailed: that cannot be, and the key is given up.
+        ActionFailedError: an attachment failed, and the key is abandoned.
     """
     key = attempt.candidate_key.key
     try:
@@ -217,43 +248,45 @@ def _attach_new_key(attempt: ActionAttempt) -> None:
     except ServiceError as error:
         if isinstance(error, RejectedError):
             attempt.context.rate_limiter.record_create_rejection(str(error))
-        why, after = Reason.NOT_GUARDED, error.retry_after
+        reason, retry_after = Reason.NOT_GUARDED, error.retry_after
         raise ActionFailedError(
-            why, str(error), retry_after=after, closing_edit=_build_abandon_edit(attempt)
+            reason, str(error), retry_after=retry_after, closing_edit=_build_abandon_edit(attempt)
         ) from None
 
 
-def _read_previous_value(attempt: ActionAttempt, change: RollBackKey) -> MintedKey:
-    """Read an old key's value from the version that was seen to hold it.
+def _read_previous_value(attempt: ActionAttempt, action: RollBackKey) -> MintedKey:
+    """Return the key to roll back to, with its plaintext from an older version of the secret.
 
     Raises:
-        ChangeFailed: it is not there any more.
+        ActionFailedError: that version no longer contains the key.
     """
-    secret, key_hash = attempt.snapshot.target.secret, change.claim.key
-    assert key_hash is not None  # a rollback names its key
-    read = attempt.context.secrets.read(secret.path, change.version)
-    value = extract_key(read.fields, secret)
-    entry, seen = (
+    secret, key_hash = attempt.snapshot.target.secret, action.claim.key
+    # A rollback's claim always names its key.
+    assert key_hash is not None
+    old_version = attempt.context.secrets.read(secret.path, action.version)
+    value = extract_key(old_version.fields, secret)
+    entry, key = (
         attempt.snapshot.ledger.find_retiring_key(key_hash),
         attempt.snapshot.lookups[key_hash].key,
     )
-    assert entry is not None  # the plan names a retiring key that a look found
-    assert seen is not None
+    # The planner rolls back only to a retiring key that it has looked up.
+    assert entry is not None
+    assert key is not None
     if value is None or value.sha256() != entry.value_sha256:
         raise ActionFailedError(Reason.VALUE_GONE, is_expected=True)
-    return MintedKey(seen, value)
+    return MintedKey(key, value)
 
 
 def _enable_previous_key(attempt: ActionAttempt) -> None:
-    """Enable the old key, under the claim that goes back to it.
+    """Enable the key to roll back to, under the rollback's claim.
 
     Raises:
-        ChangeFailed: it was not enabled.
+        ActionFailedError: the request failed, or its outcome is unknown.
     """
-    key = attempt.candidate_key.key.hash
+    key_hash = attempt.candidate_key.key.hash
     attempt.change_key(
-        attempt.build_intent(KeyEnable, "enable", key_hash=key),
-        lambda: attempt.context.issuer.set_disabled(key, disabled=False),
+        attempt.build_intent(KeyEnable, "enable", key_hash=key_hash),
+        lambda: attempt.context.issuer.set_disabled(key_hash, disabled=False),
         reason_overrides={Reason.GONE: Reason.OLD_KEY_GONE},
     )
 
@@ -263,58 +296,68 @@ def _is_rollback(attempt: ActionAttempt) -> bool:
 
 
 def _build_abandon_edit(attempt: ActionAttempt) -> edits.LedgerEdit:
-    """Return the edit that gives the key up. It gets a full grace if Vault may have served it."""
+    """Build the edit that releases the claim and abandons the candidate key.
+
+    A new key that cannot have been published is removed immediately. If the response to a publish
+    was lost, applications may have read the key, so it gets a full grace period. The key of a
+    failed rollback restarts its grace period.
+    """
     if _is_rollback(attempt):
         return edits.RestartGrace(attempt.candidate_key.key.hash, attempt.latest_now())
     if attempt.may_be_served:
         return edits.AddRetiringKeys((_build_retiring_entry(attempt, Reason.MAYBE_SERVED),))
     nonce = attempt.held_claim.nonce
-    assert nonce is not None  # a claimed rotation has one
+    # A rotation's claim always has a nonce.
+    assert nonce is not None
     return edits.AbandonAttempt(nonce, _build_retiring_entry(attempt, Reason.NEVER_SERVED))
 
 
-def _build_retiring_entry(attempt: ActionAttempt, why: Reason) -> RetiringKey:
-    """Return the retiring entry of the new key."""
+def _build_retiring_entry(attempt: ActionAttempt, reason: Reason) -> RetiringKey:
+    """Build the ledger entry that retires the candidate key."""
     entry = build_retiring_key(
         attempt.candidate_key.key,
         attempt.snapshot.target.secret,
         since=attempt.latest_now(),
-        why=why,
+        why=reason,
         value_sha256=attempt.candidate_key.secret.sha256(),
     )
     return replace(entry, attached=attempt.attachments)
 
 
 def _verify_key(attempt: ActionAttempt) -> None:
-    """Prove that the key works; it is asked again until half of the claim is gone.
+    """Check that OpenRouter accepts the candidate key, retrying until half of the claim has passed.
+
+    A key that was just created or enabled can take some time to be accepted.
 
     Raises:
-        ChangeFailed: it is refused. If the served key is refused as well, that is an outage and
-            says nothing about the key.
+        ActionFailedError: the key was not accepted, and is abandoned. If the served key fails the
+            same check, the reason is an outage and not a bad key.
     """
-    minted, context = attempt.candidate_key, attempt.context
-    event = attempt.build_intent(KeyVerify, "verify", key_hash=minted.key.hash)
+    candidate, context = attempt.candidate_key, attempt.context
+    event = attempt.build_intent(KeyVerify, "verify", key_hash=candidate.key.hash)
 
-    def prove() -> None:
-        pauses = iter_retry_delays(_RETRY_DELAYS_SECONDS)
-        while (trouble := _probe_key(attempt, minted.secret)) is not None:
-            pause = next(pauses)
-            if attempt.claim_seconds_left(0.5) < pause or context.is_stopping():
-                raise trouble
-            context.clock.sleep(pause)
+    def probe_with_retries() -> None:
+        delays = iter_retry_delays(_RETRY_DELAYS_SECONDS)
+        while (probe_error := _probe_key(attempt, candidate.secret)) is not None:
+            delay = next(delays)
+            if attempt.claim_seconds_left(0.5) < delay or context.is_stopping():
+                raise probe_error
+            context.clock.sleep(delay)
 
     try:
-        run_audited(context, event, prove, retry_seconds=attempt.audit_retry_seconds())
+        run_audited(context, event, probe_with_retries, retry_seconds=attempt.audit_retry_seconds())
     except ServiceError as error:
-        refused = Reason.OLD_KEY_REFUSED if _is_rollback(attempt) else Reason.NEW_KEY_REFUSED
-        reason = refused if _is_served_key_accepted(attempt) else Reason.OUTAGE
+        rejected_reason = (
+            Reason.OLD_KEY_REFUSED if _is_rollback(attempt) else Reason.NEW_KEY_REFUSED
+        )
+        reason = rejected_reason if _is_served_key_accepted(attempt) else Reason.OUTAGE
         raise ActionFailedError(
             reason, str(error), closing_edit=_build_abandon_edit(attempt)
         ) from None
 
 
 def _probe_key(attempt: ActionAttempt, secret: Secret) -> ServiceError | None:
-    """Ask a key about itself; return what is wrong, or None if it works."""
+    """Authenticate at OpenRouter with a key, and return the error, or None if the key works."""
     try:
         caller = attempt.context.issuer.whoami(secret)
     except ServiceError as error:
@@ -325,7 +368,7 @@ def _probe_key(attempt: ActionAttempt, secret: Secret) -> ServiceError | None:
 
 
 def _is_served_key_accepted(attempt: ActionAttempt) -> bool:
-    """Tell whether the key that is served now is accepted; a first key has nothing to compare."""
+    """Return whether OpenRouter accepts the currently served key, or True if there is none."""
     if attempt.snapshot.ledger.served is None:
         return True
     try:
@@ -337,13 +380,15 @@ def _is_served_key_accepted(attempt: ActionAttempt) -> bool:
 
 
 def _publish_key(attempt: ActionAttempt) -> Snapshot:
-    """Write the key's value to the target's field, read it back, and return the target as it is then.
+    """Write the candidate key to the target's field, and return the snapshot with the new version.
+
+    Conflicts and transient errors are retried while the claim has time left.
 
     Raises:
-        ChangeFailed: somebody changed the field meanwhile or Vault refused (the key is given up),
-            the answer was lost (recovery decides), or Vault stayed away.
+        ActionFailedError: the field was changed, Vault rejected the write, or conflicts persisted
+            (the key is abandoned); or Vault stayed unavailable (the claim stays for recovery).
     """
-    secret, pauses = attempt.snapshot.target.secret, iter_retry_delays(_RETRY_DELAYS_SECONDS)
+    secret, delays = attempt.snapshot.target.secret, iter_retry_delays(_RETRY_DELAYS_SECONDS)
     conflicts = 0
     written: ObservedSecret | None = None
     while written is None:
@@ -361,58 +406,83 @@ def _publish_key(attempt: ActionAttempt) -> Snapshot:
                 Reason.REFUSED, str(error), closing_edit=_build_abandon_edit(attempt)
             ) from None
         except (OutcomeUnknownError, TransientError) as error:
-            # The next try reads the secret first. Of two writes on one version, only one can land.
+            # A retry is safe even after a lost response: it reads the secret first, and of two
+            # writes that are based on the same version, only one can succeed.
             attempt.may_be_served |= isinstance(error, OutcomeUnknownError)
-            _wait_for_vault(attempt, next(pauses), error)
+            _wait_for_vault(attempt, next(delays), error)
     attempt.written_secret = written
     _confirm_publish(attempt, secret, written)
     return replace(attempt.snapshot, now=attempt.context.clock.now(), secret=written)
 
 
 def _write_key_to_secret(attempt: ActionAttempt, secret: SecretRef) -> ObservedSecret:
-    """Read the secret, make sure that our field is as it was, and write it on that version."""
-    read = attempt.context.secrets.read(secret.path)
-    if _contains_candidate_key(attempt, secret, read):
-        # A proxy that repeats requests turns our own success into a conflict.
-        return build_observed_secret(read, secret)
-    _rebase_claim_or_abandon(attempt, secret, read)
-    fields = (read.fields or SecretFields({})).with_key(secret.field, attempt.candidate_key.secret)
-    about = {"key_hash": attempt.candidate_key.key.hash, "field": secret.field}
-    return attempt.write_secret(SecretPublish, "publish", fields, read.version, **about)
+    """Try once to publish: read the secret, set the target's field, and write it by check-and-set.
+
+    The other fields of the secret are preserved.
+    """
+    current = attempt.context.secrets.read(secret.path)
+    if _contains_candidate_key(attempt, secret, current):
+        # An earlier try succeeded. Its response was lost, or a proxy repeated the request and
+        # turned our own write into a conflict.
+        return build_observed_secret(current, secret)
+    _rebase_claim_or_abandon(attempt, secret, current)
+    fields = (current.fields or SecretFields({})).with_key(
+        secret.field, attempt.candidate_key.secret
+    )
+    event_fields = {"key_hash": attempt.candidate_key.key.hash, "field": secret.field}
+    return attempt.write_secret(SecretPublish, "publish", fields, current.version, **event_fields)
 
 
 def _rebase_claim_or_abandon(
-    attempt: ActionAttempt, secret: SecretRef, read: SecretVersion
+    attempt: ActionAttempt, secret: SecretRef, current: SecretVersion
 ) -> None:
-    """If the secret moved, renew the claim if only other fields changed, else give up."""
-    if attempt.held_claim.is_based_on(read.version, read.created_time):
+    """Base the claim on the secret's current version, unless the target's own field has changed.
+
+    Raises:
+        ActionFailedError: another writer changed the field, or may have. That value is not
+            overwritten, and the candidate key is abandoned.
+    """
+    if attempt.held_claim.is_based_on(current.version, current.created_time):
         return
-    text = extract_key(read.fields, secret)
-    digest = text.sha256() if text is not None else None
+    value = extract_key(current.fields, secret)
+    digest = value.sha256() if value is not None else None
     served = attempt.snapshot.ledger.served
-    foreign = attempt.snapshot.ledger.foreign is not None
-    if foreign or digest != (served.value_sha256 if served is not None else None):
+    had_foreign_value = attempt.snapshot.ledger.foreign is not None
+    # The ledger keeps no digest of a foreign value, so any new version may have changed it.
+    if had_foreign_value or digest != (served.value_sha256 if served is not None else None):
         detail = f"{secret} was changed while its key was being replaced"
         raise ActionFailedError(
             Reason.FIELD_CHANGED, detail, closing_edit=_build_abandon_edit(attempt)
         )
-    attempt.edit_ledger(edits.RenewClaim(read.version, read.created_time))
+    # This write also detects a takeover. If the new version is another process's fence, the claim
+    # is no longer ours, and the write fails before we can publish on top of the fence.
+    attempt.edit_ledger(edits.RenewClaim(current.version, current.created_time))
 
 
-def _contains_candidate_key(attempt: ActionAttempt, secret: SecretRef, read: SecretVersion) -> bool:
-    return field_contains_key(read.fields, secret, attempt.candidate_key.secret.sha256())
+def _contains_candidate_key(
+    attempt: ActionAttempt, secret: SecretRef, version: SecretVersion
+) -> bool:
+    return field_contains_key(version.fields, secret, attempt.candidate_key.secret.sha256())
 
 
 def _confirm_publish(attempt: ActionAttempt, secret: SecretRef, written: ObservedSecret) -> None:
-    """Read the secret back: for a command, this is the proof that the key is served."""
+    """Read the secret back and, if it contains the candidate key, record that in `written_secret`.
+
+    Commands rely on this read to report that the key is served.
+
+    Raises:
+        ActionFailedError: the version that we wrote does not contain the key.
+    """
     try:
-        read = attempt.context.secrets.read(secret.path)
+        current = attempt.context.secrets.read(secret.path)
     except ServiceError:
-        return  # The write was acknowledged; the next pass reads again.
-    if read.version != written.version:
-        return  # An older version is a stale read; a newer one is for the next pass.
-    if not _contains_candidate_key(attempt, secret, read):
-        detail = f"{secret} version {read.version} does not read back as it was written"
+        # Vault acknowledged the write, and the next reconcile reads the secret again.
+        return
+    if current.version != written.version:
+        # An older version is a stale read. A newer one is left to the next reconcile.
+        return
+    if not _contains_candidate_key(attempt, secret, current):
+        detail = f"{secret} version {current.version} does not read back as it was written"
         raise ActionFailedError(Reason.PUBLISH_UNKNOWN, detail)
     attempt.written_secret = replace(
         written, value=ObservedValue(attempt.candidate_key.secret.sha256())
@@ -420,25 +490,31 @@ def _confirm_publish(attempt: ActionAttempt, secret: SecretRef, written: Observe
 
 
 def _record_promotion(attempt: ActionAttempt, edit: edits.PromoteKey) -> None:
-    """Write who is served now; tried again while the claim lasts.
+    """Record the published key as served and release the claim, retrying while the claim lasts.
 
     Raises:
-        ChangeFailed: Vault stayed away; the claim's recovery records the key.
+        ActionFailedError: the claim was taken over, or Vault stayed unavailable. The recovery of
+            the claim then records the key.
     """
-    pauses = iter_retry_delays(_RETRY_DELAYS_SECONDS)
+    delays = iter_retry_delays(_RETRY_DELAYS_SECONDS)
     while True:
         try:
             attempt.edit_ledger(edit)
             return
         except TransientError as error:
-            _wait_for_vault(attempt, next(pauses), error)
+            _wait_for_vault(attempt, next(delays), error)
 
 
-def _wait_for_vault(attempt: ActionAttempt, pause: float, error: ServiceError) -> None:
-    """Wait before the next try, or give up if the claim or an emergency's patience would run out."""
-    patience = attempt.context.wait_budget
-    if min(attempt.claim_seconds_left(), patience.remaining_seconds) < pause:
+def _wait_for_vault(attempt: ActionAttempt, delay: float, error: ServiceError) -> None:
+    """Sleep before a request to Vault is retried.
+
+    Raises:
+        ActionFailedError: the delay would exceed the claim's time or an emergency's wait budget.
+            The claim stays, so that its recovery can check whether the key was published.
+    """
+    wait_budget = attempt.context.wait_budget
+    if min(attempt.claim_seconds_left(), wait_budget.remaining_seconds) < delay:
         reason = Reason.PUBLISH_UNKNOWN if attempt.may_be_served else Reason.UNAVAILABLE
         raise ActionFailedError(reason, str(error)) from None
-    with patience.charge_wait():
-        attempt.context.clock.sleep(pause)
+    with wait_budget.charge_wait():
+        attempt.context.clock.sleep(delay)

@@ -1,4 +1,7 @@
-"""What keys are attached to. One reading serves all targets, since OpenRouter lists all keys at once."""
+"""Reads and caches the attachments of keys: guardrails, guardrail policies and allowlists.
+
+OpenRouter lists the attachments of all keys together, so one cached listing serves all targets.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +34,12 @@ from rotator.engine.observation.policies import (
 from rotator.errors import RejectedError, ServiceError, TransientError
 
 _LISTING_TTL_SECONDS, _FORBIDDEN_TTL_SECONDS = 60.0, 3600.0
-"""Seconds for which a reading is good, and for which OpenRouter is not asked again that refused one."""
+"""How long a listing is cached, and how long a 403 response to one is."""
 
 _SHORT_TIMEOUT_SECONDS = 3.0
 
 MAX_POLICY_COMPARISONS = 200
-"""Recently replaced keys whose policies one resync looks up, newest first. Each takes calls."""
+"""For how many recently replaced keys one resync looks up policies. Each takes several requests."""
 
 AttachmentListings = Mapping[AttachmentKind, AttachmentListing]
 
@@ -44,34 +47,37 @@ AttachmentListings = Mapping[AttachmentKind, AttachmentListing]
 def read_attachment_listings(
     context: Context,
     workspace: str | None,
-    seconds: float,
+    timeout: float,
     *,
     since: float = -inf,
     force_refresh: bool = False,
 ) -> AttachmentListings:
-    """Return what the keys of a workspace are attached to, read now or not long ago.
+    """Return the guardrail and allowlist listings for a workspace, from the cache if it is recent.
 
     Args:
-        workspace: its id, or None for the default one.
-        seconds: how long it may take.
-        since: the monotonic time before which a reading does not count.
-        force_refresh: whether only readings count that begin now.
+        workspace: the workspace's id, or None for the default one.
+        since: a monotonic time. Listings from before it are read again.
+        force_refresh: whether to accept only listings that started after this call.
 
     Raises:
-        ServiceError: OpenRouter does not say, and some keys were attached to something before.
+        ServiceError: a listing failed, and was not known to be empty.
     """
     cache, clock = context.fleet.attachments, context.clock
-    began, listings = clock.monotonic(), dict[AttachmentKind, AttachmentListing]()
-    with cache.single_flight(seconds) as acquired:
+    started_at, listings = clock.monotonic(), dict[AttachmentKind, AttachmentListing]()
+    with cache.single_flight(timeout) as acquired:
         if not acquired:
             operation = "list what keys are attached to"
             raise TransientError("openrouter", operation, "another worker still does")
         for kind in LISTABLE_KINDS:
             scope, now = _listing_scope(kind, workspace), clock.monotonic()
+            # Checked under the lock, because the previous holder may have just refreshed the cache.
             listing = cache.get_listing(scope) or AttachmentListing()
-            if listing.read_at <= (began if force_refresh else since) or now >= listing.expires_at:
+            if (
+                listing.read_at <= (started_at if force_refresh else since)
+                or now >= listing.expires_at
+            ):
                 listing = _fetch_listing(
-                    context, scope, listing, began + seconds - now, force_refresh=force_refresh
+                    context, scope, listing, started_at + timeout - now, force_refresh=force_refresh
                 )
                 cache.store_listing(scope, listing)
             listings[kind] = listing
@@ -79,77 +85,91 @@ def read_attachment_listings(
 
 
 def _listing_scope(kind: AttachmentKind, workspace: str | None) -> ListingScope:
-    """Return the scope of a listing: only allowlists are listed for each workspace."""
+    """Return the cache key of a listing. Only allowlists are listed for each workspace."""
     return kind, workspace if kind.is_allowlist else None
 
 
 def _fetch_listing(
     context: Context,
     scope: ListingScope,
-    before: AttachmentListing,
-    seconds: float,
+    previous: AttachmentListing,
+    timeout: float,
     *,
     force_refresh: bool,
 ) -> AttachmentListing:
-    """Read one listing. If it fails, an account that had nothing there still has nothing."""
+    """Read one listing from OpenRouter. A 403 or 404 is part of the result, not an error.
+
+    If the previous listing was empty, the timeout is short and any other failure keeps that
+    listing, so that an outage of this API does not stop rotations in accounts that do not use it.
+    """
     now = context.clock.monotonic()
-    had_none = before.is_known and not before.by_key and not force_refresh
+    was_empty = previous.is_known and not previous.by_key and not force_refresh
     try:
-        found = context.issuer.attached(
-            *scope, min(seconds, _SHORT_TIMEOUT_SECONDS) if had_none else seconds
+        by_key = context.issuer.attached(
+            *scope, min(timeout, _SHORT_TIMEOUT_SECONDS) if was_empty else timeout
         )
     except ServiceError as error:
         if isinstance(error, RejectedError) and error.status in (403, 404):
-            # A 404 says that the workspace or the feature does not exist, which can change sooner.
+            # A 404 means that the workspace or the feature does not exist, which can change sooner
+            # than a permission.
             return AttachmentListing(
                 now,
                 now + (_FORBIDDEN_TTL_SECONDS if error.status == 403 else _LISTING_TTL_SECONDS),
                 {},
                 error,
             )
-        if not had_none:
+        if not was_empty:
             raise
-        return replace(before, expires_at=now + _LISTING_TTL_SECONDS)
-    return AttachmentListing(now, context.clock.monotonic() + _LISTING_TTL_SECONDS, found)
+        return replace(previous, expires_at=now + _LISTING_TTL_SECONDS)
+    return AttachmentListing(now, context.clock.monotonic() + _LISTING_TTL_SECONDS, by_key)
 
 
-def get_key_attachments(readings: AttachmentListings, key: str) -> frozenset[Attachment]:
-    """Return what a key is attached to by some readings."""
-    return frozenset(place for each in readings.values() for place in each.by_key.get(key, ()))
+def get_key_attachments(listings: AttachmentListings, key_hash: str) -> frozenset[Attachment]:
+    """Return a key's attachments according to the listings."""
+    return frozenset(
+        attachment
+        for listing in listings.values()
+        for attachment in listing.by_key.get(key_hash, ())
+    )
 
 
 def get_ledger_attachments(
-    readings: AttachmentListings, ledger: Ledger
+    listings: AttachmentListings, ledger: Ledger
 ) -> dict[str, frozenset[Attachment]]:
-    """Return what each key of a target is attached to by some readings."""
-    found = {
-        each.hash: get_key_attachments(readings, each.hash) for each in ledger.list_tracked_keys()
+    """Return by hash the listed attachments of a ledger's keys, omitting keys that have none."""
+    by_key = {
+        key.hash: get_key_attachments(listings, key.hash) for key in ledger.list_tracked_keys()
     }
-    return {key: places for key, places in found.items() if places}
+    return {key_hash: attachments for key_hash, attachments in by_key.items() if attachments}
 
 
 def merge_policies(
-    attached: Mapping[str, frozenset[Attachment]], own: Mapping[str, frozenset[Attachment]]
+    attached: Mapping[str, frozenset[Attachment]],
+    policies_by_key: Mapping[str, frozenset[Attachment]],
 ) -> dict[str, frozenset[Attachment]]:
-    """Add keys' guardrail policies to what the listings show for them."""
-    merged = {key: attached.get(key, frozenset()) | found for key, found in own.items() if found}
+    """Return the attachments by key hash, with each key's guardrail policies added."""
+    merged = {
+        key_hash: attached.get(key_hash, frozenset()) | policies
+        for key_hash, policies in policies_by_key.items()
+        if policies
+    }
     return {**attached, **merged}
 
 
 def look_up_policies(
     context: Context,
-    readings: AttachmentListings,
+    listings: AttachmentListings,
     keys: Iterable[TrackedKey | None],
-    seconds: float,
+    timeout: float,
 ) -> dict[str, frozenset[Attachment]]:
-    """Return by hash the current guardrail policies of some keys.
+    """Look up each key's own guardrail policies, and return them by hash. None is skipped.
 
     Raises:
         ServiceError: a lookup failed.
     """
     return {
         key.hash: read_key_policies(
-            context, key, get_key_attachments(readings, key.hash), seconds
+            context, key, get_key_attachments(listings, key.hash), timeout
         ).own_policies
         for key in keys
         if key is not None
@@ -157,62 +177,71 @@ def look_up_policies(
 
 
 def update_cached_attachments(
-    context: Context, key: ServedKey, places: Collection[Attachment]
+    context: Context, key: ServedKey, attachments: Collection[Attachment]
 ) -> None:
-    """Remember what a key is attached to since that was read."""
+    """Replace a key's attachments in the caches, after rotator has changed them."""
     by_kind = {
-        kind: frozenset(each for each in places if each.kind is kind) for kind in LISTABLE_KINDS
+        kind: frozenset(attachment for attachment in attachments if attachment.kind is kind)
+        for kind in LISTABLE_KINDS
     }
-    update_cached_policies(context, key, places)
-    for kind, has in by_kind.items():
-        context.fleet.attachments.update_key(_listing_scope(kind, key.workspace), key.hash, has)
+    update_cached_policies(context, key, attachments)
+    for kind, of_kind in by_kind.items():
+        context.fleet.attachments.update_key(_listing_scope(kind, key.workspace), key.hash, of_kind)
 
 
 def with_current_attachments(
     context: Context, snapshot: Snapshot, *, include_policies: bool
 ) -> Snapshot:
-    """Add what the target's keys are attached to now, for a person who wants to know.
+    """Return the snapshot with the current attachments of the target's keys, for `status`.
 
     Args:
-        include_policies: whether to look up guardrail policies, which takes calls for each key.
+        include_policies: whether to look up guardrail policies, which takes requests for each key.
             Otherwise the served key is assumed to have those in its ledger.
 
     Raises:
-        ServiceError: OpenRouter does not say.
+        ServiceError: a request to OpenRouter failed.
     """
     if (served := snapshot.served) is None:
         return snapshot
-    readings = read_attachment_listings(context, served.workspace, _LISTING_TTL_SECONDS)
-    found = get_ledger_attachments(readings, snapshot.ledger)
-    unknown = {kind for kind, reading in readings.items() if reading.rejection is not None}
+    listings = read_attachment_listings(context, served.workspace, _LISTING_TTL_SECONDS)
+    by_key = get_ledger_attachments(listings, snapshot.ledger)
+    unread_kinds = {kind for kind, listing in listings.items() if listing.rejection is not None}
     if include_policies:
         keys = (served, snapshot.ledger.find_last_retired_key())
-        found = merge_policies(
-            found, look_up_policies(context, readings, keys, _LISTING_TTL_SECONDS)
+        by_key = merge_policies(
+            by_key, look_up_policies(context, listings, keys, _LISTING_TTL_SECONDS)
         )
     else:
         read_workspace_policies(context, served.workspace, _LISTING_TTL_SECONDS)
     lookup = context.fleet.policies.get_lookup(served.hash)
     if not include_policies or (lookup is not None and lookup.permission_error is not None):
-        unknown |= {policy.kind for policy in filter_policies(served.attached)}
-    unseen = {place for place in served.attached if place.kind in unknown}
-    found[served.hash] = found.get(served.hash, frozenset()) | unseen  # no key is made without it
-    return replace(snapshot, attachments=found)
+        unread_kinds |= {policy.kind for policy in filter_policies(served.attached)}
+    # For kinds that were not read, trust the ledger: no rotation proceeds without them.
+    assumed = {attachment for attachment in served.attached if attachment.kind in unread_kinds}
+    by_key[served.hash] = by_key.get(served.hash, frozenset()) | assumed
+    return replace(snapshot, attachments=by_key)
 
 
 def describe_missing_permissions(context: Context) -> str | None:
-    """Say what to do, after a colon, if the management key may not ask what keys are attached to."""
-    known = context.fleet.attachments.all_listings()
-    refused = [each.rejection for each in known.values() if each.rejection is not None]
-    refused += context.fleet.policies.permission_errors()
-    for kind in {*LISTABLE_KINDS} - {kind for kind, _ in known}:
+    """Return a warning if the management key may not read attachments, or else None.
+
+    Each kind that has not been listed yet is probed with one request. The warning has the form
+    "problem: fix".
+    """
+    listings = context.fleet.attachments.all_listings()
+    rejections = [
+        listing.rejection for listing in listings.values() if listing.rejection is not None
+    ]
+    rejections += context.fleet.policies.permission_errors()
+    for kind in {*LISTABLE_KINDS} - {kind for kind, _ in listings}:
         try:
             context.issuer.attached(kind, None, _SHORT_TIMEOUT_SECONDS, glance=True)
         except RejectedError as error:
-            refused.append(error)
+            rejections.append(error)
         except ServiceError:
-            return None  # then nothing is lost: no key is replaced meanwhile
-    if not any(each.status == 403 for each in refused):
+            # Nothing can be lost, because no key is replaced while OpenRouter is failing.
+            return None
+    if not any(rejection.status == 403 for rejection in rejections):
         return None
     return (
         "The management key lacks a right, so a new key may lack what the old one has: at OpenRouter, let it "
@@ -221,59 +250,73 @@ def describe_missing_permissions(context: Context) -> str | None:
 
 
 def find_full_allowlists(context: Context) -> list[Attachment]:
-    """Return the lists that take no more keys, as last read."""
-    found = (each.by_key.values() for each in context.fleet.attachments.all_listings().values())
-    keys = Counter(place for places in chain.from_iterable(found) for place in places)
+    """Return the allowlists that have the maximum number of keys, according to the cache."""
+    listed = (
+        listing.by_key.values() for listing in context.fleet.attachments.all_listings().values()
+    )
+    key_counts = Counter(
+        attachment for attachments in chain.from_iterable(listed) for attachment in attachments
+    )
     return sorted(
-        place
-        for place, count in keys.items()
-        if place.kind.is_allowlist and count >= MAX_ALLOWLIST_KEYS
+        attachment
+        for attachment, count in key_counts.items()
+        if attachment.kind.is_allowlist and count >= MAX_ALLOWLIST_KEYS
     )
 
 
 def get_cached_attachments(
     context: Context, snapshot: Snapshot
 ) -> dict[str, frozenset[Attachment]]:
-    """Return what a target's keys were attached to when that was last read, if that is recent enough."""
+    """Return by hash the cached attachments of a target's keys, without any request.
+
+    Listings that are too old to say anything about the served key are ignored.
+    """
     ledger = snapshot.observed_ledger.ledger
     if ledger is None or ledger.served is None:
         return {}
-    since, latest = (
+    since, listings = (
         _oldest_usable_listing_time(context, snapshot),
         _get_cached_listings(context, ledger.served),
     )
     listed = get_ledger_attachments(
-        {kind: each for kind, each in latest.items() if each.read_at > since}, ledger
+        {kind: listing for kind, listing in listings.items() if listing.read_at > since}, ledger
     )
-    own = get_cached_policies(
+    policies_by_key = get_cached_policies(
         context, ledger, published_at_monotonic(context, snapshot) - 2 * _LISTING_TTL_SECONDS
     )
-    return merge_policies(listed, own)
+    return merge_policies(listed, policies_by_key)
 
 
 def published_at_monotonic(context: Context, snapshot: Snapshot) -> float:
-    """Return the monotonic time by which the served key was published. Vault tells whole seconds."""
+    """Return the latest monotonic time at which the served key can have been published.
+
+    One second is added because Vault's clock has whole seconds. Returns ``-inf`` without a served
+    key.
+    """
     served = snapshot.ledger.served
     age = (snapshot.vault_now - served.published_at).total_seconds() if served is not None else inf
     return context.clock.monotonic() - age + 1.0
 
 
 def _oldest_usable_listing_time(context: Context, snapshot: Snapshot) -> float:
-    """Return the monotonic time after which a reading says enough of a served key and the one before.
+    """Return the monotonic time after which a listing is recent enough for the last rotation.
 
-    A list names the key only after its rotation. Otherwise the reading for the rotation is as good.
+    For a key on an allowlist, the listing must be newer than the publish, because a concurrent
+    write to the allowlist can drop the key. Otherwise the listing that the rotation used is enough.
     """
     served = snapshot.ledger.served
-    listed = served is not None and _is_on_allowlist(served)
-    return published_at_monotonic(context, snapshot) - (0.0 if listed else _LISTING_TTL_SECONDS)
+    is_allowlisted = served is not None and _is_on_allowlist(served)
+    return published_at_monotonic(context, snapshot) - (
+        0.0 if is_allowlisted else _LISTING_TTL_SECONDS
+    )
 
 
 def _is_on_allowlist(served: ServedKey) -> bool:
-    return any(each.kind.is_allowlist for each in served.attached)
+    return any(attachment.kind.is_allowlist for attachment in served.attached)
 
 
 def _get_cached_listings(context: Context, served: ServedKey) -> AttachmentListings:
-    """Return what was last read of a key's workspace."""
+    """Return the cached listings for a key's workspace, regardless of their age."""
     cache = context.fleet.attachments
     listings = {
         kind: cache.get_listing(_listing_scope(kind, served.workspace)) for kind in LISTABLE_KINDS
@@ -282,12 +325,13 @@ def _get_cached_listings(context: Context, served: ServedKey) -> AttachmentListi
 
 
 def refresh_attachments_after_rotation(context: Context, snapshots: Iterable[Snapshot]) -> None:
-    """Read again what keys are attached to if one was replaced long after that, or by somebody else.
+    """Refresh the cached attachments of recently rotated keys, if the cache predates the rotation.
 
-    Its predecessor may have got something in between, and another writer may have undone a list.
+    This lets the planner see what a new key lacks. Its predecessor may have gained an attachment
+    after the last listing, or another writer may have overwritten an allowlist.
 
     Raises:
-        ServiceError: OpenRouter does not say.
+        ServiceError: a request to OpenRouter failed.
     """
     rotated = []
     for snapshot in snapshots:
@@ -295,17 +339,18 @@ def refresh_attachments_after_rotation(context: Context, snapshots: Iterable[Sna
         if served is None or served.claimed_at is None:
             continue
         read_at = min(
-            (each.read_at for each in _get_cached_listings(context, served).values()), default=-inf
+            (listing.read_at for listing in _get_cached_listings(context, served).values()),
+            default=-inf,
         )
-        is_new = snapshot.vault_now - served.published_at < ATTACHMENT_REPAIR_PERIOD
-        if is_new and read_at <= _oldest_usable_listing_time(context, snapshot):
+        is_recent = snapshot.vault_now - served.published_at < ATTACHMENT_REPAIR_PERIOD
+        if is_recent and read_at <= _oldest_usable_listing_time(context, snapshot):
             read_attachment_listings(
                 context,
                 served.workspace,
                 _LISTING_TTL_SECONDS,
                 force_refresh=_is_on_allowlist(served),
             )
-        if is_new:
+        if is_recent:
             rotated.append((served, snapshot))
     _look_up_rotated_key_policies(context, rotated)
 
@@ -313,22 +358,25 @@ def refresh_attachments_after_rotation(context: Context, snapshots: Iterable[Sna
 def _look_up_rotated_key_policies(
     context: Context, rotated: Iterable[tuple[ServedKey, Snapshot]]
 ) -> None:
-    """Look up the policies of recently replaced keys, so that the planner sees what a new key lacks.
+    """Look up the policies of recently replaced keys, so the planner sees what a new key lacks.
 
-    The rotation may have used an outdated listing, or been made by a release that copies no policies.
+    The rotation may have used an outdated listing, or been made by a release that copies no
+    policies. The most recent rotations are checked first.
     """
     lookups_left = MAX_POLICY_COMPARISONS
     for served, snapshot in sorted(rotated, key=lambda pair: pair[0].published_at, reverse=True):
-        old, since = (
+        old_key, since = (
             snapshot.ledger.find_last_retired_key(),
             published_at_monotonic(context, snapshot),
         )
-        if old is None or not needs_policy_lookup(context, old, since):
+        if old_key is None or not needs_policy_lookup(context, old_key, since):
             continue
-        readings = _get_cached_listings(context, served)
-        own = look_up_policies(context, readings, [old], _LISTING_TTL_SECONDS)[old.hash]
-        if filter_compatible(own, served.attached):
-            look_up_policies(context, readings, [served], _LISTING_TTL_SECONDS)
+        listings = _get_cached_listings(context, served)
+        old_policies = look_up_policies(context, listings, [old_key], _LISTING_TTL_SECONDS)[
+            old_key.hash
+        ]
+        if filter_compatible(old_policies, served.attached):
+            look_up_policies(context, listings, [served], _LISTING_TTL_SECONDS)
         lookups_left -= 1
         if not lookups_left:
             return

@@ -1,4 +1,4 @@
-"""The ledgers of a copied Vault: each counts as the original's until the copy has written it."""
+"""Keeps an installation in a copied Vault from acting on the keys of the original installation."""
 
 from __future__ import annotations
 
@@ -14,21 +14,26 @@ from rotator.ports import LedgerRecord, LedgerStore, WrittenVersion
 
 @dataclass(frozen=True, slots=True)
 class CopiedLedgerStore:
-    """Shows of the original's ledgers only what the copy takes over.
+    """A `LedgerStore` that hides the original installation's state from its copy.
+
+    Until the copy has written a ledger, reads return only what `Ledger.fork_for_copy` keeps: the
+    served key as borrowed, but no claim and no retiring keys.
 
     Attributes:
-        inner: the documents as they are.
-        installation: the copy's id.
+        inner: the underlying store.
+        installation: the id of the copy.
     """
 
     inner: LedgerStore
     installation: str
 
     def read(self, name: str, version: int | None = None) -> LedgerRecord:
+        """Read a document. A ledger that the copy has not written yet is returned as a fork."""
         record = self.inner.read(name, version)
         if record.document is None or not name.startswith(ledger_document_name("")):
             return record
-        with suppress(LedgerDecodeError):  # whoever decodes it next says why
+        # The caller decodes the ledger again, and reports the error.
+        with suppress(LedgerDecodeError):
             ledger = decode_ledger(record.document)
             if ledger.installation != self.installation:
                 document = encode_ledger(ledger.fork_for_copy(self.installation))

@@ -1,4 +1,7 @@
-"""Finds keys in the fields of a secret. Only their SHA-256 leaves this module."""
+"""Discovery for `rotator init`: finds keys in secrets, and customer groups in the stored state.
+
+Only the SHA-256 of a key leaves this module, never its plaintext.
+"""
 
 from __future__ import annotations
 
@@ -22,51 +25,52 @@ _RECOVERED_GROUP_NOTE = (
 )
 
 _CUSTOMER_SAMPLE_SIZE = 5
-"""How many customers' keys are compared to find the limit of their group."""
+"""How many customers' keys are compared to infer the limit of their group."""
 
 
 def find_keys_in_secret(
-    path: str, found: SecretVersion, hashes: Collection[str]
+    path: str, version: SecretVersion, hashes: Collection[str]
 ) -> Iterator[KeyLocation]:
-    """Yield the fields that hold a key of the account, or what looks like a key of OpenRouter.
+    """Yield the location of each value in a secret that is, or looks like, an OpenRouter key.
 
     Args:
-        path: of the secret.
-        found: its current version.
-        hashes: of the account's keys.
+        path: the secret's path.
+        version: the secret's current version.
+        hashes: the hashes of the account's keys, which identify keys of any format.
     """
-    if found.fields is None:
+    if version.fields is None:
         return
-    for field in found.fields.names():
-        if (text := found.fields.get_secret(field)) is None:
+    for field in version.fields.names():
+        if (text := version.fields.get_secret(field)) is None:
             continue
         keys = text.extract_keys() or ((text,) if text.sha256() in hashes else ())
         for key in keys:
-            yield KeyLocation(path, field, key.sha256(), len(keys) == 1, found.deletion_time)
+            yield KeyLocation(path, field, key.sha256(), len(keys) == 1, version.deletion_time)
 
 
 def recover_groups(ledgers: LedgerStore, keys: Mapping[str, IssuedKey]) -> Iterable[ProposedTarget]:
-    """Return the groups whose customers have keys, as rotator's data has them.
+    """Reconstruct from the stored rosters and ledgers the groups whose customers have keys.
 
     Raises:
-        ServiceError: Vault could not be asked, or refuses that.
-        ValueError: the data is damaged, or a newer rotator wrote it.
+        ServiceError: a read failed or was forbidden.
+        ValueError: a roster is damaged, or a newer rotator wrote it.
     """
-    found: dict[str, ProposedTarget] = {}
+    groups: dict[str, ProposedTarget] = {}
     for document in walk_documents(ledgers, ("groups/",)):
         _, group, path = document.split("/", 2)
-        if group in found:
-            found[group] = replace(found[group], members=(*found[group].members, path))
+        if group in groups:
+            groups[group] = replace(groups[group], members=(*groups[group].members, path))
             continue
-        members = decode_roster(ledgers.read(document).document or {}).customers
+        customers = decode_roster(ledgers.read(document).document or {}).customers
         served = list(
-            islice(_sample_served_keys(ledgers, keys, group, members), _CUSTOMER_SAMPLE_SIZE)
+            islice(_sample_served_keys(ledgers, keys, group, customers), _CUSTOMER_SAMPLE_SIZE)
         )
         if served:
-            # One customer's key may have an emergency limit from the console.
+            # Take the most common limit, because one customer's key may have an emergency limit
+            # from OpenRouter's console.
             limits = Counter((key.limit, key.limit_reset) for _, key in served)
             secret, key = max(served, key=lambda pair: limits[pair[1].limit, pair[1].limit_reset])
-            found[group] = ProposedTarget(
+            groups[group] = ProposedTarget(
                 group,
                 secret.path,
                 secret.field,
@@ -75,17 +79,26 @@ def recover_groups(ledgers: LedgerStore, keys: Mapping[str, IssuedKey]) -> Itera
                 (path,),
                 key,
             )
-    return found.values()
+    return groups.values()
 
 
 def _sample_served_keys(
-    ledgers: LedgerStore, keys: Mapping[str, IssuedKey], group: str, members: Mapping[str, Customer]
+    ledgers: LedgerStore,
+    keys: Mapping[str, IssuedKey],
+    group: str,
+    customers: Mapping[str, Customer],
 ) -> Iterator[tuple[SecretRef, IssuedKey]]:
-    """Yield the group's secret pattern and the key of customers with the group's limit, or else of one other."""
-    has_own = {name: bool(it.plan or it.limit or it.limit_increase) for name, it in members.items()}
+    """Yield the secret path pattern and the served key of customers that have the group's limit.
+
+    If no such customer has a key, one customer with a plan or an individual limit is used instead.
+    """
+    has_own_limit = {
+        name: bool(customer.plan or customer.limit or customer.limit_increase)
+        for name, customer in customers.items()
+    }
     found_any = False
-    for name in sorted(members, key=has_own.__getitem__):
-        if has_own[name] and found_any:
+    for name in sorted(customers, key=has_own_limit.__getitem__):
+        if has_own_limit[name] and found_any:
             return
         ledger = parse_ledger_record(ledgers.read(ledger_document_name(f"{group}/{name}"))).ledger
         if ledger is not None and ledger.served is not None and ledger.served.hash in keys:

@@ -1,4 +1,4 @@
-"""The account's keys, as one listing of them shows them."""
+"""Lists the account's keys across workspaces, and extracts each target's part of the listing."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from rotator.engine.context import Context
 from rotator.errors import RejectedError, ServiceError, UnauthorizedError
 
 _UNKNOWN_WORKSPACE_STATUSES = frozenset({400, 403, 404})
-"""Statuses of a definite answer that we have no such workspace: the management key may see only some."""
+"""HTTP statuses for a workspace that does not exist, or that the management key cannot see."""
 
 
 @dataclass(frozen=True, slots=True)
 class AccountListing:
-    """A complete listing of some workspaces of the account.
+    """All keys in some workspaces of the account.
 
     Attributes:
-        started_at: when the listing was begun.
-        keys: all keys, by hash.
-        workspaces: what it holds beside the default workspace.
-        keys_by_target: by target, the hashes of the keys that this installation made for it.
-        copy_created_at: by target, when a copy of this installation last made a key in its own name.
-        workspace_errors: by workspace, why it could not be listed.
+        started_at: when the listing started. It may lack keys that were created later.
+        keys: all listed keys, by hash.
+        workspaces: the workspaces that it covers, in addition to the default one.
+        keys_by_target: by target, the hashes of the keys that this installation created for it.
+        copy_created_at: by target, when a copy of this installation last created a key of its own.
+        workspace_errors: by workspace, the error for which it was skipped.
     """
 
     started_at: datetime
@@ -40,42 +40,50 @@ class AccountListing:
     @classmethod
     def from_keys(
         cls,
-        at: datetime,
+        started_at: datetime,
         keys: Mapping[str, IssuedKey],
         workspaces: frozenset[str],
         installation: str,
     ) -> AccountListing:
-        """Sort the keys by the target that their markers name."""
-        markers = {
-            each.hash: marker for each in keys.values() if (marker := parse_marker(each.name))
+        """Build a listing, grouping the keys by the target in their markers."""
+        markers = {key.hash: marker for key in keys.values() if (marker := parse_marker(key.name))}
+        installations = {(marker.installation, marker.instance) for marker in markers.values()}
+        copy_ids = {
+            installation_id
+            for installation_id, instance in installations
+            if installation_id == derive_copy_id(installation, instance)
         }
-        names = {(each.installation, each.instance) for each in markers.values()}
-        ids = {each for each, instance in names if each == derive_copy_id(installation, instance)}
-        marked: dict[str, tuple[str, ...]] = {}
-        copies: dict[str, datetime] = {}
+        keys_by_target: dict[str, tuple[str, ...]] = {}
+        copy_created_at: dict[str, datetime] = {}
         for key_hash, marker in markers.items():
-            made_at = keys[key_hash].created_at
+            created_at = keys[key_hash].created_at
             if marker.installation == installation:
-                marked[marker.target] = (*marked.get(marker.target, ()), key_hash)
-            elif marker.installation in ids and made_at is not None:
-                copies[marker.target] = max(made_at, copies.get(marker.target, made_at))
-        return cls(at, keys, workspaces, marked, copies)
+                keys_by_target[marker.target] = (*keys_by_target.get(marker.target, ()), key_hash)
+            elif marker.installation in copy_ids and created_at is not None:
+                copy_created_at[marker.target] = max(
+                    created_at, copy_created_at.get(marker.target, created_at)
+                )
+        return cls(started_at, keys, workspaces, keys_by_target, copy_created_at)
 
     def for_target(self, snapshot: Snapshot, *, fresh: bool) -> TargetListing:
-        """Return what the listing says of one target."""
+        """Return the listed keys that are in the target's ledger or secret, or have its marker.
+
+        Args:
+            fresh: whether the listing started after the snapshot's ledger was read.
+        """
         name = snapshot.target.name
-        wanted = {*iter_target_key_hashes(snapshot), *self.keys_by_target.get(name, ())}
-        keys = {each: self.keys[each] for each in wanted if each in self.keys}
+        hashes = {*iter_target_key_hashes(snapshot), *self.keys_by_target.get(name, ())}
+        keys = {key_hash: self.keys[key_hash] for key_hash in hashes if key_hash in self.keys}
         return TargetListing(keys, fresh, self.started_at, self.copy_created_at.get(name))
 
 
 def iter_target_key_hashes(snapshot: Snapshot) -> Iterator[str]:
-    """Yield the hashes of the keys that the ledger and the secret name."""
+    """Yield the hashes of all keys that the target's ledger or secret refers to."""
     ledger, value = snapshot.observed_ledger.ledger, snapshot.secret.value
     if value is not None and value.sha256 is not None:
         yield value.sha256
     if ledger is not None:
-        yield from (each.hash for each in (*ledger.list_tracked_keys(), *ledger.deleted))
+        yield from (entry.hash for entry in (*ledger.list_tracked_keys(), *ledger.deleted))
         if ledger.claim is not None and ledger.claim.key is not None:
             yield ledger.claim.key
 
@@ -85,49 +93,55 @@ def list_account_keys(
     required_workspaces: frozenset[str],
     optional_workspaces: frozenset[str] = frozenset(),
 ) -> AccountListing:
-    """List the default workspace and the given ones, beginning now.
+    """List the keys of the default workspace and of the given workspaces.
 
-    Named ones are left out if OpenRouter does not know them, others for whatever reason.
+    Skipped workspaces are reported in the listing's `workspace_errors`.
 
     Args:
-        required_workspaces: workspaces that targets name.
-        optional_workspaces: workspaces of the account in which more may be found; they may be missing.
+        required_workspaces: workspaces that targets use. One is skipped only if OpenRouter does not
+            know it.
+        optional_workspaces: other workspaces. One is skipped after any error, unless the management
+            key is rejected.
 
     Raises:
-        ServiceError: there is no listing, for any other reason.
+        ServiceError: a workspace that may not be skipped could not be listed, or none exists.
     """
-    found: dict[str, IssuedKey] = {}
-    began = context.clock.now()
-    left_out: dict[str, ServiceError] = {}
-    no_default, default = None, frozenset[str | None]()
+    keys_by_hash: dict[str, IssuedKey] = {}
+    started_at = context.clock.now()
+    workspace_errors: dict[str, ServiceError] = {}
+    default_error, default_workspace_ids = None, frozenset[str | None]()
     try:
         keys = context.issuer.list_keys(None)
-        found = {key.hash: key for key in keys}
-        default = frozenset(key.workspace_id for key in keys)
+        keys_by_hash = {key.hash: key for key in keys}
+        default_workspace_ids = frozenset(key.workspace_id for key in keys)
     except RejectedError as error:
         if error.status not in _UNKNOWN_WORKSPACE_STATUSES:
             raise
-        no_default = error  # somebody deleted it
+        # The default workspace was deleted.
+        default_error = error
     for workspace in (
-        *sorted(required_workspaces - default),
-        *sorted(optional_workspaces - required_workspaces - default),
+        *sorted(required_workspaces - default_workspace_ids),
+        *sorted(optional_workspaces - required_workspaces - default_workspace_ids),
     ):
         try:
             keys = context.issuer.list_keys(workspace)
         except ServiceError as error:
             if not _can_skip_workspace(error, is_required=workspace in required_workspaces):
                 raise
-            left_out[workspace] = error
+            workspace_errors[workspace] = error
             continue
-        found.update((key.hash, key) for key in keys)
-    workspaces = (required_workspaces | optional_workspaces) - left_out.keys()
-    if no_default is not None and not workspaces:
-        raise no_default
-    account = AccountListing.from_keys(began, found, workspaces, context.identity.installation)
-    return replace(account, workspace_errors=left_out)
+        keys_by_hash.update((key.hash, key) for key in keys)
+    workspaces = (required_workspaces | optional_workspaces) - workspace_errors.keys()
+    if default_error is not None and not workspaces:
+        raise default_error
+    account = AccountListing.from_keys(
+        started_at, keys_by_hash, workspaces, context.identity.installation
+    )
+    return replace(account, workspace_errors=workspace_errors)
 
 
 def _can_skip_workspace(error: ServiceError, *, is_required: bool) -> bool:
+    """Return whether the listing may continue without a workspace that failed with this error."""
     if is_required:
         return isinstance(error, RejectedError) and error.status in _UNKNOWN_WORKSPACE_STATUSES
     return not isinstance(error, UnauthorizedError)

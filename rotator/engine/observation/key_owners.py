@@ -1,4 +1,4 @@
-"""Finds the target that serves or remembers each key. Changes nothing."""
+"""Finds the target that serves or tracks each key, without changing anything."""
 
 from __future__ import annotations
 
@@ -16,35 +16,41 @@ from rotator.wait_budget import EMERGENCY_WAIT_SECONDS
 
 
 def find_owners_for_key(context: Context, targets: Collection[Target], key: IssuedKey) -> KeyOwners:
-    """Find out whose one key is, in seconds, however many targets there are.
+    """Find the target that owns one key within a few seconds, however many targets there are.
 
-    The key's name has the target that rotator made it for. Only if that does not know it, the
-    others are looked at, for as long as an emergency may take.
+    The target in the key's marker is checked first. Only if it does not know the key are all
+    targets checked, for as long as an emergency may wait.
     """
     marker = parse_marker(key.name)
-    named = [each for each in targets if marker is not None and each.name == marker.target]
-    found = find_owners(context, named)
+    named_targets = [
+        target for target in targets if marker is not None and target.name == marker.target
+    ]
+    owners = find_owners(context, named_targets)
     return (
-        found if key.hash in found.known else find_owners(context, targets, EMERGENCY_WAIT_SECONDS)
+        owners
+        if key.hash in owners.known
+        else find_owners(context, targets, EMERGENCY_WAIT_SECONDS)
     )
 
 
 def find_owners(
     context: Context, targets: Collection[Target], timeout: float | None = None
 ) -> KeyOwners:
-    """Look at every target, and return which keys it serves or still remembers.
+    """Observe targets, and return the owner and role of their served, retiring and deleted keys.
+
+    The result also names the targets that could not be checked.
 
     Args:
-        timeout: how long to look at most; None until all were looked at.
+        timeout: the seconds after which no more targets are read, or None to read all.
     """
-    old: dict[str, KeyOwner] = {}
+    retiring: dict[str, KeyOwner] = {}
     served: dict[str, KeyOwner] = {}
     deleted: dict[str, KeyOwner] = {}
-    unread = {each.name for each in targets}
-    began = context.clock.monotonic()
+    unreadable = {target.name for target in targets}
+    started_at = context.clock.monotonic()
 
-    def look(target: Target) -> None:
-        if timeout is not None and context.clock.monotonic() - began > timeout:
+    def collect_keys(target: Target) -> None:
+        if timeout is not None and context.clock.monotonic() - started_at > timeout:
             return
         try:
             snapshot = observe_with_value(context, target).snapshot
@@ -52,24 +58,25 @@ def find_owners(
             log.warning("target %s: %s", target.name, error)
             return
         ledger, value = snapshot.observed_ledger.ledger, snapshot.secret.value
-        if snapshot.observed_ledger.error is None:  # else it may remember old keys
-            unread.discard(target.name)
+        # An unusable ledger may track old keys, so its target still counts as unchecked.
+        if snapshot.observed_ledger.error is None:
+            unreadable.discard(target.name)
         if value is not None and value.sha256 is not None:
             served[value.sha256] = KeyOwner(KeyRole.SERVED, target.name)
         if ledger is not None and ledger.served is not None:
-            # The secret decides: the ledger lags after a crash or an out-of-band write.
-            # A field with several keys may still have the served one among them.
+            # The secret decides, because the ledger lags after a crash or an out-of-band write. A
+            # field with several keys may still have the served one among them.
             has_several = value is not None and value.has_multiple_keys
             if ledger.secret == target.secret and is_ledger_stale(snapshot) and not has_several:
-                old[ledger.served.hash] = KeyOwner(KeyRole.OLD, target.name)
+                retiring[ledger.served.hash] = KeyOwner(KeyRole.OLD, target.name)
             else:
                 served[ledger.served.hash] = KeyOwner(KeyRole.SERVED, target.name)
         for entry in ledger.retiring if ledger is not None else ():
-            old[entry.hash] = KeyOwner(KeyRole.OLD, target.name)
+            retiring[entry.hash] = KeyOwner(KeyRole.OLD, target.name)
         for entry in ledger.deleted if ledger is not None else ():
-            at = entry.spending.seen_at if entry.spending and entry.delete_claimed else None
-            deleted[entry.hash] = KeyOwner(KeyRole.LEFT_BEHIND, target.name, at)
+            deleted_at = entry.spending.seen_at if entry.spending and entry.delete_claimed else None
+            deleted[entry.hash] = KeyOwner(KeyRole.LEFT_BEHIND, target.name, deleted_at)
 
-    context.run_in_parallel(look, targets, timeout)
-    unsure = tuple(sorted(unread))
-    return KeyOwners(old | served, unsure, context.identity.installation, deleted)
+    context.run_in_parallel(collect_keys, targets, timeout)
+    unchecked_targets = tuple(sorted(unreadable))
+    return KeyOwners(retiring | served, unchecked_targets, context.identity.installation, deleted)

@@ -1,7 +1,8 @@
-"""The listing that the daemon makes every minute, and which targets it has news about.
+"""The daemon's periodic key listing, which finds the targets that need a reconcile.
 
-So a key that another process made, or one that somebody disabled by hand, is noticed soon. A
-target with news is looked at as always: the planner decides what to do.
+It shows quickly that another process created a key, or that an operator disabled one. The listing
+only triggers a reconcile and decides nothing, because it is older than the ledger that the
+reconcile reads, and may lack a key that was created in between.
 """
 
 from __future__ import annotations
@@ -32,50 +33,62 @@ from rotator.errors import RejectedError, ServiceError
 def poll_key_listing(
     context: Context, snapshots: Iterable[Snapshot]
 ) -> tuple[AccountListing, tuple[str, ...]]:
-    """List the account's keys and compare them with the last look at each target.
-
-    Args:
-        snapshots: what the last look at each target saw.
+    """List the account's keys, and compare them with each target's last snapshot.
 
     Returns:
-        The listing, and the names of the targets that it has news about.
+        The listing, and the names of the targets that need a reconcile.
 
     Raises:
         ServiceError: the keys could not be listed.
     """
-    seen = tuple(snapshots)
-    named = frozenset(workspace for each in seen for workspace in each.list_workspaces())
-    account, now = list_account_keys(context, named), context.clock.now()
-    update_dead_keys(context, seen, account)
-    news = [each.target.name for each in seen if _needs_reconcile(context, each, account, now)]
-    return account, tuple(news)
-
-
-def update_dead_keys(context: Context, seen: Iterable[Snapshot], account: AccountListing) -> None:
-    """Count afresh whose served key stopped working, and which workspaces are gone, as a listing shows it.
-
-    Not those in which somebody put a key that rotator had removed: that tells nothing about others.
-    """
-    now, left_out = context.clock.now(), account.workspace_errors.items()
-    missing = (workspace for workspace, error in left_out if isinstance(error, RejectedError))
-    dead = [
-        each
-        for each in seen
-        if _is_served_key_dead(each, account, now) and not each.serves_removed_key()
+    observed = tuple(snapshots)
+    workspaces = frozenset(
+        workspace for snapshot in observed for workspace in snapshot.list_workspaces()
+    )
+    account, now = list_account_keys(context, workspaces), context.clock.now()
+    update_dead_keys(context, observed, account)
+    changed_targets = [
+        snapshot.target.name
+        for snapshot in observed
+        if _needs_reconcile(context, snapshot, account, now)
     ]
-    context.fleet.dead_keys.record_listing((each.target.name for each in dead), missing)
+    return account, tuple(changed_targets)
+
+
+def update_dead_keys(
+    context: Context, snapshots: Iterable[Snapshot], account: AccountListing
+) -> None:
+    """Record which served keys a listing shows to be invalid, and which workspaces are gone.
+
+    A key that rotator had removed and that was then put back does not count, because it says
+    nothing about the health of the account.
+    """
+    now, workspace_errors = context.clock.now(), account.workspace_errors.items()
+    unknown_workspaces = (
+        workspace for workspace, error in workspace_errors if isinstance(error, RejectedError)
+    )
+    dead = [
+        snapshot
+        for snapshot in snapshots
+        if _is_served_key_dead(snapshot, account, now) and not snapshot.serves_removed_key()
+    ]
+    context.fleet.dead_keys.record_listing(
+        (snapshot.target.name for snapshot in dead), unknown_workspaces
+    )
 
 
 def _is_served_key_dead(snapshot: Snapshot, account: AccountListing, now: datetime) -> bool:
-    """Tell whether a target's served key no longer works, as a listing shows it."""
+    """Return whether a listing shows an active target's key as deleted, disabled or expired."""
     served = snapshot.served
     if served is None or snapshot.ledger.paused is not None:
         return False
     key = account.keys.get(served.hash)
     if key is None and not snapshot.list_workspaces() <= account.workspaces:
-        return False  # it may be in a workspace that was not listed
+        # The key may be in a workspace that was not listed.
+        return False
     if key is not None and key.disabled and served.disable_claimed:
-        return False  # rotator did that, and enables it again
+        # rotator disabled the key itself, and will enable it again.
+        return False
     vault_now = snapshot.vault_now + (now - snapshot.now)
     return find_invalid_reason(key, vault_now) is not None
 
@@ -83,66 +96,76 @@ def _is_served_key_dead(snapshot: Snapshot, account: AccountListing, now: dateti
 def _needs_reconcile(
     context: Context, snapshot: Snapshot, account: AccountListing, now: datetime
 ) -> bool:
-    """Tell whether the planner would do or say something else of a target if it saw the listing.
+    """Return whether the listing would make the planner act on a target or report something new.
 
-    It is asked only if one of the target's keys changed, another ledger says something new of one, or a
-    limit that was spent begins anew: to ask for 10,000 targets takes four seconds of a processor.
+    Planning 10,000 targets takes four seconds of processor time. The planner therefore runs only if
+    something relevant has changed: one of the target's keys, another ledger's entry for one of
+    them, or whether the limit is exhausted.
     """
     if snapshot.observed_ledger.ledger is None:
         return False
     if _has_toggled_retiring_key(snapshot, account):
         return True
-    seen = _with_listing(snapshot, account, now)
-    assert seen.listing is not None
-    words = context.fleet.index.peer_entries(snapshot.target.name, seen.listing.keys)
-    before = snapshot.listing.keys if snapshot.listing is not None else None
+    updated = _with_listing(snapshot, account, now)
+    assert updated.listing is not None
+    peer_entries = context.fleet.index.peer_entries(snapshot.target.name, updated.listing.keys)
+    previous_keys = snapshot.listing.keys if snapshot.listing is not None else None
     served = snapshot.ledger.served
-    is_there = served is None or served.hash in seen.listing.keys
-    same = (seen.listing.keys, words) == (before, snapshot.peer_entries)
-    same &= check_limit_exhausted(seen) == check_limit_exhausted(
-        snapshot
-    )  # else the limit has reset
-    if is_there and same and context.identity == snapshot.identity:
+    is_served_key_listed = served is None or served.hash in updated.listing.keys
+    is_unchanged = (updated.listing.keys, peer_entries) == (previous_keys, snapshot.peer_entries)
+    # An exhausted limit resets without any change to the key.
+    is_unchanged &= check_limit_exhausted(updated) == check_limit_exhausted(snapshot)
+    if is_served_key_listed and is_unchanged and context.identity == snapshot.identity:
         return False
-    gone = {
-        each: look
-        for each, look in snapshot.lookups.items()
-        if look.key is None and each not in account.keys
+    deleted_key_lookups = {
+        key_hash: lookup
+        for key_hash, lookup in snapshot.lookups.items()
+        if lookup.key is None and key_hash not in account.keys
     }
-    seen = sync_with_fleet(context, replace(seen, identity=context.identity, lookups=gone))
-    chosen, last = plan_target(seen), _get_last_plan(context, snapshot)
-    says = (chosen.reason, chosen.findings) != (last.reason, last.findings)
-    return says or bool(chosen.action or chosen.needs)
+    updated = sync_with_fleet(
+        context, replace(updated, identity=context.identity, lookups=deleted_key_lookups)
+    )
+    plan, last_plan = plan_target(updated), _get_last_plan(context, snapshot)
+    has_new_findings = (plan.reason, plan.findings) != (last_plan.reason, last_plan.findings)
+    return has_new_findings or bool(plan.action or plan.needs)
 
 
 def _get_last_plan(context: Context, snapshot: Snapshot) -> Plan:
-    """Return what was planned for the last look at a target. Many listings are compared with it."""
-    last = context.fleet.plans.get(snapshot)
-    if last is None:
-        last = plan_target(replace(snapshot, request=None))
-        context.fleet.plans.store(snapshot, last)
-    return last
+    """Return the plan for a snapshot. It is cached, because many listings are compared with it."""
+    plan = context.fleet.plans.get(snapshot)
+    if plan is None:
+        plan = plan_target(replace(snapshot, request=None))
+        context.fleet.plans.store(snapshot, plan)
+    return plan
 
 
 def _has_toggled_retiring_key(snapshot: Snapshot, account: AccountListing) -> bool:
-    """Tell whether an old key is on that was off at the last look, or the other way round.
+    """Return whether a retiring key was enabled or disabled since the snapshot was taken.
 
-    Another process may serve it again by now, and then somebody may have disabled it.
+    The snapshot may then be outdated: another process may serve that key again by now, and the key
+    may since have been disabled.
     """
     if snapshot.observed_ledger.ledger is None or snapshot.ledger.paused is not None:
         return False
-    listed = snapshot.listing.keys if snapshot.listing is not None else {}
+    previous_keys = snapshot.listing.keys if snapshot.listing is not None else {}
     for entry in snapshot.ledger.retiring:
-        off = entry.disabled_at is not None and not entry.enabled_by_hand
-        was_off = listed[entry.hash].disabled if entry.hash in listed else off
+        is_recorded_disabled = entry.disabled_at is not None and not entry.enabled_by_hand
+        was_disabled = (
+            previous_keys[entry.hash].disabled
+            if entry.hash in previous_keys
+            else is_recorded_disabled
+        )
         key = account.keys.get(entry.hash)
-        if key is not None and key.disabled is not was_off:
+        if key is not None and key.disabled is not was_disabled:
             return True
     return False
 
 
 def _with_listing(snapshot: Snapshot, account: AccountListing, now: datetime) -> Snapshot:
-    """Return what was seen of a target with what a listing says of its keys now."""
+    """Return a snapshot advanced to `now`, with a newer listing in place of its key lookups.
+
+    The ledger is not read again, so the listing is not marked as fresh. Any request is dropped.
+    """
     listing = account.for_target(snapshot, fresh=False)
     vault_now = snapshot.vault_now + (now - snapshot.now)
     return replace(
@@ -153,44 +176,49 @@ def _with_listing(snapshot: Snapshot, account: AccountListing, now: datetime) ->
 def compute_budget_usages(
     snapshots: Iterable[Snapshot], account: AccountListing, now: datetime
 ) -> dict[str, BudgetUsage]:
-    """Return by target what it spends, as a listing shows it."""
+    """Return each target's spending against its limit, according to a listing."""
     return {
-        each.target.name: compute_budget_usage(_with_listing(each, account, now))
-        for each in snapshots
-        if each.observed_ledger.ledger is not None
+        snapshot.target.name: compute_budget_usage(_with_listing(snapshot, account, now))
+        for snapshot in snapshots
+        if snapshot.observed_ledger.ledger is not None
     }
 
 
 def observe_targets_with_listing(context: Context, targets: Collection[Target]) -> list[Snapshot]:
-    """Return targets as a new listing of the account shows them, but for those that cannot be read.
+    """Return read-only snapshots of targets, with one new key listing for all of them.
+
+    Targets that cannot be read or have no ledger are left out.
 
     Raises:
         ServiceError: the keys could not be listed.
     """
-    seen: list[Snapshot] = []
+    snapshots: list[Snapshot] = []
 
-    def read(target: Target) -> None:
+    def observe_target(target: Target) -> None:
         with suppress(ServiceError):
-            seen.append(observe(context, target, may_read_values=False).snapshot)
+            snapshots.append(observe(context, target, may_read_values=False).snapshot)
 
     with suppress(ServiceError):
         load_usage(context)
-    context.run_in_parallel(read, targets, None)
-    named = frozenset(workspace for each in seen for workspace in each.list_workspaces())
-    account, now = list_account_keys(context, named), context.clock.now()
+    context.run_in_parallel(observe_target, targets, None)
+    workspaces = frozenset(
+        workspace for snapshot in snapshots for workspace in snapshot.list_workspaces()
+    )
+    account, now = list_account_keys(context, workspaces), context.clock.now()
     return [
-        _with_listing(each, account, now)
-        for each in seen
-        if each.observed_ledger.ledger is not None
+        _with_listing(snapshot, account, now)
+        for snapshot in snapshots
+        if snapshot.observed_ledger.ledger is not None
     ]
 
 
 def observe_with_listing(
     context: Context, target: Target, request: OperatorRequest | None, account: AccountListing
 ) -> Observation | None:
-    """Observe a target, and add its part of a listing that was made before.
+    """Observe a target, and add its part of an earlier listing.
 
-    Returns None if it cannot be observed: `reconcile` then tries again, and reports it.
+    Returns None if the target cannot be observed. `reconcile` then tries again and reports the
+    error.
     """
     try:
         observation = observe(context, target, request=request)
@@ -204,9 +232,9 @@ def observe_with_listing(
 def observe_with_served_key(
     context: Context, target: Target, request: OperatorRequest | None
 ) -> Observation | None:
-    """Observe a target and look up its served key, which a pass otherwise assumes to work.
+    """Observe a target and look up its served key, which a reconcile otherwise assumes to work.
 
-    Returns None if that fails: `reconcile` then observes the target without the lookup.
+    Returns None if that fails. `reconcile` then observes the target without the lookup.
     """
     try:
         observation = observe(context, target, request=request)

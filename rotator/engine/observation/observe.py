@@ -1,8 +1,12 @@
-"""The only reader: ports in, one snapshot out.
+"""Builds a target's snapshot from its ledger, its secret and OpenRouter.
 
-The order is fixed: ledger, then (if one is needed) a listing, then the secret. An ambiguity is an
-error, an absence is a value. Plaintext that was read stays in the `Observation` and never enters
-the snapshot.
+`observe` makes the two cheap reads that every plan needs, and `satisfy_needs` adds whatever else
+the planner requests. The order is fixed: the ledger, then a listing if one is needed, then the
+secret's value. Every key that the ledger tracks thus existed before the listing, and a listed key
+that has been published shows in the value.
+
+A failed read raises an error, so an absent value in a snapshot never stands for a failure. The
+plaintext of a key stays in the `Observation`, and never enters the snapshot.
 """
 
 from __future__ import annotations
@@ -51,14 +55,16 @@ from rotator.secret import Secret, SecretFields
 
 @dataclass(slots=True)
 class Observation:
-    """A snapshot, with what must not be in it: plaintext, monotonic times, and other targets' keys.
+    """A snapshot, together with the data that the planner must not see.
 
     Attributes:
-        snapshot: the value that decisions are made from.
-        started_at: the monotonic time at which Vault's clock was read for it.
-        secret_value: the target's secret as last read, or None.
-        lookup_times: by hash, the monotonic time of the last GET.
-        account_listing: the listing that was made, or None.
+        snapshot: the planner's input.
+        started_at: the monotonic time at which the observation started, from which
+            `snapshot.vault_now` is extrapolated.
+        secret_value: the plaintext of the key in the target's field, or None if it is unread or
+            empty.
+        lookup_times: by key hash, the monotonic time of the last lookup.
+        account_listing: the listing of all targets' keys, or None.
     """
 
     snapshot: Snapshot
@@ -68,11 +74,11 @@ class Observation:
     account_listing: AccountListing | None = None
 
     def apply_listing(self, account: AccountListing, *, fresh: bool) -> None:
-        """Put this target's part of a listing into the snapshot.
+        """Put this target's part of an account listing into the snapshot.
 
         Args:
-            account: the listing.
-            fresh: whether it was begun after the snapshot's ledger was read.
+            fresh: whether the listing started after the snapshot's ledger was read. Otherwise it
+                may lack keys that were created since.
         """
         self.account_listing = account
         self.snapshot = replace(
@@ -87,117 +93,159 @@ def observe(
     request: OperatorRequest | None = None,
     may_read_values: bool = True,
 ) -> Observation:
-    """Read a target's ledger and its secret's metadata: two calls to Vault.
+    """Read a target's ledger and its secret's metadata, and update the fleet's index.
+
+    This takes two requests to Vault, plus one for each ledger of the same customer in another
+    group, and for each unconfigured field that may contain an outgoing key.
+
+    Args:
+        request: an operator's request. It gets its baseline from this observation if it has none.
+        may_read_values: whether the planner may request the secret's value.
 
     Raises:
         ServiceError: a read failed.
     """
-    begun = context.clock.monotonic()
+    started_at = context.clock.monotonic()
     record = context.ledgers.read(ledger_document_name(target.name))
-    stored = parse_ledger_record(record, lenient=context.allow_newer_ledgers)
+    observed_ledger = parse_ledger_record(record, lenient=context.allow_newer_ledgers)
     try:
-        found = context.secrets.metadata(target.secret.path)
-        has_keys = stored.ledger is not None and stored.ledger.list_tracked_keys()
-        if found.path_problem and target.is_configured and not has_keys:
-            raise RejectedError("vault", f"find {target.secret.path}", found.path_problem)
+        metadata = context.secrets.metadata(target.secret.path)
+        has_keys = observed_ledger.ledger is not None and observed_ledger.ledger.list_tracked_keys()
+        if metadata.path_problem and target.is_configured and not has_keys:
+            raise RejectedError("vault", f"find {target.secret.path}", metadata.path_problem)
     except ServiceError as error:
-        if stored.ledger is not None:
-            context.fleet.index.record_ledger_entries(target, stored.ledger)
-        _index_served_key_from_ledger(context, target, stored.ledger, record.vault_time, error)
+        # Other targets still need what the ledger says, before they disable a key.
+        if observed_ledger.ledger is not None:
+            context.fleet.index.record_ledger_entries(target, observed_ledger.ledger)
+        _index_served_key_from_ledger(
+            context, target, observed_ledger.ledger, record.vault_time, error
+        )
         raise
-    if request is not None and stored.error is None:
-        request = request.with_baseline(stored.ledger, found.version, found.created_time)
-    going: tuple[TrackedKey, ...] = ()
-    if stored.ledger is not None and not (request is not None and request.compromised):
-        going = _select_outgoing_keys(target, stored.ledger)
-    outside = {each.hash: find_unmanaged_refs(context, target, each) for each in going}
-    vault_now, ends = max(record.vault_time, found.vault_time), found.deletion_time
+    if request is not None and observed_ledger.error is None:
+        request = request.with_baseline(
+            observed_ledger.ledger, metadata.version, metadata.created_time
+        )
+    outgoing_keys: tuple[TrackedKey, ...] = ()
+    # An emergency does not wait for reads of unconfigured fields.
+    if observed_ledger.ledger is not None and not (request is not None and request.compromised):
+        outgoing_keys = _select_outgoing_keys(target, observed_ledger.ledger)
+    unmanaged_refs = {key.hash: find_unmanaged_refs(context, target, key) for key in outgoing_keys}
+    vault_now, deletion_time = max(record.vault_time, metadata.vault_time), metadata.deletion_time
     snapshot = replace(
-        build_ledger_only_snapshot(context, target, stored, vault_now),
-        secret=ObservedSecret(found.version, found.created_time, found.live, deletion_time=ends),
+        build_ledger_only_snapshot(context, target, observed_ledger, vault_now),
+        secret=ObservedSecret(
+            metadata.version, metadata.created_time, metadata.live, deletion_time=deletion_time
+        ),
         request=request,
         hook_events=intern_value(context.hooks.events(target.name)),
         may_read_values=may_read_values,
-        unmanaged_refs={key: fields for key, fields in outside.items() if fields} or EMPTY_MAPPING,
+        unmanaged_refs={key_hash: refs for key_hash, refs in unmanaged_refs.items() if refs}
+        or EMPTY_MAPPING,
         sibling_ledgers=_read_sibling_ledgers(context, target),
     )
-    return Observation(sync_with_fleet(context, snapshot), begun)
+    return Observation(sync_with_fleet(context, snapshot), started_at)
 
 
 def _select_outgoing_keys(target: Target, ledger: Ledger) -> tuple[TrackedKey, ...]:
-    """Return the keys that are to go, unless others hold them. A suspension waits for nobody outside."""
-    why = ledger.paused.why if ledger.paused is not None else None
-    if why is Reason.SUSPENDED or target.access is AccessState.SUSPENDED:
-        return tuple(each for each in ledger.retiring if each.disabled_at is not None)
-    return ledger.retiring if why is None else ledger.list_tracked_keys()
+    """Return the keys whose disable or delete must wait if an unconfigured field contains them.
+
+    These are the retiring keys, and also the served key of a deactivated target. A suspension
+    disables keys regardless of such fields, so it leaves only the keys that await deletion.
+    """
+    deactivation_reason = ledger.paused.why if ledger.paused is not None else None
+    if deactivation_reason is Reason.SUSPENDED or target.access is AccessState.SUSPENDED:
+        return tuple(entry for entry in ledger.retiring if entry.disabled_at is not None)
+    return ledger.retiring if deactivation_reason is None else ledger.list_tracked_keys()
 
 
 def _read_sibling_ledgers(context: Context, target: Target) -> tuple[Ledger, ...]:
-    """Read the ledgers that a customer has in other groups."""
-    seen = (
-        parse_ledger_record(context.ledgers.read(ledger_document_name(each)))
-        for each in target.sibling_targets
+    """Read the ledgers that the target's customer has in other groups."""
+    observed_ledgers = (
+        parse_ledger_record(context.ledgers.read(ledger_document_name(name)))
+        for name in target.sibling_targets
     )
-    return tuple(each.ledger for each in seen if each.ledger is not None)
+    return tuple(observed.ledger for observed in observed_ledgers if observed.ledger is not None)
 
 
 def find_unmanaged_refs(
     context: Context, target: Target, key: TrackedKey, *, final_check: bool = False
 ) -> tuple[UnmanagedRef, ...]:
-    """Read which fields that the configuration does not name hold a key of a target.
+    """Read the other fields that may contain a target's key, and return those that still use it.
 
-    Nobody watches them, so they are read each time: one call each, and only if a ledger says that the
-    key was there. None counts for a key that leaked.
+    rotator does not watch unconfigured fields, so each one that is known to have contained the key
+    is read on every call. A field counts if it contains the key, if it did so recently enough that
+    its application may still use it, or if it is unconfigured and unreadable. No field counts for a
+    leaked key.
 
     Args:
-        target: whose key it is.
-        final_check: whether the key goes now, so that the fields of configured targets are read again, too.
+        final_check: whether the key is about to be disabled or deleted. The fields of other
+            configured targets are then read too. If one of them currently contains the key, that is
+            recorded in the index and not returned, so the caller must check the index as well.
     """
     if key.compromised:
         return ()
-    found: list[UnmanagedRef] = []
+    refs: list[UnmanagedRef] = []
     index = context.fleet.index
-    words = index.peer_entries(target.name, [key.hash]).get(key.hash, ())
-    counted = {each.target.secret for each in words}  # their ledgers say how long it stays
-    left = {each.target.secret for each in words if index.find_target(each.target.name) is None}
-    fields = {**dict.fromkeys(left - {target.secret}), **index.other_references(target, key)}
-    for secret, name in fields.items():
+    peer_entries = index.peer_entries(target.name, [key.hash]).get(key.hash, ())
+    # These fields' own ledgers say how long the key must stay, so their history is not searched.
+    tracked_by_peers = {entry.target.secret for entry in peer_entries}
+    unconfigured = {
+        entry.target.secret
+        for entry in peer_entries
+        if index.find_target(entry.target.name) is None
+    }
+    candidates = {
+        **dict.fromkeys(unconfigured - {target.secret}),
+        **index.other_references(target, key),
+    }
+    for secret, name in candidates.items():
         if name is not None and not final_check:
             continue
-        user = (index.find_target(name) if name else None) or target
+        owner = (index.find_target(name) if name else None) or target
         try:
-            now = read = context.secrets.read(secret.path)
-            while not field_contains_key(read.fields, secret, key.hash, key.value_sha256):
-                if secret in counted or not _may_use_previous_version(
-                    read, secret, key, user.policy
+            current = version = context.secrets.read(secret.path)
+            # Walk back through recent versions. The `else` branch runs if one of them has the key.
+            while not field_contains_key(version.fields, secret, key.hash, key.value_sha256):
+                if secret in tracked_by_peers or not _may_use_previous_version(
+                    version, secret, key, owner.policy
                 ):
                     break
-                read = context.secrets.read(secret.path, read.version - 1)
+                version = context.secrets.read(secret.path, version.version - 1)
             else:
-                if name is None or read is not now:
-                    found.append(UnmanagedRef(secret))
+                if name is None or version is not current:
+                    refs.append(UnmanagedRef(secret))
                 else:
                     index.record_served_key(name, key.hash, observed_at=None)
         except ServiceError as error:
             if name is None:
-                found.append(UnmanagedRef(secret, error.detail))
-    return tuple(found)
+                refs.append(UnmanagedRef(secret, error.detail))
+    return tuple(refs)
 
 
 def _may_use_previous_version(
-    read: SecretVersion, secret: SecretRef, key: TrackedKey, policy: RotationPolicy
+    version: SecretVersion, secret: SecretRef, key: TrackedKey, policy: RotationPolicy
 ) -> bool:
-    """Tell whether a field's application may still use a key that the version before has there."""
-    if read.version <= 1 or read.created_time is None or read.fields is None:
+    """Return whether `version` is so recent that an application may still use the one before it.
+
+    The period is the grace period plus `drain.quiet_for`, or plus `drain.deadline` if the key is
+    still in use.
+    """
+    if version.version <= 1 or version.created_time is None or version.fields is None:
         return False
     used_at, drain = key.last_used_at if isinstance(key, RetiringKey) else None, policy.drain
-    is_used = used_at is not None and read.vault_time - used_at < drain.quiet_for
+    is_used = used_at is not None and version.vault_time - used_at < drain.quiet_for
     wait = policy.grace + (drain.deadline if is_used else drain.quiet_for)
-    return secret.field in read.fields.names() and read.vault_time < read.created_time + wait
+    return (
+        secret.field in version.fields.names() and version.vault_time < version.created_time + wait
+    )
 
 
 def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
-    """Note what the target's ledger says and which key it serves, and add what others are known to."""
+    """Index the target's keys, and return its snapshot with what the process knows from elsewhere.
+
+    This adds other targets' use of the same keys, the last known spending, cached attachments, and
+    account-wide state such as the number of invalid keys. It makes no requests.
+    """
     name, fleet = snapshot.target.name, context.fleet
     if snapshot.observed_ledger.ledger is not None:
         fleet.index.record_ledger_entries(snapshot.target, snapshot.observed_ledger.ledger)
@@ -214,84 +262,94 @@ def sync_with_fleet(context: Context, snapshot: Snapshot) -> Snapshot:
         if snapshot.observed_ledger.ledger is not None
         else None
     )
-    refused_until = None
+    backoff_until = None
     if failure is not None and failure.reason in CREATE_REJECTED_REASONS:
-        refused_until = context.rate_limiter.create_backoff_until(
+        backoff_until = context.rate_limiter.create_backoff_until(
             failure.detail, name, snapshot.now
         )
-    known = (
+    tracked_keys = (
         snapshot.observed_ledger.ledger.list_tracked_keys()
         if snapshot.observed_ledger.ledger is not None
         else ()
     )
-    sharing = {
-        each.hash: {
+    refs_by_key = {
+        key.hash: {
             field
-            for field, user in fleet.index.other_references(snapshot.target, each).items()
-            # Of fields that nobody configures any more, only an old key has to know.
-            if user is not None or isinstance(each, RetiringKey)
+            for field, target_name in fleet.index.other_references(snapshot.target, key).items()
+            # Fields that are no longer configured matter only for retiring keys.
+            if target_name is not None or isinstance(key, RetiringKey)
         }
-        for each in known
+        for key in tracked_keys
     }
     return replace(
         snapshot,
         served_by_peers=fleet.index.find_shared_keys(name, hashes) or EMPTY_MAPPING,
         last_spending=_get_last_spending(context, snapshot.observed_ledger.ledger),
-        known_refs={key: frozenset(fields) for key, fields in sharing.items() if fields}
+        known_refs={
+            key_hash: frozenset(fields) for key_hash, fields in refs_by_key.items() if fields
+        }
         or EMPTY_MAPPING,
         canary_keys=intern_value(fleet.index.canary_keys(name)),
         invalid_peer_key_count=fleet.dead_keys.count_excluding(name),
         unknown_workspaces=fleet.dead_keys.unknown_workspaces,
-        shared_backoff_until=refused_until,
+        shared_backoff_until=backoff_until,
         attachments=get_cached_attachments(context, snapshot) or EMPTY_MAPPING,
     )
 
 
 def _get_last_spending(context: Context, ledger: Ledger | None) -> Mapping[str, SpendingReading]:
-    """Return what keys had spent when the ledger or the books last saw them: the later one counts."""
+    """Return each key's latest known spending by hash, from the ledger or the cached usage."""
     if ledger is None:
         return {}
-    seen = [(each.hash, each.spending) for each in ledger.deleted]
-    if (books := context.fleet.usage.latest) is not None:
-        listed = (
-            (each.hash, books.get_key_usage(each.hash)) for each in ledger.list_tracked_keys()
+    readings = [(entry.hash, entry.spending) for entry in ledger.deleted]
+    if (usage := context.fleet.usage.latest) is not None:
+        key_usages = (
+            (key.hash, usage.get_key_usage(key.hash)) for key in ledger.list_tracked_keys()
         )
-        seen += [(key_hash, each.spent) for key_hash, each in listed if each is not None]
-    known = [(key_hash, spent) for key_hash, spent in seen if spent is not None]
-    return dict(sorted(known, key=lambda each: each[1].seen_at))
+        readings += [
+            (key_hash, key_usage.spent)
+            for key_hash, key_usage in key_usages
+            if key_usage is not None
+        ]
+    known = [(key_hash, spent) for key_hash, spent in readings if spent is not None]
+    return dict(sorted(known, key=lambda item: item[1].seen_at))
 
 
 def _index_served_key(context: Context, snapshot: Snapshot) -> None:
-    """Keep what this process knows of served keys up to date.
+    """Record in the fleet's index which key a configured target serves.
 
-    The value says it, if it was read; else the ledger, if it is seen to have followed the secret.
+    The secret's value decides if it was read. Otherwise the ledger's served key is used, and the
+    target counts as observed only if the secret has not changed since the ledger recorded it.
     """
     if not snapshot.target.is_configured:
         return
     ledger, value = snapshot.observed_ledger.ledger, snapshot.secret.value
-    served, sure = None, True
+    served_hash, is_confirmed = None, True
     if value is not None:
-        known = (*ledger.retiring, ledger.served) if ledger is not None else ()
-        served = next(
-            (each.hash for each in known if each and each.value_sha256 == value.sha256),
+        tracked_keys = (*ledger.retiring, ledger.served) if ledger is not None else ()
+        served_hash = next(
+            (key.hash for key in tracked_keys if key and key.value_sha256 == value.sha256),
             value.sha256,
         )
     elif snapshot.secret.live:
         if ledger is None:
             return
-        served = ledger.served.hash if ledger.served is not None else None
-        sure = ledger.secret == snapshot.target.secret and not has_secret_drifted(snapshot)
+        served_hash = ledger.served.hash if ledger.served is not None else None
+        is_confirmed = ledger.secret == snapshot.target.secret and not has_secret_drifted(snapshot)
     if (
         ledger is not None
         and ledger.is_suspended_or_ended()
-        and served
-        and is_compromised(snapshot, served)
+        and served_hash
+        and is_compromised(snapshot, served_hash)
     ):
-        served = None  # once it may work again, it gets another key
-    looked_at = context.clock.monotonic() if sure else None
-    context.fleet.index.record_served_key(snapshot.target.name, served, observed_at=looked_at)
-    if ledger is not None and ledger.served is not None and ledger.served.hash != served:
-        # Maybe until just now.
+        # The target gets a new key when it is resumed, so it must not keep the leaked one enabled.
+        served_hash = None
+    observed_at = context.clock.monotonic() if is_confirmed else None
+    context.fleet.index.record_served_key(
+        snapshot.target.name, served_hash, observed_at=observed_at
+    )
+    if ledger is not None and ledger.served is not None and ledger.served.hash != served_hash:
+        # The field may have contained the ledger's key until just now.
         context.fleet.index.record_reference(
             ledger.served.hash, ledger.secret, snapshot.target.name
         )
@@ -304,29 +362,34 @@ def _index_served_key_from_ledger(
     vault_now: datetime,
     error: ServiceError,
 ) -> None:
-    """Note what a ledger says is served if the secret itself could not be read.
+    """Record the ledger's served key in the fleet's index, because the secret could not be read.
 
-    A definite refusal may last for ever, and so may a damaged path. They must not keep the old keys
-    of all other targets. Anything else passes, and is waited for.
+    Other targets disable no key until this target counts as observed. It does after a rejection, or
+    once the secret has been unreadable for one resync interval, because such an error may be
+    permanent and must not keep all old keys enabled forever.
     """
     if not target.is_configured:
         return
-    served = ledger.served.hash if ledger is not None and ledger.served is not None else None
-    since = ledger.unread_since if ledger is not None else None
-    lasts = since is not None and vault_now - since >= context.settings.resync
-    looked_at = context.clock.monotonic() if lasts or isinstance(error, RejectedError) else None
-    context.fleet.index.record_served_key(target.name, served, observed_at=looked_at)
+    served_hash = ledger.served.hash if ledger is not None and ledger.served is not None else None
+    unreadable_since = ledger.unread_since if ledger is not None else None
+    is_persistent = (
+        unreadable_since is not None and vault_now - unreadable_since >= context.settings.resync
+    )
+    observed_at = (
+        context.clock.monotonic() if is_persistent or isinstance(error, RejectedError) else None
+    )
+    context.fleet.index.record_served_key(target.name, served_hash, observed_at=observed_at)
 
 
 def observe_unreadable_target(context: Context, target: Target) -> Observation | None:
-    """Return what is known of a target whose secret does not answer while its ledger does.
+    """Return a ledger-only observation of a target whose secret alone is unavailable.
 
-    Returns None if the secret answers after all.
+    Returns None if the secret can be read after all.
 
     Raises:
-        ServiceError: Vault itself is away, or refuses.
+        ServiceError: the ledger is unreadable too, or Vault rejected a request.
     """
-    begun = context.clock.monotonic()
+    started_at = context.clock.monotonic()
     record = context.ledgers.read(ledger_document_name(target.name))
     try:
         observe_with_value(context, target)
@@ -334,14 +397,14 @@ def observe_unreadable_target(context: Context, target: Target) -> Observation |
         snapshot = build_ledger_only_snapshot(
             context, target, parse_ledger_record(record), record.vault_time
         )
-        return Observation(snapshot, begun)
+        return Observation(snapshot, started_at)
     return None
 
 
 def build_ledger_only_snapshot(
-    context: Context, target: Target, stored: ObservedLedger, vault_now: datetime
+    context: Context, target: Target, observed_ledger: ObservedLedger, vault_now: datetime
 ) -> Snapshot:
-    """Return what a target's ledger alone says."""
+    """Build a snapshot from a ledger alone, with a placeholder for the secret."""
     return Snapshot(
         target=target,
         identity=context.identity,
@@ -349,16 +412,16 @@ def build_ledger_only_snapshot(
         claim_ids=ClaimIds(context.new_id(), context.new_id()),
         now=context.clock.now(),
         vault_now=vault_now,
-        observed_ledger=stored,
+        observed_ledger=observed_ledger,
         secret=ObservedSecret(0, None, live=False),
-        last_spending=_get_last_spending(context, stored.ledger),
+        last_spending=_get_last_spending(context, observed_ledger.ledger),
     )
 
 
 def observe_with_value(
     context: Context, target: Target, *, request: OperatorRequest | None = None
 ) -> Observation:
-    """Observe a target, and read its value if ledger and metadata do not say what is served.
+    """Observe a target, and also read its secret's value if the ledger may be behind the secret.
 
     Raises:
         ServiceError: a read failed.
@@ -366,50 +429,53 @@ def observe_with_value(
     observation = observe(context, target, request=request)
     snapshot = observation.snapshot
     ledger = snapshot.observed_ledger.ledger
-    followed = (
+    is_ledger_current = (
         ledger is not None and ledger.secret == target.secret and not has_secret_drifted(snapshot)
     )
-    if snapshot.secret.live and not followed:
+    if snapshot.secret.live and not is_ledger_current:
         read_secret_value(context, observation)
     return observation
 
 
 def parse_ledger_record(record: LedgerRecord, *, lenient: bool = False) -> ObservedLedger:
-    """Decode a ledger, or say why it cannot be used.
+    """Decode a stored ledger. If it cannot be used, the result has the reason in `error`.
 
     Args:
-        record: as it was read.
-        lenient: whether to use what is understood of a ledger that a newer version wrote. While another
-            process makes a change that this version does not know, that is waited for.
+        lenient: whether to use the understood part of a ledger that a newer rotator wrote. If its
+            claim is not understood, the error is `CLAIMED`, so that the caller waits for that
+            action to end.
     """
-    ends, document = record.deletion_time, record.document
-    seen = ObservedLedger(record.version, record.created_time, None, deletion_time=ends)
+    deletion_time, document = record.deletion_time, record.document
+    observed = ObservedLedger(
+        record.version, record.created_time, None, deletion_time=deletion_time
+    )
     if document is None:
-        return seen
+        return observed
     try:
-        return replace(seen, ledger=decode_ledger(document))
+        return replace(observed, ledger=decode_ledger(document))
     except LedgerDecodeError as error:
-        trouble = Reason.LEDGER_NEWER if error.is_newer_format else Reason.LEDGER_UNREADABLE
-        seen = replace(seen, error=trouble, error_detail=str(error))
-    if trouble is Reason.LEDGER_UNREADABLE or not lenient:
-        return seen
+        reason = Reason.LEDGER_NEWER if error.is_newer_format else Reason.LEDGER_UNREADABLE
+        observed = replace(observed, error=reason, error_detail=str(error))
+    if reason is Reason.LEDGER_UNREADABLE or not lenient:
+        return observed
     try:
         ledger = decode_ledger(document, lenient=True)
     except LedgerDecodeError as error:
-        trouble = Reason.CLAIMED if error.is_newer_format else Reason.LEDGER_NEWER
-        return replace(seen, error=trouble, error_detail=str(error))
-    return replace(seen, ledger=ledger, error=None, error_detail="", raw_document=document)
+        reason = Reason.CLAIMED if error.is_newer_format else Reason.LEDGER_NEWER
+        return replace(observed, error=reason, error_detail=str(error))
+    return replace(observed, ledger=ledger, error=None, error_detail="", raw_document=document)
 
 
 def satisfy_needs(
     context: Context, observation: Observation, needs: tuple[ObservationNeed, ...]
 ) -> None:
-    """Observe what a plan needs, and put it into the observation's snapshot.
+    """Make the reads that a plan requests, and add their results to the observation's snapshot.
 
     Raises:
         ServiceError: a read failed.
     """
-    for need in sorted(needs, key=lambda each: not isinstance(each, NeedKeyListing)):
+    # The listing goes first, so that the secret's value is never older than the listing.
+    for need in sorted(needs, key=lambda need: not isinstance(need, NeedKeyListing)):
         match need:
             case NeedKeyListing():
                 _fetch_fresh_listing(context, observation)
@@ -425,7 +491,12 @@ def satisfy_needs(
 
 
 def _fetch_fresh_listing(context: Context, observation: Observation) -> None:
-    """Make a complete listing, begun now and so after the ledger was read."""
+    """List the keys of the target's workspaces now, after the ledger was read, and add them.
+
+    Raises:
+        ServiceError: a workspace could not be listed. A partial listing would make keys look
+            deleted.
+    """
     account = list_account_keys(context, observation.snapshot.list_workspaces())
     for error in account.workspace_errors.values():
         raise error
@@ -434,48 +505,53 @@ def _fetch_fresh_listing(context: Context, observation: Observation) -> None:
 
 
 def read_secret_value(context: Context, observation: Observation) -> None:
-    """Read the target's secret with its value.
+    """Read the value of the target's secret into the observation, and update the fleet's index.
 
     Raises:
         ServiceError: the read failed.
     """
     snapshot = observation.snapshot
     try:
-        read = context.secrets.read(snapshot.target.secret.path)
+        current = context.secrets.read(snapshot.target.secret.path)
     except ServiceError as error:
         ledger = snapshot.observed_ledger.ledger
         _index_served_key_from_ledger(context, snapshot.target, ledger, snapshot.vault_now, error)
         raise
-    observation.secret_value = extract_key(read.fields, snapshot.target.secret)
+    observation.secret_value = extract_key(current.fields, snapshot.target.secret)
     observation.snapshot = replace(
         snapshot,
-        vault_now=max(snapshot.vault_now, read.vault_time),
-        secret=build_observed_secret(read, snapshot.target.secret),
+        vault_now=max(snapshot.vault_now, current.vault_time),
+        secret=build_observed_secret(current, snapshot.target.secret),
     )
     if observation.account_listing is not None and snapshot.listing is not None:
+        # The value may be a key that the target's part of the listing does not include yet.
         observation.apply_listing(observation.account_listing, fresh=snapshot.listing.is_fresh)
     observation.snapshot = sync_with_fleet(context, observation.snapshot)
 
 
 def extract_key(fields: SecretFields | None, secret: SecretRef) -> Secret | None:
-    """Return the key in the target's field, all of the field if it has no single key, or None."""
+    """Return the key in a secret's field, without any text around it.
+
+    Returns the whole value if it does not contain exactly one key, and None if the field is
+    missing.
+    """
     text = fields.get_secret(secret.field) if fields is not None else None
     return text.extract_key() if text is not None else None
 
 
 def field_contains_key(fields: SecretFields | None, secret: SecretRef, *digests: str) -> bool:
-    """Tell whether the target's field has one of these keys, alone or among others."""
+    """Return whether a field has a key with one of these SHA-256 digests, even among others."""
     text = fields.get_secret(secret.field) if fields is not None else None
     return text is not None and any(
-        each.sha256() in digests for each in (text, *text.extract_keys())
+        candidate.sha256() in digests for candidate in (text, *text.extract_keys())
     )
 
 
-def build_observed_secret(read: SecretVersion, secret: SecretRef) -> ObservedSecret:
-    """Return what the snapshot may know of a read secret."""
-    if read.fields is None:
-        return ObservedSecret(read.version, read.created_time, live=False)
-    text, value = read.fields.get_secret(secret.field), ObservedValue(None)
+def build_observed_secret(version: SecretVersion, secret: SecretRef) -> ObservedSecret:
+    """Reduce a secret version to what a snapshot may contain: its metadata and a digest."""
+    if version.fields is None:
+        return ObservedSecret(version.version, version.created_time, live=False)
+    text, value = version.fields.get_secret(secret.field), ObservedValue(None)
     if text is not None:
         key = text.extract_key()
         digest = key.sha256()
@@ -483,55 +559,69 @@ def build_observed_secret(read: SecretVersion, secret: SecretRef) -> ObservedSec
             digest, len(key.extract_keys()) > 1, has_surrounding_text=digest != text.sha256()
         )
     return ObservedSecret(
-        read.version, read.created_time, live=True, value=value, deletion_time=read.deletion_time
+        version.version,
+        version.created_time,
+        live=True,
+        value=value,
+        deletion_time=version.deletion_time,
     )
 
 
 def _read_version_digests(
     context: Context, observation: Observation, versions: tuple[int, ...]
 ) -> None:
-    """Read older versions; what cannot be read is noted as None, and a missing field as ""."""
+    """Read older versions of the secret, and add the digest of the target's field in each.
+
+    The digest is None for a version that is deleted or forbidden, and "" if the field is missing.
+    """
     snapshot = observation.snapshot
-    found: dict[int, str | None] = dict(snapshot.version_digests)
+    digests: dict[int, str | None] = dict(snapshot.version_digests)
     for version in versions:
         try:
-            read = context.secrets.read(snapshot.target.secret.path, version)
+            old_version = context.secrets.read(snapshot.target.secret.path, version)
         except RejectedError:
-            found[version] = None
+            digests[version] = None
             continue
-        text = extract_key(read.fields, snapshot.target.secret)
-        empty = None if read.fields is None else ""
-        found[version] = text.sha256() if text is not None else empty
-    observation.snapshot = replace(snapshot, version_digests=found)
+        value = extract_key(old_version.fields, snapshot.target.secret)
+        placeholder = None if old_version.fields is None else ""
+        digests[version] = value.sha256() if value is not None else placeholder
+    observation.snapshot = replace(snapshot, version_digests=digests)
 
 
-def look_up_key(context: Context, observation: Observation, key: str) -> None:
-    """Ask OpenRouter for one key. It knows no management key by its hash, so that is asked itself."""
-    found, value = context.issuer.get(key), observation.secret_value
-    manages = False
+def look_up_key(context: Context, observation: Observation, key_hash: str) -> None:
+    """Look up one key at OpenRouter by its hash, and add the result to the observation.
+
+    A management key cannot be found by hash. If the lookup finds nothing and the key is the
+    target's value, that value is therefore used to authenticate, which shows whether it is a
+    management key.
+    """
+    key, value = context.issuer.get(key_hash), observation.secret_value
+    is_management_key = False
     if (
-        found is None
+        key is None
         and value is not None
-        and value.sha256() == key
+        and value.sha256() == key_hash
         and len(value.extract_keys()) == 1
     ):
-        with suppress(RejectedError):  # one that may not call from here
+        # The key may not be allowed to make requests from this host.
+        with suppress(RejectedError):
             caller = context.issuer.whoami(value)
-            manages = caller is not None and caller.is_management_key
-    if found is None:
+            is_management_key = caller is not None and caller.is_management_key
+    if key is None:
+        # The key is gone, so only the stored usage shows what it had spent.
         load_usage(context)
         observation.snapshot = sync_with_fleet(context, observation.snapshot)
-    observation.lookup_times[key] = context.clock.monotonic()
-    looks = {**observation.snapshot.lookups, key: KeyLookupResult(found, manages)}
-    observation.snapshot = replace(observation.snapshot, lookups=looks)
+    observation.lookup_times[key_hash] = context.clock.monotonic()
+    lookups = {**observation.snapshot.lookups, key_hash: KeyLookupResult(key, is_management_key)}
+    observation.snapshot = replace(observation.snapshot, lookups=lookups)
 
 
 def _probe_served_key(context: Context, observation: Observation) -> None:
-    """Ask, with the served value, whether OpenRouter accepts it."""
+    """Authenticate with the served value, and record whether OpenRouter accepts it."""
     if observation.secret_value is None:
         read_secret_value(context, observation)
-    works = (
+    is_accepted = (
         observation.secret_value is not None
         and context.issuer.whoami(observation.secret_value) is not None
     )
-    observation.snapshot = replace(observation.snapshot, served_key_accepted=works)
+    observation.snapshot = replace(observation.snapshot, served_key_accepted=is_accepted)

@@ -1,4 +1,7 @@
-"""What other targets and configurations serve, and what their ledgers say of a key."""
+"""Refreshes what this process knows of *peers*: other targets, which may share a target's keys.
+
+A peer can be in this configuration, or in another one that uses the same state prefix.
+"""
 
 from __future__ import annotations
 
@@ -12,52 +15,57 @@ from rotator.errors import RejectedError, ServiceError, TransientError, Unauthor
 
 
 def observe_stale_peers(
-    context: Context, name: str, seconds: float | None = None
+    context: Context, target_name: str, timeout: float | None = None
 ) -> tuple[str, ...]:
-    """Find out which keys the other targets serve, if that was last seen before one resync.
+    """Observe the other configured targets that were last observed over a resync interval ago.
 
-    Costs two calls to Vault for each such target, three if its secret moved.
+    This updates the index of served keys. It takes two requests to Vault for each such target, or
+    three if its secret has changed.
 
     Args:
-        name: the target that is being worked on.
-        seconds: how long to look at most; None until all were looked at.
+        target_name: the target that is being reconciled, which is skipped.
+        timeout: the seconds after which no more targets are read, or None to read all.
 
     Returns:
-        The names of those that could not be read.
+        The names of the targets whose served key is still not known for certain.
     """
     clock, index = context.clock, context.fleet.index
-    began = clock.monotonic()
-    since = began - context.settings.resync.total_seconds()
+    started_at = clock.monotonic()
+    since = started_at - context.settings.resync.total_seconds()
 
-    def look(target: Target) -> None:
-        if seconds is not None and clock.monotonic() - began > seconds:
+    def observe_peer(target: Target) -> None:
+        if timeout is not None and clock.monotonic() - started_at > timeout:
             return
         try:
             observe_with_value(context, target)
         except ServiceError as error:
             log.warning("target %s: %s", target.name, error)
 
-    if others := index.targets_not_observed_since(since, excluding=name):
-        context.run_in_parallel(look, others, seconds)
-    return tuple(each.name for each in index.targets_not_observed_since(since, excluding=name))
+    if stale_peers := index.targets_not_observed_since(since, excluding=target_name):
+        context.run_in_parallel(observe_peer, stale_peers, timeout)
+    return tuple(
+        peer.name for peer in index.targets_not_observed_since(since, excluding=target_name)
+    )
 
 
 _NO_TIMEOUT_SECONDS = 3600.0
+"""Stands for "no timeout" when a worker waits for the scan of another worker."""
 
 
 def scan_peer_ledgers(
     context: Context, seconds: float = _NO_TIMEOUT_SECONDS
 ) -> ServiceError | None:
-    """Find out what targets serve that only other configurations with the same state name.
+    """Index the ledgers of targets that are not in this configuration, once per resync interval.
 
-    This costs one call, and one for each such target, once for each resync. Without the right to do
-    that, our own ledgers still remember which fields held their keys.
+    This takes one request, plus one for each such target. If the permission for it is missing, our
+    own ledgers still record which other fields contained their keys.
 
     Args:
-        seconds: how long to go on reading.
+        seconds: the timeout, which an emergency's wait budget can shorten.
 
     Returns:
-        Why not all of it is known, or None. Nobody waits for the end of a refusal.
+        The error that left the scan incomplete, or None. Callers wait only for a `TransientError`,
+            because a rejection may be permanent.
     """
     seconds = min(seconds, context.wait_budget.remaining_seconds)
     timeout = seconds if seconds < _NO_TIMEOUT_SECONDS else None
@@ -70,58 +78,66 @@ def scan_peer_ledgers(
             return _scan_if_stale(context, seconds)
 
 
-def _scan_if_stale(context: Context, seconds: float) -> ServiceError | None:
-    fleet, now, folder = context.fleet, context.clock.monotonic(), ledger_document_name("")
+def _scan_if_stale(context: Context, timeout: float) -> ServiceError | None:
+    """Run the scan of `scan_peer_ledgers`, unless a recent one exists, and return its error.
+
+    The caller holds the single-flight lock. A scan that fails with a transient error is not
+    recorded, so that the next call repeats it.
+    """
+    fleet, started_at, folder = context.fleet, context.clock.monotonic(), ledger_document_name("")
     last_scan = fleet.peer_scan.last_result
-    if now - last_scan.started_at < context.settings.resync.total_seconds():
+    if started_at - last_scan.started_at < context.settings.resync.total_seconds():
         return last_scan.error
-    refused: RejectedError | UnauthorizedError | None = None
+    rejection: RejectedError | UnauthorizedError | None = None
     try:
         names = list(fleet.index.unconfigured_names(context.ledgers.names(folder)))
-        for each in [each for each in names if each.endswith("/")]:
-            names += [each + name for name in context.ledgers.names(folder + each)]
-        for name in (each for each in names if not each.endswith("/")):
-            if context.clock.monotonic() - now > seconds:
+        for subfolder in [name for name in names if name.endswith("/")]:
+            names += [subfolder + name for name in context.ledgers.names(folder + subfolder)]
+        for name in (name for name in names if not name.endswith("/")):
+            if context.clock.monotonic() - started_at > timeout:
                 return TransientError("vault", f"read {folder}", "there are too many")
             try:
                 _read_peer_ledger(context, name)
             except RejectedError as error:
-                refused = error
+                rejection = error
     except TransientError as error:
         log.warning("ledgers of other configurations: %s", error)
         return error
     except (RejectedError, UnauthorizedError) as error:
-        refused = error
-    if refused is not None:
-        log.info("ledgers of other configurations are not read: %s", refused)
-    fleet.peer_scan.record(now, refused)
-    return refused
+        rejection = error
+    if rejection is not None:
+        log.info("ledgers of other configurations are not read: %s", rejection)
+    fleet.peer_scan.record(started_at, rejection)
+    return rejection
 
 
 def refresh_peer_ledgers(context: Context, target: str, key_hash: str) -> dict[str, ClaimKind]:
-    """Read again what the ledgers of other targets say of a key, before it is switched for one.
+    """Re-read and index the ledgers of the other targets that are known to list a key.
 
-    It may have leaked since, or be in use there, or be off for a shorter time.
+    Call this before the key is enabled, disabled or deleted. Since the last read, another target
+    may have marked it as compromised, served it again or started its quarantine. Ledgers that we
+    may not read are skipped.
 
     Returns:
-        By target, what is being done with the key there. What a look has shown may be half of that.
+        By target, the kind of its unexpired claim on this key. The key's state at OpenRouter may
+            reflect only half of such an action.
 
     Raises:
-        ServiceError: one could not be read.
+        ServiceError: a ledger could not be read.
     """
-    busy = {}
+    claim_kinds = {}
     for name in sorted(context.fleet.index.targets_listing_key(key_hash) - {target}):
         with suppress(RejectedError):
             claim = _read_peer_ledger(context, name)
             if claim is not None and claim.key == key_hash:
-                busy[name] = claim.kind
-    return busy
+                claim_kinds[name] = claim.kind
+    return claim_kinds
 
 
 def _read_peer_ledger(context: Context, name: str) -> Claim | None:
-    """Read a ledger, and return its claim unless that has expired."""
+    """Read and index another target's ledger, and return its claim unless that has expired."""
     record = context.ledgers.read(ledger_document_name(name))
-    seen = parse_ledger_record(record)
-    context.fleet.index.update_from_ledger(name, seen.ledger)
-    claim = seen.ledger.claim if seen.ledger is not None else None
-    return claim if claim is not None and record.vault_time < seen.claim_expires_at() else None
+    observed = parse_ledger_record(record)
+    context.fleet.index.update_from_ledger(name, observed.ledger)
+    claim = observed.ledger.claim if observed.ledger is not None else None
+    return claim if claim is not None and record.vault_time < observed.claim_expires_at() else None

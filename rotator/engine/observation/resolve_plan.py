@@ -1,4 +1,4 @@
-"""Plans from what was observed, and observes what the plan still asks for."""
+"""Alternates between the planner and the reads that it requests, until a plan is final."""
 
 from __future__ import annotations
 
@@ -9,23 +9,25 @@ from rotator.engine.observation.observe import Observation, satisfy_needs
 from rotator.errors import TransientError
 
 _MAX_OBSERVATION_ROUNDS = 12
-"""How often one plan may ask for more to be observed."""
+"""How often the planner may request more reads for one plan."""
 
 
 def resolve_plan(context: Context, observation: Observation) -> Plan:
-    """Plan, observing what the plan asks for, until it asks for no more.
+    """Return a plan that needs no more reads, adding the requested ones to `observation`.
 
     Raises:
-        ServiceError: something could not be observed.
+        ServiceError: a read failed, or the planner kept requesting more.
     """
     for _ in range(_MAX_OBSERVATION_ROUNDS):
-        chosen = plan_target(observation.snapshot)
-        if not chosen.needs:
-            return chosen
-        probes = any(isinstance(need, NeedServedKeyProbe) for need in chosen.needs)
-        if probes and not observation.snapshot.serves_removed_key():
+        plan = plan_target(observation.snapshot)
+        if not plan.needs:
+            return plan
+        needs_probe = any(isinstance(need, NeedServedKeyProbe) for need in plan.needs)
+        if needs_probe and not observation.snapshot.serves_removed_key():
+            # The planner probes a key that appears invalid. Count it before the probe, so that
+            # concurrent workers see it when they check `max_dead`.
             context.fleet.dead_keys.mark_dead(observation.snapshot.target.name)
-        satisfy_needs(context, observation, chosen.needs)
+        satisfy_needs(context, observation, plan.needs)
         if observation.snapshot.served_key_accepted:
             context.fleet.dead_keys.mark_alive(observation.snapshot.target.name)
     raise TransientError(

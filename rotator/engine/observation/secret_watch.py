@@ -1,7 +1,7 @@
-"""Notices what others write into the secrets that applications read.
+"""Detects out-of-band writes to the secrets that applications read.
 
-One call shows whether a secret has another version. Only then it is read, and only the targets whose
-field is not what their ledger says are looked at.
+One metadata request shows whether a secret has a new version. Only then is its value read, and only
+the targets whose field differs from their ledger are reconciled.
 """
 
 from __future__ import annotations
@@ -18,50 +18,62 @@ _VersionId = tuple[int, datetime | None, bool]
 
 
 class SecretChangeDetector:
-    """Remembers when each secret was asked for, and which version was compared."""
+    """Polls secrets for changes. Tracks when each was polled, and its last harmless version."""
 
     def __init__(self) -> None:
         self._polled_at: dict[str, float] = {}
         self._compared_versions: dict[str, _VersionId] = {}
 
     def order_for_polling(self, paths: Collection[str]) -> list[str]:
-        """Return paths of secrets, beginning with the one that was asked for longest ago."""
-        self._polled_at = {each: at for each, at in self._polled_at.items() if each in paths}
+        """Return the paths, least recently polled first, and forget all other paths."""
+        self._polled_at = {
+            path: polled_at for path, polled_at in self._polled_at.items() if path in paths
+        }
         self._compared_versions = {
-            each: at for each, at in self._compared_versions.items() if each in paths
+            path: version for path, version in self._compared_versions.items() if path in paths
         }
         return sorted(paths, key=lambda path: self._polled_at.get(path, float("-inf")))
 
     def find_changed_targets(
         self, context: Context, path: str, snapshots: Iterable[Snapshot]
     ) -> tuple[str, ...]:
-        """Return the targets whose field in a secret is not as it was at their last look.
+        """Poll one secret, and return the targets whose field does not contain their served key.
+
+        Only targets that have not observed the secret's current version are compared.
 
         Args:
-            path: of the secret.
-            snapshots: what the last look at each of its targets saw.
+            snapshots: the last snapshot of each target in this secret.
 
         Raises:
-            ServiceError: the secret could not be read. It has had its turn.
+            ServiceError: the secret could not be read.
         """
+        # Set before the read, so that a failing secret does not stay at the front of the queue.
         self._polled_at[path] = context.clock.monotonic()
-        now = context.secrets.metadata(path)
-        version = (now.version, now.created_time, now.live)
-        new = [each for each in snapshots if not _has_observed_version(each, now)]
-        if not new or self._compared_versions.get(path) == version:
+        metadata = context.secrets.metadata(path)
+        version = (metadata.version, metadata.created_time, metadata.live)
+        outdated = [
+            snapshot for snapshot in snapshots if not _has_observed_version(snapshot, metadata)
+        ]
+        if not outdated or self._compared_versions.get(path) == version:
             return ()
         fields = context.secrets.read(path).fields
-        news: list[str] = []
-        for each in new:
-            text = extract_key(fields, each.target.secret)
-            expected = each.served.value_sha256 if each.served is not None else None
-            if (text.sha256() if text is not None else None) != expected:
-                news.append(each.target.name)
-        if not news:
+        changed: list[str] = []
+        for snapshot in outdated:
+            value = extract_key(fields, snapshot.target.secret)
+            expected = snapshot.served.value_sha256 if snapshot.served is not None else None
+            if (value.sha256() if value is not None else None) != expected:
+                changed.append(snapshot.target.name)
+        if not changed:
+            # Only other fields changed. A version with changes is not remembered, so that it is
+            # reported again until the targets have observed it.
             self._compared_versions[path] = version
-        return tuple(news)
+        return tuple(changed)
 
 
-def _has_observed_version(snapshot: Snapshot, now: SecretMetadata) -> bool:
+def _has_observed_version(snapshot: Snapshot, metadata: SecretMetadata) -> bool:
+    """Return whether the snapshot has the secret's current version and deletion state."""
     secret = snapshot.secret
-    return secret.is_same_version(now.version, now.created_time) and secret.live is now.live
+    return (
+        secret.is_same_version(metadata.version, metadata.created_time)
+        and secret.live is metadata.live
+    )

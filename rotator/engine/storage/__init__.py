@@ -1,1 +1,1 @@
-"""What is written beside the ledgers: the audit trail, reports and counts."""
+"""Everything that the engine records apart from ledgers: audit events, reports and counters."""

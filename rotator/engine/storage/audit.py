@@ -1,7 +1,8 @@
-"""The one wrapper around everything that acts: intent on disk, act, outcome on disk.
+"""Write-ahead auditing: record the intent, make the change, and record the outcome.
 
-No change can forget its audit events, because whatever changes something outside is called through
-`audited`. If OpenRouter refuses our own credential, all changes stop from here.
+Every change of a key, a secret or a ledger goes through `run_audited`, so none can happen without
+an audit event. It is also the one place that reacts if OpenRouter throttles a write or rejects the
+management key.
 """
 
 from __future__ import annotations
@@ -38,67 +39,69 @@ def run_audited(
     retry_seconds: float = 0.0,
     outcome_fields: Callable[[T], dict[str, Any]] | None = None,
 ) -> T:
-    """Write the intent, act, write the outcome, and return what the call returned.
+    """Audit an intent, make the call, audit its outcome, and return the call's result.
 
     Args:
         intent: the event, in its intent phase.
-        call: does the one thing.
-        precondition: what allows the call, asked after the intent is on disk, since writing it
-            may have taken long; it raises where the call must not be sent any more.
-        retry_seconds: for how many seconds an audit trail that cannot be written is tried
-            again, because the new key would be lost otherwise.
-        outcome_fields: returns the outcome's further fields.
+        call: makes the change.
+        precondition: raises a `RotatorError` if the call may no longer be made.
+        retry_seconds: for how long to retry each audit write. Used while a new key would otherwise
+            be lost.
+        outcome_fields: returns additional fields for the outcome, given the call's result.
 
     Raises:
-        AuditUnavailable: the intent could not be written, and nothing was done; or the
-            outcome could not be written.
-        RotatorError: as the guard raised it; nothing was sent.
-        ServiceError: as the call raised it.
+        AuditUnavailableError: the intent could not be written, and the call was not made; or the
+            outcome could not be written, and the call may have been made.
+        RotatorError: the precondition failed, and the call was not made.
+        ServiceError: the call failed.
     """
-    from rotator.events import Phase, Result  # a command that only looks has no use for them
+    # Imported here, so that read-only commands do not load the event classes at startup.
+    from rotator.events import Phase, Result
 
-    def ended(result: Result, **more: Any) -> None:
+    def audit_outcome(result: Result, **fields: Any) -> None:
         append_audit_event(
-            context, replace(intent, phase=Phase.OUTCOME, result=result, **more), retry_seconds
+            context, replace(intent, phase=Phase.OUTCOME, result=result, **fields), retry_seconds
         )
 
     # The process must not exit between an intent and its outcome.
     with context.fleet.shutdown.track_change():
         append_audit_event(context, intent, retry_seconds)
         try:
+            # Checked after the intent is on disk, because that write can be slow. In the meantime,
+            # the claim may expire or a read may become stale.
             precondition()
         except RotatorError as error:
-            ended(Result.FAILED, error=str(error))
+            audit_outcome(Result.FAILED, error=str(error))
             raise
         try:
-            done = call()
+            returned = call()
         except ServiceError as error:
             _handle_provider_error(context, error)
-            ended(_classify_error(error), error=str(error))
+            audit_outcome(_classify_error(error), error=str(error))
             raise
-        more = outcome_fields(done) if outcome_fields is not None else {}
-        ended(Result.DONE, **more)
+        fields = outcome_fields(returned) if outcome_fields is not None else {}
+        audit_outcome(Result.DONE, **fields)
         if intent.log_message:
-            key = more.get("key_hash") or intent.key_hash or ""
-            whose = f"target {intent.target}" if intent.target else "account"
-            log.info("%s: %s %s", whose, intent.log_message, key[:12])
-        return done
+            key_hash = fields.get("key_hash") or intent.key_hash or ""
+            subject = f"target {intent.target}" if intent.target else "account"
+            log.info("%s: %s %s", subject, intent.log_message, key_hash[:12])
+        return returned
 
 
 def append_audit_event(context: Context, event: Event, retry_seconds: float = 0.0) -> None:
-    """Write one event, trying again for a while where there is something to lose.
+    """Append one event to the audit trail, retrying for up to `retry_seconds`.
 
     Raises:
-        AuditUnavailable: it could not be written.
+        AuditUnavailableError: the event could not be written.
     """
-    give_up = context.clock.monotonic() + retry_seconds
+    deadline = context.clock.monotonic() + retry_seconds
     while True:
         try:
             context.audit.append(event)
             return
         except AuditUnavailableError as error:
             log.error("the audit trail cannot be written: %s", error)
-            if context.clock.monotonic() + _RETRY_INTERVAL_SECONDS > give_up:
+            if context.clock.monotonic() + _RETRY_INTERVAL_SECONDS > deadline:
                 raise
             context.clock.sleep(_RETRY_INTERVAL_SECONDS)
 
@@ -111,7 +114,7 @@ def audit_command(
     detail: str = "",
     key: str | None = None,
 ) -> None:
-    """Write into the audit trail who asked for what, before anything is changed for it."""
+    """Audit that the operator `by` ran a command. Call this before the command changes anything."""
     from rotator.events import OperatorCommand, Phase, Result
 
     event = OperatorCommand(
@@ -130,7 +133,7 @@ def audit_command(
 def audit_attention(
     context: Context, target: str, detail: str, reason: str | None = None, key: str | None = None
 ) -> None:
-    """Write into the audit trail that a target needs attention."""
+    """Audit that a target needs an operator's attention."""
     from rotator.events import Phase, Result, TargetAttention
 
     event = TargetAttention(
@@ -146,7 +149,7 @@ def audit_attention(
 
 
 def _classify_error(error: ServiceError) -> Result:
-    """Return how an outcome names a failure."""
+    """Return the audit result that corresponds to a failed call."""
     from rotator.events import Result
 
     if isinstance(error, OutcomeUnknownError):
@@ -155,16 +158,17 @@ def _classify_error(error: ServiceError) -> Result:
 
 
 def _handle_provider_error(context: Context, error: ServiceError) -> None:
-    """Pause all writes on a 429, and stop all changes where our own credential is refused."""
+    """Throttle writes after a 429, and block them if OpenRouter rejects the management key."""
     if error.service != "openrouter":
         return
     if isinstance(error, TransientError) and error.pauses_writes:
         context.rate_limiter.throttle(error.retry_after or None)
     if isinstance(error, RejectedError) and error.status == 403:
+        # A 403 may concern only this request, so check the management key itself before blocking.
         try:
             context.issuer.whoami_management()
-        except UnauthorizedError as refusal:
-            context.rate_limiter.block_writes(str(refusal))
+        except UnauthorizedError as unauthorized:
+            context.rate_limiter.block_writes(str(unauthorized))
         except ServiceError:
             log.warning("a 403 could not be confirmed by asking about the management key")
     elif isinstance(error, UnauthorizedError):

@@ -1,8 +1,9 @@
-"""Documents about all targets, which may be more than Vault takes as one secret.
+"""Splits documents that cover all targets into parts, because Vault limits the size of a secret.
 
-What fits is stored as one document. Of a larger one, the first part has the document's name, and in
-`parts` the versions of the others: ``NAME.2``, ``NAME.3`` and so on. It is written last. So a reader
-finds either all old parts or all new ones, whatever became of a writer.
+A document that fits is stored whole. Otherwise the first part keeps the document's name, and the
+others are named ``NAME.2``, ``NAME.3`` and so on. The first part lists their versions in `parts`
+and is written last, so a reader gets either all old parts or all new ones, even if a writer
+crashes.
 """
 
 from __future__ import annotations
@@ -22,18 +23,23 @@ from rotator.errors import TooLargeError, TransientError
 from rotator.ports import LedgerRecord, LedgerStore
 
 _PART_INDEX_BYTES = 1000
-"""Bytes for the versions of other parts."""
+"""Space reserved in each part for the `parts` list."""
 
 _CHUNKED_FIELDS = ("targets", "allowances", "keys")
-"""The fields whose entries are divided among the parts. Release 2 reads only the first part, so it
-has as many of the targets as it can."""
+"""The fields whose entries are distributed over the parts.
+
+`targets` is first because release 2 reads only the first part.
+"""
 
 
 def read_chunked_document(ledgers: LedgerStore, name: str) -> LedgerRecord:
-    """Return a document with the entries of all its parts. If one is missing, it has none.
+    """Read a document, and merge the entries of all its parts.
+
+    If a part is missing or invalid, the chunked fields are left out, so that partial data is never
+    taken for complete.
 
     Raises:
-        ServiceError: Vault did not answer.
+        ServiceError: a read failed.
     """
     record = ledgers.read(name)
     document = dict(record.document or {})
@@ -51,45 +57,54 @@ def read_chunked_document(ledgers: LedgerStore, name: str) -> LedgerRecord:
 def _read_parts(
     ledgers: LedgerStore, name: str, versions: list[int]
 ) -> Iterator[Mapping[str, Any] | None]:
+    """Yield the parts after the first, each in its listed version, or None if it is missing."""
     for number, version in enumerate(versions, 2):
-        place = f"{name}.{number}"
-        # Vault may have dropped that version. The current one has much the same.
-        yield ledgers.read(place, version).document or ledgers.read(place).document
+        part_name = f"{name}.{number}"
+        # Vault may have dropped that version. The current one has nearly the same content.
+        yield ledgers.read(part_name, version).document or ledgers.read(part_name).document
 
 
 def write_chunked_document(
     context: Context, name: str, document: Mapping[str, Any], version: int, operation: str
 ) -> bool:
-    """Write a document in as many parts as it needs, if this version of it is current.
+    """Write a document by check-and-set on `version`, in as many parts as it needs.
 
-    Returns False if it is not: another process was first.
+    Returns:
+        False if another process has written the document first.
 
     Raises:
-        ServiceError, AuditUnavailable: it was not written, or nobody knows.
+        ServiceError, AuditUnavailableError: a write failed, or its outcome is unknown.
     """
-    rest = {key: each for key, each in document.items() if key not in _CHUNKED_FIELDS}
+    common_fields = {key: value for key, value in document.items() if key not in _CHUNKED_FIELDS}
     fields = {key: document[key] for key in _CHUNKED_FIELDS if key in document}
-    largest = context.fleet.document_size.max_bytes
-    first, *others = split_into_chunks(
-        fields, measure_json_bytes(rest) + _PART_INDEX_BYTES, largest
+    max_bytes = context.fleet.document_size.max_bytes
+    first_part, *other_parts = split_into_chunks(
+        fields, measure_json_bytes(common_fields) + _PART_INDEX_BYTES, max_bytes
     )
     try:
-        if others:
+        if other_parts:
+            # Do not write parts if the final check-and-set is already certain to fail.
             if context.ledgers.read(name).version != version:
                 return False
-            rest["parts"] = [
-                _write_part(context, f"{name}.{number}", {**rest, **part}, operation)
-                for number, part in enumerate(others, 2)
+            common_fields["parts"] = [
+                _write_part(context, f"{name}.{number}", {**common_fields, **part}, operation)
+                for number, part in enumerate(other_parts, 2)
             ]
-        return write_document(context, name, {**rest, **first}, version, operation) is not None
+        # This write commits the parts: until it succeeds, readers use their previous versions.
+        return (
+            write_document(context, name, {**common_fields, **first_part}, version, operation)
+            is not None
+        )
     except TooLargeError:
-        if largest == MAX_SECRET_BYTES_ON_CONSUL:
+        if max_bytes == MAX_SECRET_BYTES_ON_CONSUL:
             raise
+        # Vault's storage backend may be Consul, which has a smaller limit.
         context.fleet.document_size.lower_to_consul_limit()
         return write_chunked_document(context, name, document, version, operation)
 
 
 def _write_part(context: Context, name: str, part: Mapping[str, Any], operation: str) -> int:
+    """Write one part over its current version, and return the new version."""
     written = write_document(context, name, part, context.ledgers.read(name).version, operation)
     if written is None:
         raise TransientError("vault", f"write {name}", "another process is writing it")

@@ -1,4 +1,4 @@
-"""Documents that belong to no single target: written with an audit event, and kept from deletion."""
+"""Writes documents that belong to no single target, and keeps Vault from expiring them."""
 
 from __future__ import annotations
 
@@ -17,10 +17,13 @@ from rotator.ports import WrittenVersion
 def write_document(
     context: Context, name: str, document: Mapping[str, Any], version: int, operation: str
 ) -> WrittenVersion | None:
-    """Write a document if this version of it is current. If not, another process was first: None.
+    """Write a document by check-and-set on `version`, with an audit event.
+
+    Returns:
+        The new version, or None if another process has written the document first.
 
     Raises:
-        ServiceError, AuditUnavailable: it was not written, or nobody knows.
+        ServiceError, AuditUnavailableError: the write failed, or its outcome is unknown.
     """
     from rotator.events import LedgerChange, Phase
 
@@ -32,23 +35,25 @@ def write_document(
 
 
 def refresh_expiring_documents(context: Context, names: Iterable[str]) -> None:
-    """Write those documents again, unchanged, that Vault is going to delete (`delete_version_after`).
+    """Rewrite, unchanged, the documents that Vault's `delete_version_after` would soon delete.
 
-    Costs one read if it deletes none. What fails is tried again at the next look.
+    If the first existing document does not expire, the others are assumed not to either, so this
+    usually costs one read. Errors are logged, and the next call tries again.
     """
-    left = deque(names)
+    pending = deque(names)
     try:
-        while left:
-            record = context.ledgers.read(name := left.popleft())
-            at = compute_refresh_time(record.created_time, record.deletion_time)
+        while pending:
+            record = context.ledgers.read(name := pending.popleft())
+            refresh_at = compute_refresh_time(record.created_time, record.deletion_time)
             if record.document is None:
                 continue
-            if at is None:
+            if refresh_at is None:
                 return
-            if "." not in name:  # the other parts of a large one
+            # A chunked document's other parts expire too.
+            if "." not in name:
                 parts = record.document.get("parts") or ()
-                left.extendleft(f"{name}.{number}" for number in range(2, len(parts) + 2))
-            if at <= record.vault_time:
+                pending.extendleft(f"{name}.{number}" for number in range(2, len(parts) + 2))
+            if refresh_at <= record.vault_time:
                 write_document(context, name, record.document, record.version, "again")
     except (ServiceError, AuditUnavailableError) as error:
         log.warning("cannot keep Vault from deleting rotator's documents: %s", error)

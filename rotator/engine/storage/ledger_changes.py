@@ -1,8 +1,8 @@
 """An index of the ledgers that commands changed, so that daemons notice within one `daemon.watch`.
 
-A daemon polls secrets and the key listing, but `hold`, `release` and `adopt` change neither. Polling
-every ledger too would double the calls to Vault, so these commands add the target to one document.
-The index is only a hint: if an entry is lost, the next resync reads the ledger.
+A daemon polls secrets and the key listing, but `hold`, `release` and `adopt` change neither.
+Polling every ledger too would double the calls to Vault, so these commands add the target to one
+document. The index is only a hint: if an entry is lost, the next resync reads the ledger.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from rotator.errors import TransientError
 from rotator.ports import LedgerRecord
 
 CHANGE_INDEX_DOCUMENT = spend_document_name("changed")
-"""It is beside the spending reports, because existing Vault policies allow writes there."""
+"""Stored next to the spending reports, because existing Vault policies allow writes there."""
 
 MAX_ENTRIES = 1000
 _MAX_WRITE_ATTEMPTS = 5
@@ -28,24 +28,25 @@ LedgerChanges = Mapping[str, datetime]
 
 
 def record_ledger_changes(context: Context, names: Iterable[str]) -> None:
-    """Add the current ledger versions of some targets to the index.
+    """Add targets to the index, each with the time of its current ledger version.
 
     Raises:
-        ServiceError, AuditUnavailable: the index was not written.
+        ServiceError, AuditUnavailableError: the index could not be written.
     """
     written = {
         name: context.ledgers.read(ledger_document_name(name)).created_time for name in names
     }
-    added = {name: at for name, at in written.items() if at is not None}
+    added = {name: changed_at for name, changed_at in written.items() if changed_at is not None}
     if not added:
         return
     for _ in range(_MAX_WRITE_ATTEMPTS):
         record = context.ledgers.read(CHANGE_INDEX_DOCUMENT)
-        # The latest time wins, because another command may have changed the same ledger after this one.
+        # The latest time wins, because another command may have changed the same ledger after this
+        # one.
         entries = sorted(
             [*_decode_index(record).items(), *added.items()], key=lambda entry: entry[1]
         )
-        targets = {name: at.isoformat() for name, at in entries[-MAX_ENTRIES:]}
+        targets = {name: changed_at.isoformat() for name, changed_at in entries[-MAX_ENTRIES:]}
         if write_document(
             context, CHANGE_INDEX_DOCUMENT, {"targets": targets}, record.version, "changed"
         ):
@@ -56,25 +57,32 @@ def record_ledger_changes(context: Context, names: Iterable[str]) -> None:
 
 
 def read_ledger_changes(context: Context) -> LedgerChanges:
-    """Return the index.
+    """Return the index: by target, when a command last changed its ledger.
 
     Raises:
-        ServiceError: Vault did not respond.
+        ServiceError: the read failed.
     """
     return _decode_index(context.ledgers.read(CHANGE_INDEX_DOCUMENT))
 
 
 def is_snapshot_outdated(snapshot: Snapshot, changes: LedgerChanges) -> bool:
     """Return whether a command changed the target's ledger after the snapshot was taken."""
-    changed_at, seen_at = changes.get(snapshot.target.name), snapshot.observed_ledger.created_time
-    return changed_at is not None and (seen_at is None or seen_at < changed_at)
+    changed_at, observed_version_time = (
+        changes.get(snapshot.target.name),
+        snapshot.observed_ledger.created_time,
+    )
+    return changed_at is not None and (
+        observed_version_time is None or observed_version_time < changed_at
+    )
 
 
 def _decode_index(record: LedgerRecord) -> LedgerChanges:
-    """Return the entries. A damaged index counts as empty, so that the next command replaces it."""
+    """Decode the index. A damaged one counts as empty, so that the next command replaces it."""
     try:
         targets = (record.document or {})["targets"]
-        entries = {name: datetime.fromisoformat(at) for name, at in targets.items()}
+        entries = {name: datetime.fromisoformat(changed_at) for name, changed_at in targets.items()}
     except (KeyError, TypeError, ValueError, AttributeError):
         return {}
-    return {name: at for name, at in entries.items() if at.tzinfo is not None}
+    return {
+        name: changed_at for name, changed_at in entries.items() if changed_at.tzinfo is not None
+    }

@@ -1,4 +1,8 @@
-"""Writes the sign of life, and reads it. It needs no audit event: it also says that none can be written."""
+"""Writes and reads the liveness record, which shows when and where rotator last ran.
+
+These writes are not audited, because the record must also be able to report that the audit trail is
+unwritable.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 
-from rotator.core.keys.installation import INSTALLATION_DOCUMENT as INSTALLATION
+from rotator.core.keys.installation import INSTALLATION_DOCUMENT
 from rotator.core.model.liveness import LIVENESS_INTERVAL, NO_RUN_MESSAGE, LastRun
 from rotator.engine.context import Context, log
 from rotator.engine.storage.usage_reports import spend_document_name
@@ -14,74 +18,84 @@ from rotator.errors import AuditUnavailableError, CheckAndSetConflictError, Serv
 from rotator.ports import LedgerRecord, LedgerStore
 
 LIVENESS_DOCUMENT = spend_document_name("last-run")
-"""It is beside the spending reports because Vault policies of the second release allow that place."""
+"""Stored next to the spending reports, because Vault policies of release 2 allow writes there."""
 
 
 def write_liveness(context: Context, *, rules_digest: str, is_daemon: bool) -> float:
-    """Write that this process looks after the targets, and return in how many seconds to do so again.
+    """Record that this process is running, and return the seconds until the next call is due.
 
-    Several processes together write no more often than one, unless they have something else to say.
+    The write is skipped while a running daemon's record is recent and has the same content, so that
+    several processes together write no more often than one. Errors are only logged.
 
     Args:
-        rules_digest: of the configuration in force.
-        is_daemon: whether this is a daemon.
+        rules_digest: the digest of the configuration in use.
+        is_daemon: whether this process is a daemon, and so promises another record.
     """
     try:
         context.audit.check()
-        records = True
+        can_write_audit = True
     except AuditUnavailableError as error:
         log.error("the audit trail cannot be written: %s", error)
-        records = False
+        can_write_audit = False
     try:
         record = context.ledgers.read(LIVENESS_DOCUMENT)
-        now, former = record.vault_time, _decode_last_run(record)
-        same = former is not None and (former.can_write_audit, former.rules_digest) == (
-            records,
+        now, previous = record.vault_time, _decode_last_run(record)
+        is_unchanged = previous is not None and (
+            previous.can_write_audit,
+            previous.rules_digest,
+        ) == (
+            can_write_audit,
             rules_digest,
         )
-        if former is not None and same and former.is_healthy(now):
-            left = former.at + LIVENESS_INTERVAL - now
-            if timedelta() < left <= LIVENESS_INTERVAL and former.is_daemon_running(now):
-                return left.total_seconds()
+        if previous is not None and is_unchanged and previous.is_healthy(now):
+            remaining = previous.at + LIVENESS_INTERVAL - now
+            if timedelta() < remaining <= LIVENESS_INTERVAL and previous.is_daemon_running(now):
+                return remaining.total_seconds()
         next_at = now + LIVENESS_INTERVAL if is_daemon else None
-        sign = LastRun(now, context.identity.host, records, next_at, rules_digest)
-        context.ledgers.write(LIVENESS_DOCUMENT, sign.to_json(), record.version)
+        last_run = LastRun(now, context.identity.host, can_write_audit, next_at, rules_digest)
+        context.ledgers.write(LIVENESS_DOCUMENT, last_run.to_json(), record.version)
     except CheckAndSetConflictError:
-        pass  # another process has just done so
+        # Another process has just written the record.
+        pass
     except ServiceError as error:
         log.debug("no sign of life could be written: %s", error)
     return LIVENESS_INTERVAL.total_seconds()
 
 
 def mark_daemon_stopped(context: Context) -> None:
-    """Write that the daemon on this machine has stopped, if its sign of life is the last one."""
+    """Mark the liveness record as stopped, if a running daemon on this host wrote it."""
     with suppress(ServiceError):
         record = context.ledgers.read(LIVENESS_DOCUMENT)
-        former, now = _decode_last_run(record), record.vault_time
+        previous, now = _decode_last_run(record), record.vault_time
         if (
-            former is not None
-            and former.host == context.identity.host
-            and former.is_daemon_running(now)
+            previous is not None
+            and previous.host == context.identity.host
+            and previous.is_daemon_running(now)
         ):
-            sign = replace(former, at=now, next_at=now)
-            context.ledgers.write(LIVENESS_DOCUMENT, sign.to_json(), record.version)
+            last_run = replace(previous, at=now, next_at=now)
+            context.ledgers.write(LIVENESS_DOCUMENT, last_run.to_json(), record.version)
 
 
 def read_last_run(ledgers: LedgerStore, rules_digest: str) -> tuple[LastRun | None, str] | None:
-    """Return the last sign of life and what it means now, or None if rotator has done nothing yet.
+    """Return the liveness record and a message that describes it.
 
-    If there is no sign, somebody only rotates by hand, and no old key is ever disabled.
+    Returns:
+        None if rotator was never set up, or if the read fails. The record in the pair is None if
+            the installation exists but no run is known: keys are then only rotated manually, and
+            old keys are never disabled.
     """
     try:
         record = ledgers.read(LIVENESS_DOCUMENT)
-        if (found := _decode_last_run(record)) is not None:
-            return found, found.describe(record.vault_time, rules_digest)
-        return (None, NO_RUN_MESSAGE) if ledgers.read(INSTALLATION).version else None
+        if (last_run := _decode_last_run(record)) is not None:
+            return last_run, last_run.describe(record.vault_time, rules_digest)
+        return (None, NO_RUN_MESSAGE) if ledgers.read(INSTALLATION_DOCUMENT).version else None
     except ServiceError:
-        return None  # then much more is amiss, and said
+        # The caller's other reads fail too, and report the error.
+        return None
 
 
 def _decode_last_run(record: LedgerRecord) -> LastRun | None:
+    """Decode the liveness record, or return None if it is missing or damaged."""
     try:
         return LastRun.from_json(record.document) if record.document is not None else None
     except (ValueError, TypeError, KeyError):

@@ -41,5 +41,6 @@ def record_propagation(
         result=Result.FOUND,
         propagation_seconds=seconds,
     )
-    with suppress(AuditUnavailableError):  # that is logged, and the change itself is recorded
+    # The error is already logged, and the change itself has been audited.
+    with suppress(AuditUnavailableError):
         append_audit_event(context, event)

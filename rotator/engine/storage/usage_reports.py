@@ -1,4 +1,4 @@
-"""What is stored of spending: the books, what others may read of them, and weeks and months that are over."""
+"""Names and reads the stored spending documents: key usage, the daily report and closed periods."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from rotator.errors import RejectedError
 from rotator.ports import LedgerRecord, LedgerStore
 
 CURRENT_REPORT_NAME = "so-far"
-"""What others may read, and what the second and third release go on from."""
+"""The daily per-target report. Other programs read it, and releases 2 and 3 continue from it."""
 
 KEY_USAGE_NAME = "keys"
-"""The books themselves."""
+"""The usage of each key, from which all reports are computed."""
 
 PERIOD_LENGTHS: tuple[PeriodLength, ...] = ("weekly", "monthly")
 
 
 def spend_document_name(period: str) -> str:
-    """Return the name of the document that keeps a period, such as ``spend/2026-12``."""
+    """Return the name of a document in the spending folder, such as ``spend/2026-12``."""
     return f"spend/{period}"
 
 
 def iter_spend_document_names(now: datetime) -> Iterator[str]:
-    """Yield the names of all reports of the last year."""
+    """Yield the names of the current spending documents, and of the last year's reports."""
     yield from map(spend_document_name, (CURRENT_REPORT_NAME, KEY_USAGE_NAME))
-    days = (now - timedelta(days=each) for each in range(0, 371, 7))
+    days = (now - timedelta(days=days_ago) for days_ago in range(0, 371, 7))
     periods = dict.fromkeys(
         format_period_name(length, day) for day in days for length in PERIOD_LENGTHS
     )
@@ -36,34 +36,36 @@ def iter_spend_document_names(now: datetime) -> Iterator[str]:
 
 
 def read_period_usage(ledgers: LedgerStore, name: str) -> PeriodUsage | None:
-    """Return what was spent in a week or month that is over, or None if nobody wrote it down.
+    """Return the report of a closed week or month, or None if none was stored.
 
     Raises:
-        ServiceError: Vault did not answer, or the document is damaged.
+        ServiceError: the read failed, or the document is damaged.
     """
     record = read_chunked_document(ledgers, spend_document_name(name))
     try:
         return PeriodUsage.from_json(record.document) if record.document is not None else None
     except (ValueError, TypeError, KeyError, AttributeError):
-        told = "the document is damaged: restore an older version"
-    raise RejectedError("vault", f"read {spend_document_name(name)}", told)
+        cause = "the document is damaged: restore an older version"
+    raise RejectedError("vault", f"read {spend_document_name(name)}", cause)
 
 
 def read_stored_usage(ledgers: LedgerStore) -> tuple[LedgerRecord, UsageSnapshot | None]:
-    """Return the stored books, and what they were read from.
+    """Return the record of the key usage document, and the stored usage or None.
+
+    If that document is missing or damaged, the usage comes from the daily report.
 
     Raises:
-        ServiceError: Vault did not answer.
+        ServiceError: a read failed.
     """
     record = read_chunked_document(ledgers, spend_document_name(KEY_USAGE_NAME))
-    books = decode_usage(record)
-    return record, books or decode_usage(
+    usage = decode_usage(record)
+    return record, usage or decode_usage(
         read_chunked_document(ledgers, spend_document_name(CURRENT_REPORT_NAME))
     )
 
 
 def decode_usage(record: LedgerRecord) -> UsageSnapshot | None:
-    """Return the books that a document holds, or None."""
+    """Decode a usage document, or return None if it is missing or damaged."""
     if record.document is None:
         return None
     try:
@@ -74,16 +76,15 @@ def decode_usage(record: LedgerRecord) -> UsageSnapshot | None:
 
 
 def load_usage(context: Context) -> UsageSnapshot | None:
-    """Return the books as this process knows them, or as they were stored last.
+    """Return the cached usage, reading it from the store if none is cached. None if it is unknown.
 
     Raises:
-        ServiceError: Vault did not answer.
+        ServiceError: the read failed for a reason other than a rejection.
     """
     if context.fleet.usage.latest is None:
         try:
             context.fleet.usage.store(read_stored_usage(context.ledgers)[1])
-        except (
-            RejectedError
-        ) as error:  # a right that is missing must not keep a target without a key
+        except RejectedError as error:
+            # A missing permission must not keep a target from getting a key.
             log.warning("what deleted keys had spent is unknown: %s", error)
     return context.fleet.usage.latest

@@ -1,4 +1,4 @@
-"""How many changes all processes made today, since OpenRouter limits them per account and day."""
+"""Counts today's OpenRouter writes across processes, because the daily quota is per account."""
 
 from __future__ import annotations
 
@@ -12,61 +12,64 @@ WRITE_COUNT_DOCUMENT = "writes"
 """The document's name under the state prefix."""
 
 MIN_WRITES_TO_SYNC = 20
-"""So many changes of one process are worth a note; a few by hand are not."""
+"""An exiting process updates the shared count only if it has at least this many unsynced writes."""
 
 QUOTA_WARNING_FRACTION = 0.8
-"""From this share of the day's changes on, people should know. Schedules wait from 0.9 on."""
+"""The used fraction of the daily quota from which operators are warned. Schedules stop at 0.9."""
 
 
 def decode_write_count(record: LedgerRecord, day: date) -> int:
-    """Return how many changes the document counts for a day (UTC)."""
-    known = record.document or {}
-    count = known.get("count") if known.get("day") == day.isoformat() else 0
+    """Return the stored number of writes for a UTC day, or 0 if the document is for another day."""
+    document = record.document or {}
+    count = document.get("count") if document.get("day") == day.isoformat() else 0
     return count if isinstance(count, int) else 0
 
 
 def read_todays_write_count(ledgers: LedgerStore) -> int:
-    """Return how many changes were made today, as Vault's clock has it.
+    """Return the stored number of writes for the current day by Vault's clock.
 
     Raises:
-        ServiceError: the document cannot be read.
+        ServiceError: the read failed.
     """
     record = ledgers.read(WRITE_COUNT_DOCUMENT)
     return decode_write_count(record, record.vault_time.date())
 
 
 def check_write_quota(ledgers: LedgerStore, writes_per_day: int) -> str | None:
-    """Say that few changes are left today, or that nobody may know, or return None."""
+    """Return a warning if the daily quota is nearly used or its count may not be read, or None."""
     try:
-        made = read_todays_write_count(ledgers)
+        write_count = read_todays_write_count(ledgers)
     except (RejectedError, UnauthorizedError) as error:
-        lacks = "Cannot tell how many key changes are left today (see `rotator vault-policy`)"
-        return f"{lacks}: {error}"
+        message = "Cannot tell how many key changes are left today (see `rotator vault-policy`)"
+        return f"{message}: {error}"
     except ServiceError:
-        return None  # then much more is amiss
-    if made < QUOTA_WARNING_FRACTION * writes_per_day:
+        # The caller's other reads fail too, and report the error.
+        return None
+    if write_count < QUOTA_WARNING_FRACTION * writes_per_day:
         return None
     return (
-        f"{made:,} of the {writes_per_day:,} key changes that OpenRouter allows today are used. "
+        f"{write_count:,} of the {writes_per_day:,} key changes that OpenRouter allows today are used. "
         "The last tenth is for new customers and what is urgent"
     )
 
 
 def sync_write_count(context: Context) -> None:
-    """Add this process's changes to those of the others, and learn of theirs.
+    """Add this process's writes to the shared count, and pass the total to the rate limiter.
 
-    Best effort: without it, OpenRouter refuses what is too much, and urgent work may wait, too.
+    This is best effort. Without it, OpenRouter enforces the quota itself, but no share is reserved
+    for urgent writes.
     """
-    day, own = context.rate_limiter.unsynced_writes()
+    day, unsynced = context.rate_limiter.unsynced_writes()
     try:
         record = context.ledgers.read(WRITE_COUNT_DOCUMENT)
-        others = decode_write_count(record, day)
-        if own:
-            document = {"day": day.isoformat(), "count": others + own}
+        stored_count = decode_write_count(record, day)
+        if unsynced:
+            document = {"day": day.isoformat(), "count": stored_count + unsynced}
             context.ledgers.write(WRITE_COUNT_DOCUMENT, document, record.version)
-    except CheckAndSetConflictError:  # the next time
+    except CheckAndSetConflictError:
+        # The writes stay unsynced, so the next call adds them.
         return
     except ServiceError as error:
         log.warning("cannot count the day's changes: %s", error)
         return
-    context.rate_limiter.mark_writes_synced(day, own, others)
+    context.rate_limiter.mark_writes_synced(day, unsynced, stored_count)
