@@ -39,39 +39,39 @@ DEFAULT_CONFIG_PATH = "/etc/rotator/config.toml"
 
 COMMAND_SECTIONS = {
     "Set up and run": {
-        "init": ("init.command", "Find your keys in Vault, and write a first configuration."),
-        "check": ("check", "Check the set-up, and that applications have keys."),
-        "selftest": ("selftest", "Test that OpenRouter behaves as rotator assumes."),
+        "init": ("init.command", "Find your keys in Vault and write a configuration file."),
+        "check": ("check", "Check the configuration, connections and permissions."),
+        "selftest": ("selftest", "Test rotator's assumptions against your OpenRouter account."),
         "vault-policy": (
             "vault_policy",
-            "Print the least Vault policy for the configuration.",
+            "Print a Vault policy with the permissions rotator needs.",
         ),
-        "run": ("run", "Run the daemon, or one pass with --once."),
-        "notify": ("notify", "Test the messages to people."),
-        "uninstall": ("uninstall", "Remove rotator, but no key that is in use."),
+        "run": ("run", "Run the rotation daemon, or run once from cron with --once."),
+        "notify": ("notify", "Send a test notification."),
+        "uninstall": ("uninstall", "Remove rotator's state. Keys in use keep working."),
     },
-    "Look (changes nothing)": {
-        "status": ("status", "Show each target: its key, the next rotation, problems."),
-        "plan": ("plan", "Show what happens next, and why."),
-        "history": ("history", "Tell what happened, in sentences."),
-        "spend": ("spend", "Show what each target spent: now, last week, or in a month."),
-        "keys": ("keys", "Show every key of the account, and its use."),
-        "audit": ("audit", "Verify the files of an audit trail."),
+    "Inspect": {
+        "status": ("status", "Show each target's key, next rotation and problems."),
+        "plan": ("plan", "Preview what rotator will do next, and why."),
+        "history": ("history", "Show past rotations and other events."),
+        "spend": ("spend", "Report spending by target, customer or group."),
+        "keys": ("keys", "List all keys of the account, or disable an unused key."),
+        "audit": ("audit", "Check the audit trail for tampering."),
     },
-    "Act on keys": {
-        "leaked": ("leaked.command", "Identify leaked keys, replace them and disable them."),
-        "rotate": ("rotate", "Replace keys now; return when the new key is served."),
-        "rollback": ("rollback", "Serve the previous key again."),
-        "retire": ("retire", "Disable old keys now, used or not."),
-        "adopt": ("adopt", "Take over a key that rotator did not make."),
-        "hold": ("hold", "Pause a target until you release it."),
-        "release": ("release", "End a hold, and retry what failed."),
+    "Manage keys": {
+        "leaked": ("leaked.command", "Identify leaked keys, replace them and revoke them."),
+        "rotate": ("rotate", "Replace a target's key now, regardless of the schedule."),
+        "rollback": ("rollback", "Undo a rotation: go back to the previous key."),
+        "retire": ("retire", "Revoke a target's old keys now, even if they are in use."),
+        "adopt": ("adopt", "Start managing an existing key without replacing it."),
+        "hold": ("hold", "Pause the rotation of a target. Its keys keep working."),
+        "release": ("release", "Resume rotation after a hold, and retry failed changes."),
     },
     "Customers": {
-        "member": ("member.command", "Add, change, suspend and end customers."),
+        "member": ("member.command", "Add, change, suspend and remove customers and their keys."),
     },
-    "For the shell": {
-        "completion": ("completion", "Print tab completion for bash, zsh or fish."),
+    "Shell": {
+        "completion": ("completion", "Print a tab completion script for bash, zsh or fish."),
     },
 }
 """The sections of ``rotator --help``. Each maps a command's name to its module and summary."""
@@ -328,23 +328,33 @@ def report_error(error: RotatorError) -> int:
 @click.option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"]),
-    help="Log this much to standard error, instead of what the configuration says.",
+    help="Log to standard error at this level, overriding the configuration.",
 )
 @click.pass_context
 def cli(ctx: click.Context, path: Path, log_level: str | None) -> None:
-    """Replace OpenRouter API keys on a schedule, and always serve a working one from Vault.
+    """Rotate OpenRouter API keys on a schedule, and publish them in Vault.
+
+    Applications read their key from a field of a Vault secret. Each field that rotator manages is
+    called a target, and the key that is currently in the field is its served key. After a rotation,
+    the old key keeps working for a grace period. Once it is no longer used, rotator disables it and
+    later deletes it.
+
+    Run `rotator COMMAND --help` for the details of a command.
 
     \b
     Examples:
-      rotator check                      is everything set up?
-      rotator plan                       what happens next, and why
-      rotator run                        the daemon, in the foreground
-      rotator rotate billing-api         replace one key now
+      rotator init                 # write a first configuration
+      rotator check                # verify the setup
+      rotator plan                 # preview what rotator will do
+      rotator run                  # start the daemon in the foreground
+      rotator rotate billing-api   # replace one target's key now
 
     \b
-    Exit codes: 0 done, or nothing to do; 1 something failed; 2 wrong command
-    line or configuration; 3 something needs attention (`rotator status` says why).
-    `rotator COMMAND --help` explains a command.
+    Exit codes:
+      0  success, or nothing to do
+      1  an operation failed
+      2  the command line or the configuration is invalid
+      3  you need to act; `rotator status` says why
     """
     reserve_stdout_for_audit(False)
     ctx.obj = CliSession(path, log_level)

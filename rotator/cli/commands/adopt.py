@@ -28,7 +28,7 @@ from rotator.services.adoption import AdoptionRequest, adopt_instance_keys, adop
     "--all",
     "everything",
     is_flag=True,
-    help="Vault was restored, moved or lost: take over all keys of this `instance`.",
+    help="After Vault was restored, moved or lost, take over all keys that were created under the configured `instance` name.",
 )
 @timeout_option
 @json_option
@@ -41,21 +41,27 @@ def adopt(
     timeout: timedelta | None,
     as_json: bool,
 ) -> int:
-    """Take over the key that a target serves, without replacing it now.
+    """Start managing the existing key of the target NAME, without replacing it.
 
-    The daemon takes over keys of the account by itself when it sees them. This command looks
-    again now, and lets an overdue key wait for its next scheduled rotation.
+    The daemon automatically adopts any key of your OpenRouter account that it finds in a target's
+    secret. Use this command to adopt the key immediately. If the key is already overdue for rotation,
+    it is then kept until its next scheduled rotation.
 
-    After Vault was restored from a backup, it does not know the account's newer keys. With --all
-    they become old keys, and go as after any rotation. If this Vault is a copy that somebody else
-    goes on using, set `vault.copy_of` instead.
-
-    Exit code: 0 rotator manages the key; 1 failed; 3 the value is not a key of this account.
+    Use --all after you restore Vault from a backup, because the backup does not know about keys that
+    rotator created later. These keys become old keys, and are disabled and deleted as after any
+    rotation. If this Vault is a copy and the original is still in use, do not use --all: set
+    `vault.copy_of` in the configuration instead.
 
     \b
     Examples:
       rotator adopt billing-api
-      rotator adopt --all                after Vault was restored or moved
+      rotator adopt --all   # after Vault was restored or moved
+
+    \b
+    Exit codes:
+      0  rotator manages the key
+      1  the adoption failed
+      3  the secret's value is not a key of this account
     """
     if (name is None) is not everything:
         both = "name a target or use --all, not both"

@@ -26,27 +26,32 @@ _LARGE_FILE_BYTES = 50_000_000
 
 @click.group()
 def audit() -> None:
-    """Work with audit trails."""
+    """Check the audit trail, rotator's log of every change that it makes.
+
+    \b
+    Examples:
+      rotator audit verify /var/log/rotator/audit.jsonl*
+    """
 
 
-@audit.command(short_help="Verify that nothing was changed, and that each intent has an outcome.")
+@audit.command(short_help="Check audit trail files for tampering and unfinished changes.")
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
 @click.option(
     "--head",
     "heads",
     multiple=True,
     metavar="HASH",
-    help="The digest of a line that must be there, as a ledger has it. Shows a cut end. Repeatable.",
+    help="Require a line with this SHA-256, to detect a truncated file. Repeatable.",
 )
 @click.option(
     "--ledgers",
     is_flag=True,
-    help="Look also for every line that Vault remembers. Run this on the machine that wrote them.",
+    help="Require every line whose SHA-256 rotator saved in its stored state. Use this on the machine that wrote the files.",
 )
 @click.option(
     "--recording",
     is_flag=True,
-    help="The files are logs of standard output: several trails, with log prefixes and other lines.",
+    help="Read captured standard output, as from journalctl or kubectl logs. It may have line prefixes, other log lines and several audit trails.",
 )
 @json_option
 @pass_session
@@ -59,10 +64,14 @@ def verify(
     recording: bool,
     as_json: bool,
 ) -> int:
-    """Verify the files of one trail, in any order. Packed files (.gz) work too; "-" is standard input.
+    """Check audit trail files for tampering and unfinished changes.
 
-    Exit code 0 if all is well, 1 if something is wrong or a non-empty file has no events, 2 if a
-    file cannot be read.
+    Each line of the audit trail contains the hash of the previous line. The command follows this
+    chain to detect lines that were modified, removed or inserted. It also checks that every change
+    that was started has a recorded outcome.
+
+    Give the files of one audit trail, in any order. They may be compressed (.gz). Use "-" to read
+    standard input.
 
     \b
     Examples:
@@ -70,6 +79,12 @@ def verify(
       rotator audit verify --ledgers /var/log/rotator/audit.jsonl*
       rotator audit verify audit.jsonl --head 4c5e...
       kubectl logs rotator-5d8f9c-x2x7b | rotator audit verify --recording -
+
+    \b
+    Exit codes:
+      0  no problems were found
+      1  a problem was found, or a non-empty file contains no events
+      2  a file cannot be read
     """
     if "" in heads:  # old scripts read the digest from a ledger field that no longer exists
         warn(

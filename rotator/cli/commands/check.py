@@ -19,27 +19,37 @@ from rotator.services.health_check.workflow import HealthCheckRequest, check_hea
 
 @click.command()
 @click.argument("names", nargs=-1, metavar="[NAME...]", shell_complete=complete_target)
-@click.option("--offline", is_flag=True, help="Check only the configuration file, send nothing.")
+@click.option(
+    "--offline",
+    is_flag=True,
+    help="Only validate the configuration file. Make no network requests.",
+)
 @click.option("--strict", is_flag=True, help="Exit with 1 if there is any warning.")
 @json_option
 @pass_session
 def check(
     session: CliSession, *, names: tuple[str, ...], offline: bool, strict: bool, as_json: bool
 ) -> int:
-    """Check the configuration, Vault, OpenRouter, rotator's rights there, and what applications get.
+    """Check the configuration, connections and permissions. Changes nothing.
 
-    Changes nothing. With names, the keys of these targets are asked about themselves, too: that shows
-    spent budgets of OpenRouter's workspaces and guardrails. If a check fails, the line below it says
-    what to do.
+    Verifies that rotator can reach Vault and OpenRouter, that it has the permissions it needs, and
+    that applications have working keys. Each failed check is followed by how to fix it.
 
-    Exit code: 0 all is well; 1 a check failed or, with --strict, warned; 2 the configuration has a mistake; 3 somebody has to
-    act: an application is refused, or the management key.
+    With the NAME of a target, also test that target's key against OpenRouter. This detects an
+    exhausted budget of an OpenRouter workspace or guardrail.
 
     \b
     Examples:
       rotator check
       rotator check billing-api
-      rotator check --offline --strict   in CI, before you deploy a change
+      rotator check --offline --strict   # validate a configuration in CI
+
+    \b
+    Exit codes:
+      0  all checks passed
+      1  a check failed, or there is a warning and --strict is set
+      2  the configuration is invalid
+      3  you need to act, for example because OpenRouter rejects a key
     """
     request = HealthCheckRequest(names, offline=offline)
     results = check_health(session.load_config(), request, terminal_caller())

@@ -11,12 +11,12 @@ from rotator.cli.output import is_terminal
 @click.command()
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 def completion(shell: str) -> None:
-    """Print the completion script for a shell. It also completes the names of your targets.
+    """Print a tab completion script for commands, options and target names.
 
     \b
     Examples:
-      eval "$(rotator completion bash)"              in ~/.bashrc
-      eval "$(rotator completion zsh)"               in ~/.zshrc
+      eval "$(rotator completion bash)"   # add this to ~/.bashrc
+      eval "$(rotator completion zsh)"    # add this to ~/.zshrc
       rotator completion fish > ~/.config/fish/completions/rotator.fish
     """
     completion_class = get_completion_class(shell)

@@ -42,20 +42,28 @@ def _parse_since(value: str) -> datetime:
     metavar="WHEN",
     default="30d",
     type=_parse_since,
-    help="How far to look back: 7d, or a date such as 2026-12-24.  [default: 30d]",
+    help="Show events since this time: a duration such as 7d, or a date such as 2026-12-24.  [default: 30d]",
 )
 @json_option
 @pass_session
 def history(session: CliSession, *, names: tuple[str, ...], since: datetime, as_json: bool) -> int:
-    """Tell what happened to targets, the newest last.
+    """Show past rotations and other events, oldest first.
 
-    This comes from the audit trail of this machine. What that does not have, the ledgers in Vault
-    tell in part. The exit code is 1 if nothing was found and a part of the trail is unreadable.
+    With the NAME of a target, show only that target's events.
+
+    The events come from the audit trail on this machine. If the audit trail does not cover the whole
+    period, rotator fills the gap from the state that it stores for each target (its ledger), which
+    has less detail.
 
     \b
     Examples:
       rotator history
       rotator history billing-api --since 7d
+
+    \b
+    Exit codes:
+      0  success
+      1  no events were found, but part of the audit trail is unreadable
     """
     config = session.load_config(lenient=True)
     result = read_history(config, HistoryRequest(names, since), terminal_caller())

@@ -28,22 +28,26 @@ from rotator.services.holds import (
     required=True,
     type=parse_reason_option,
     metavar="TEXT",
-    help="The reason, which `rotator status` shows.",
+    help="The reason for the hold. `rotator status` shows it.",
 )
 @click.option(
     "--until",
     type=parse_future_day,
     metavar="DAY",
-    help="The day on which the hold ends by itself: a weekday or a date.",
+    help="Resume automatically at the start of this day (a weekday or a date), in local time.",
 )
 @timeout_option
 @pass_session
 def hold(
     session: CliSession, *, name: str, why: str, until: datetime | None, timeout: timedelta | None
 ) -> int:
-    """Pause a target: no key is rotated by schedule, disabled or deleted.
+    """Pause the rotation of the target NAME. Its keys keep working.
 
-    The hold lasts until you release it, or until the day in --until begins, in this machine's time zone. Returns when no change is in progress any more. `rotator rotate NAME` still works.
+    While a target is on hold, rotator does not rotate its key on schedule, and does not disable or
+    delete its old keys. You can still rotate it manually with `rotator rotate NAME`.
+
+    The hold lasts until you run `rotator release NAME`, or until the day given with --until. If a
+    change to the target is in progress, the command waits for it to finish.
 
     \b
     Examples:

@@ -50,12 +50,14 @@ _MAX_ROWS_ON_TERMINAL = 40
     "--idle",
     type=parse_duration_option,
     metavar="DURATION",
-    help="Only keys that were not used for so long, such as 90d.",
+    help="Show only keys that have been unused for this long, such as 90d.",
 )
-@click.option("--unlimited", is_flag=True, help="Only working keys without a spending limit.")
+@click.option(
+    "--unlimited", is_flag=True, help="Show only working keys that have no spending limit."
+)
 @key_file_option
-@base_url_option(help="Where OpenRouter is, without a configuration.")
-@click.option("--all", "everything", is_flag=True, help="Show every line, also on a terminal.")
+@base_url_option(help="The URL of the OpenRouter API, when running without a configuration.")
+@click.option("--all", "everything", is_flag=True, help="Do not shorten a long list on a terminal.")
 @csv_option
 @json_option
 @pass_session
@@ -72,16 +74,18 @@ def keys(
     as_csv: bool,
     as_json: bool,
 ) -> None:
-    """Show every key of the account: its last use, what it spent, and what it could still spend.
+    """List all keys of the OpenRouter account, with last use, spending and limit.
 
-    All this needs is a management key: in OPENROUTER_MANAGEMENT_KEY, or in --key-file. With a
-    configuration it uses the management key named there, and also says whose key it is. It changes
-    nothing.
+    The list includes keys that rotator does not manage. Listing changes nothing.
+
+    No configuration is needed if you provide an OpenRouter management key in
+    OPENROUTER_MANAGEMENT_KEY or with --key-file. With a configuration, the command uses the
+    configured management key, and also shows which target owns each key.
 
     \b
     Examples:
-      rotator keys                       needs no configuration
-      rotator keys --idle 90d            keys that nobody needs any more
+      rotator keys
+      rotator keys --idle 90d   # find unused keys
       rotator keys --unlimited --csv > keys.csv
       rotator keys disable 3f9a21c07b44
     """
@@ -211,15 +215,18 @@ def _entry_fields(entry: KeyListEntry) -> dict[str, Any]:
     return dict(zip(_COLUMNS, values, strict=True))
 
 
-@keys.command(short_help="Disable a key that is not needed any more.")
+@keys.command(short_help="Revoke a key that no target uses.")
 @click.argument("key", metavar="HASH")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_session
 def disable(session: CliSession, *, key: str, yes: bool) -> None:
-    """Disable a key of the account. `rotator keys enable HASH` enables it again.
+    """Revoke a key that no target uses. Undo this with `rotator keys enable`.
 
-    HASH is a key's hash from `rotator keys`, or how it begins. A key that a target serves or still
-    remembers is refused. This needs the configuration, since the audit trail records it.
+    HASH is the key's hash or the start of it, as shown by `rotator keys`. The key is disabled, not
+    deleted. The command needs a configuration, because it records the change in the audit trail.
+
+    It does not accept a target's keys. To replace a target's current key, use `rotator rotate`. To
+    disable a target's old key, use `rotator retire`.
 
     \b
     Examples:
@@ -229,11 +236,13 @@ def disable(session: CliSession, *, key: str, yes: bool) -> None:
     _change_state(session, KeyStateRequest(key, disabled=True), yes=yes)
 
 
-@keys.command(short_help="Switch a disabled key on again.")
+@keys.command(short_help="Enable a disabled key again.")
 @click.argument("key", metavar="HASH")
 @pass_session
 def enable(session: CliSession, *, key: str) -> None:
-    """Enable a key that `rotator keys disable` disabled.
+    """Enable a key again after `rotator keys disable`.
+
+    HASH is the key's hash or the start of it, as shown by `rotator keys`.
 
     \b
     Examples:

@@ -14,13 +14,21 @@ from rotator.services.notifications import send_test_notification
 
 @click.group()
 def notify() -> None:
-    """Messages to people, as [notify] in the configuration says."""
+    """Test the notifications that are configured in the [notify] table.
+
+    \b
+    Examples:
+      rotator notify test
+    """
 
 
 @notify.command()
 @pass_session
 def test(session: CliSession) -> int:
-    """Send one message to every receiver.
+    """Send a test notification to every destination.
+
+    The destinations, such as a chat channel or an email address, are configured in the [notify]
+    table.
 
     \b
     Examples:

@@ -42,22 +42,24 @@ from rotator.services.status_query import StatusRequest, StatusRow, query_status
     "--horizon",
     type=parse_duration_option,
     metavar="DURATION",
-    help="Show instead how many keys are replaced on each day, such as 30d.",
+    help="Forecast the number of rotations per day over this period, such as 30d.",
 )
 @json_option
 @all_option
 @pass_session
 def plan(session: CliSession, *, horizon: timedelta | None, as_json: bool, everything: bool) -> int:
-    """Show what rotator does next for each target, when, and why. Changes nothing.
+    """Preview what rotator will do next for each target, when and why.
 
-    Asks the same planner as the daemon. It reads secrets only of targets that rotator has not seen
-    yet, to find out what it will do with them. docs/reasons.md explains the codes in brackets.
-    The exit codes are those of `rotator status`.
+    This is a dry run: it uses the same logic as the daemon, but changes nothing. It reads key values
+    only for new targets, to find out what rotator will do with them.
+
+    docs/reasons.md explains the reason codes in parentheses. The exit codes are the same as for
+    `rotator status`.
 
     \b
     Examples:
       rotator plan
-      rotator plan --horizon 30d         does it fit into the account's changes a day?
+      rotator plan --horizon 30d   # will rotations fit the daily write quota?
       rotator plan --json | jq '.targets[] | select(.change != null)'
     """
     if horizon is not None and as_json:

@@ -34,16 +34,21 @@ from rotator.services.holds import (
 @timeout_option
 @pass_session
 def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int:
-    """End a hold, forget past failures, and do at once what is due.
+    """Resume the rotation of the target NAME after `rotator hold`.
 
-    If too many customers were suspended or ended within 24 hours, the rest waits for you: NAME is one
-    of them, or the group for all. With a group, all whose key failed are tried again, too; holds stay.
+    This also clears the target's past failures, so that anything that is due or has failed is tried
+    immediately.
+
+    The command also approves cutting off customers. As a safeguard, if too many customers would
+    lose access within 24 hours, rotator does not apply these changes until you approve them. Give
+    GROUP/CUSTOMER as NAME to approve the change for one customer, or GROUP to approve all.
+    Releasing a group also retries its failed customers, but does not end their holds.
 
     \b
     Examples:
-      rotator release billing-api
-      rotator release customers
-      rotator release customers/acme
+      rotator release billing-api      # resume a paused target
+      rotator release customers/acme   # approve cutting off one customer
+      rotator release customers        # approve all pending changes in a group
     """
     config = session.load_config()
     for group in config.groups:

@@ -27,18 +27,24 @@ from rotator.services.old_keys import OldKeyRequest, retire_old_keys
 def retire(
     session: CliSession, *, name: str, key: str | None, timeout: timedelta | None, as_json: bool
 ) -> int:
-    """Disable old keys of a target now, even if they are still used.
+    """Revoke the old keys of the target NAME now, even if they are in use.
 
-    Returns when they are disabled. Applications that still use them fail from then on. The
-    served key is never touched. HASH is an old key's hash from `rotator status NAME`, or how it
-    begins. Without it, all old keys of the target are disabled.
+    After a rotation, the old key normally keeps working for a grace period. This command disables it
+    immediately, so applications that still use it will fail. The target's current key is not
+    affected. You can undo this with `rotator rollback` until the old key is deleted.
 
-    Exit code: 0 they are disabled, or there were none; 1 a key still works, the message says why.
+    By default, all old keys of the target are disabled. To disable only one, give its HASH or the
+    start of it, as shown by `rotator status NAME`.
 
     \b
     Examples:
       rotator retire billing-api
       rotator retire billing-api 3f9a21c07b44
+
+    \b
+    Exit codes:
+      0  the old keys are disabled, or there were none
+      1  an old key still works; the message says why
     """
     config = session.load_config()
     with interruptible_caller() as caller:

@@ -32,21 +32,26 @@ from rotator.services.old_keys import OldKeyRequest, roll_back_target
 def rollback(
     session: CliSession, *, name: str, key: str | None, timeout: timedelta | None, as_json: bool
 ) -> int:
-    """Serve the previous key again. Works until that key is deleted, also during a hold.
+    """Undo a rotation: give the target NAME its previous key again.
 
-    The old key is enabled if necessary and checked, then its value is published again
-    from an older version of the secret. Other fields stay as they are. The newer key gets a
-    full grace period, and the schedule starts again.
+    This works until the old key is deleted, and also while the target is on hold. rotator enables the
+    old key if necessary, tests it, and restores its value from an earlier version of the secret.
+    Other fields of the secret are not changed. The newer key keeps working for a full grace period,
+    and the rotation schedule restarts.
 
-    HASH is an old key's hash from `rotator status NAME`, or how it begins. Without it, the key
-    that was served last is used.
-
-    Exit code: 0 it is served; 1 failed or not done in time; 3 something needs attention first.
+    By default, the most recently replaced key is restored. To restore another old key, give its HASH
+    or the start of it, as shown by `rotator status NAME`.
 
     \b
     Examples:
       rotator rollback billing-api
       rotator rollback billing-api 3f9a21c07b44
+
+    \b
+    Exit codes:
+      0  the old key is in the secret again
+      1  the rollback failed or timed out
+      3  you need to fix a problem first; the message says which
     """
     config = session.load_config()
     with interruptible_caller() as caller:

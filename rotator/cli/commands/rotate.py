@@ -50,21 +50,21 @@ _VAULT_UNAVAILABLE_WARNING = (
 
 @click.command()
 @click.argument("names", nargs=-1, metavar="NAME...", shell_complete=complete_target)
-@click.option("--all", "everything", is_flag=True, help="All targets that are not on hold.")
+@click.option("--all", "everything", is_flag=True, help="Rotate all targets, except those on hold.")
 @click.option(
     "--compromised",
     is_flag=True,
-    help="The key has leaked: replace it now, hold or not, and disable all old keys at once.",
+    help="Treat the key as leaked: replace it even during a hold, and revoke all old keys immediately.",
 )
 @click.option(
     "--overwrite-foreign",
     is_flag=True,
-    help="Replace the value even if it is not a key of this account.",
+    help="Overwrite the secret's field even if its value is not a key of this OpenRouter account.",
 )
 @click.option(
     "--yes",
     is_flag=True,
-    help="Do not ask, neither before --all, nor before a text is replaced, nor if a newer rotator wrote a ledger.",
+    help="Do not ask before rotating all targets or overwriting text that is not a key. With --compromised, also proceed if a newer version of rotator wrote the target's state.",
 )
 @timeout_option
 @json_option
@@ -80,16 +80,16 @@ def rotate(
     timeout: timedelta | None,
     as_json: bool,
 ) -> int:
-    """Replace keys now, whatever the schedule. Returns when Vault serves the new key.
+    """Replace the key of the target NAME now, regardless of the schedule.
 
-    Works with and without a daemon. If another process is changing the target, it waits and
-    tries again until the time is up. With --compromised it waits for at most 3 seconds, and
-    returns when all old keys are disabled too. If other targets use one of these keys, they
-    get a new key as well. If no replacement can be published, the leaked key stays enabled, and
-    the message names the `rotator leaked` command that stops the key anyway.
+    The command creates a new key, and returns when that key is in the target's secret. The old key
+    keeps working for the grace period, so that applications have time to switch. The daemon does not
+    have to be running. If another process is changing the target, the command waits until --timeout.
 
-    Exit code: 0 Vault serves the key whose hash is printed, or --all skipped a target on hold;
-    1 failed or not done in time, the message says why; 3 something needs attention first.
+    If the key has leaked, add --compromised to also revoke (disable) all old keys immediately. Other
+    targets that use one of these keys get a new key too. The command then waits at most 3 seconds for
+    another process. If no new key can be published, the leaked key stays enabled, and the error shows
+    the `rotator leaked` command that revokes it anyway.
 
     \b
     Examples:
@@ -97,6 +97,12 @@ def rotate(
       rotator rotate billing-api search --timeout 2m
       rotator rotate --all --json
       rotator rotate billing-api --compromised
+
+    \b
+    Exit codes:
+      0  the new key is in the secret, or --all skipped a target on hold
+      1  the rotation failed or timed out
+      3  you need to fix a problem first; the message says which
     """
     if bool(names) == everything:
         both = "name targets or use --all, not both"

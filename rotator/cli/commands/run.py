@@ -36,23 +36,31 @@ _IDLE_STATES = frozenset(
 
 
 @click.command()
-@click.option("--once", is_flag=True, help="Do what is due now, then exit.")
-@click.option("--json", "as_json", is_flag=True, help="With --once: print a JSON document.")
+@click.option("--once", is_flag=True, help="Do everything that is due now, then exit.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON. Requires --once.")
 @pass_session
 def run(session: CliSession, *, once: bool, as_json: bool) -> int:
-    """Run the daemon in the foreground.
+    """Run the daemon in the foreground. It rotates keys when they are due.
 
-    SIGTERM and SIGINT finish the current step and stop. SIGHUP reads the configuration again.
-    SIGUSR1 rotates every target once.
-
-    Exit code of --once: 0 all is well or on hold; 1 something failed; 3 something needs attention. The
-    daemon exits with 0 after SIGTERM or SIGINT.
+    To run rotator from cron or CI instead of as a daemon, use --once.
 
     \b
     Examples:
       rotator run
-      rotator run --once                 for cron and CI
+      rotator run --once
       rotator run --once --json
+
+    \b
+    Signals to the daemon:
+      SIGTERM, SIGINT  finish the current step, then stop (exit code 0)
+      SIGHUP           reload the configuration
+      SIGUSR1          rotate every target that is not on hold
+
+    \b
+    Exit codes with --once:
+      0  every target is healthy or on hold
+      1  an operation failed
+      3  you need to act; `rotator status` says why
     """
     if as_json and not once:
         raise click.UsageError("use --json with --once; the daemon writes a log instead")

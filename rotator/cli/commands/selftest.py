@@ -68,7 +68,7 @@ def _parse_key_hash_option(value: str) -> str:
 
 
 @click.command()
-@click.option("--yes", is_flag=True, help="Do not ask before the test keys are created.")
+@click.option("--yes", is_flag=True, help="Create the test keys without asking for confirmation.")
 @click.option(
     "--workspace",
     type=click.UUID,
@@ -79,22 +79,22 @@ def _parse_key_hash_option(value: str) -> str:
     "--free-model",
     type=_parse_free_model,
     metavar="MODEL",
-    help="Also check last_used_at, by calling this :free model.",
+    help="Call this :free model to check that OpenRouter reports when a key was last used.",
 )
 @click.option(
     "--paid-model",
     type=_parse_paid_model,
     metavar="MODEL",
-    help="Also check that a limit of 0 blocks this model. If it does not, you pay for one token.",
+    help="Check that a limit of $0 blocks this paid model. If it does not, you pay for one token.",
 )
 @click.option(
     "--other-workspace-key",
     type=_parse_key_hash_option,
     metavar="HASH",
-    help="Also check that this key of another workspace does not look deleted. It is only read.",
+    help="Check that this key, which is in another workspace, is not reported as deleted. The key is not changed.",
 )
 @key_file_option
-@base_url_option(help="Where OpenRouter is, without a configuration.")
+@base_url_option(help="The URL of the OpenRouter API, when running without a configuration.")
 @json_option
 @pass_session
 def selftest(
@@ -109,22 +109,27 @@ def selftest(
     base_url: str,
     as_json: bool,
 ) -> int:
-    """Test that OpenRouter behaves as rotator assumes, in your own account.
+    """Test rotator's assumptions about OpenRouter against your own account.
 
-    The test takes about a minute. It creates a few keys with a limit of at most $0.01 that expire
-    in an hour, and deletes them even after a failure or Ctrl-C. It spends nothing and changes
-    nothing else, so it can run beside a daemon. Without a configuration, a management key in
-    OPENROUTER_MANAGEMENT_KEY or --key-file is enough.
+    The test takes about a minute. It creates a few test keys, which have a limit of at most $0.01 and
+    expire in an hour. It deletes them afterwards, even after a failure or Ctrl-C. By default it
+    spends nothing. It changes no other keys, so it is safe to run while the daemon is running.
 
-    --json prints a report without secrets, which you can attach to a bug report.
+    No configuration is needed if you provide an OpenRouter management key in
+    OPENROUTER_MANAGEMENT_KEY or with --key-file.
 
-    Exit code: 0 no check failed; 1 a check failed, or an error or interrupt prevented one; 3 a test
-    key could not be deleted, or the management key is invalid.
+    The --json report contains no secrets, so you can attach it to a bug report.
 
     \b
     Examples:
       rotator selftest
       rotator selftest --yes --json > selftest.json
+
+    \b
+    Exit codes:
+      0  no check failed
+      1  a check failed, or an error or interrupt prevented a check
+      3  a test key could not be deleted, or the management key is invalid
     """
     options = SelftestOptions(free_model, paid_model, other_workspace_key)
     request = SelftestRequest(str(workspace) if workspace else None, options)

@@ -32,11 +32,16 @@ _MONTH_PATTERN = re.compile(r"\d{4}-(0[1-9]|1[0-2])")
 @click.command()
 @click.argument("names", nargs=-1, metavar="[NAME...]")
 @click.option(
-    "--by", type=click.Choice(["target", "customer", "group"]), default="target", help="Add up by."
+    "--by",
+    type=click.Choice(["target", "customer", "group"]),
+    default="target",
+    help="Show one row for each target, customer or group.  [default: target]",
 )
 @over_option
-@click.option("--last-week", is_flag=True, help="The week that ended last (Monday to Sunday).")
-@click.option("--month", metavar="YYYY-MM", help="A month.  [default: this month]")
+@click.option("--last-week", is_flag=True, help="Report last week, Monday to Sunday.")
+@click.option(
+    "--month", metavar="YYYY-MM", help="Report this calendar month.  [default: this month]"
+)
 @csv_option
 @json_option
 @pass_session
@@ -51,23 +56,29 @@ def spend(
     as_csv: bool,
     as_json: bool,
 ) -> int:
-    """Show what each target spent, with all the keys that it ever had, deleted ones too.
+    """Report how much each target has spent at OpenRouter.
 
-    NAME is a target or a group. For one target with a limit, the last line says how much of it is
-    spent. Weeks and months that are over can be asked for if rotator ran when they ended; their
-    figures never change. Money is in US dollars, and days begin at midnight UTC. Earlier days, and
-    models, are only at https://openrouter.ai/activity.
+    A target's spending includes all keys that it has had, even deleted ones. With NAME, report only
+    that target or group of customers. For a single target with a spending limit, the last line shows
+    how much of the limit is used.
 
-    Exit code: 0 the sum is complete; otherwise a message names the targets that it lacks: 1 Vault did
-    not show a target's ledger, 3 a ledger is damaged, or a newer rotator wrote it.
+    A past week or month is available if rotator was running when it ended, and its figures are final.
+    Amounts are in US dollars, and days start at midnight UTC. For earlier days, or for costs by
+    model, see https://openrouter.ai/activity.
 
     \b
     Examples:
       rotator spend
-      rotator spend customers/acme --json    what a customer may see
-      rotator spend customers --over 80      who will soon need more
+      rotator spend customers/acme --json   # one customer's usage
+      rotator spend customers --over 80     # customers close to their limit
       rotator spend customers --last-week
       rotator spend --month 2026-11 --by customer --csv > november.csv
+
+    \b
+    Exit codes (a warning names any target that the total omits):
+      0  the total is complete
+      1  a target's stored state could not be read, or the period has no report
+      3  a target's stored state is corrupt, or from a newer version of rotator
     """
     if (as_csv and as_json) or (last_week and month):
         raise click.UsageError("use --csv or --json, and --last-week or --month, not both")

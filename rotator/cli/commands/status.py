@@ -41,22 +41,26 @@ from rotator.services.status_query import StatusReport, StatusRequest, StatusRow
 @all_option
 @pass_session
 def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everything: bool) -> int:
-    """Show each target: its key, its age, the next rotation, old keys, and what is wrong.
+    """Show each target's current key, next rotation, old keys and problems.
 
-    With names, it shows these targets in full: whole hashes, what each old key waits for, why
-    something failed, and when rotator tries again.
+    With the NAME of a target, show its details: full key hashes, what each old key is waiting for,
+    the cause of any failure, and the time of the next retry.
 
-    Reads rotator's ledgers in Vault, but no secret, and asks OpenRouter which keys work.
-
-    Exit code: 0 all is well or on hold; 1 a target fails, or a service does not answer; 2 the
-    configuration has a mistake, and what it concerns is left out; 3 something needs attention.
-    docs/operations.md explains the columns.
+    The command changes nothing and reads no key values. It reads rotator's stored state, and asks
+    OpenRouter which keys work. docs/operations.md explains the columns.
 
     \b
     Examples:
       rotator status
       rotator status billing-api
       rotator status --json | jq '.targets[] | select(.state != "ok")'
+
+    \b
+    Exit codes:
+      0  every target is healthy or on hold
+      1  a target is failing, or Vault or OpenRouter is unavailable
+      2  the configuration has an error; the affected entries are not shown
+      3  you need to act; the output says why
     """
     config = session.load_config(lenient=True)
     report = query_status(config, StatusRequest(names, all_customers=everything), terminal_caller())

@@ -35,16 +35,22 @@ _UNINSTALL_COMMANDS = {
 
 
 @click.command()
-@click.option("--dry-run", is_flag=True, help="Only list what would be removed, and what stays.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option(
+    "--dry-run", is_flag=True, help="Only list what would be removed and what would be kept."
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_session
 def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
-    """List what is removed and what stays, ask, and remove it. Stop the daemon first.
+    """Remove rotator's state. Keys that are in use keep working.
 
-    It removes rotator's own data in Vault, and old keys that no application uses. Served keys, the
-    secrets that hold them, lists of customers and the audit trail stay. It lists every old key that
-    remains at OpenRouter, so save its output. For the rest, it prints commands. If it is
+    Stop the daemon first. The command lists what it will remove, and asks for confirmation. If it is
     interrupted, run it again.
+
+    It removes rotator's own data in Vault, and deletes old keys that no application uses. It keeps
+    the current keys, the secrets that contain them, the customer lists and the audit trail.
+
+    Save the output: it lists the old keys that remain at OpenRouter, and the commands that remove the
+    program and its Vault policies.
 
     \b
     Examples:

@@ -11,17 +11,25 @@ from rotator.services.vault_policy import VaultPolicyRequest, generate_vault_pol
 
 
 @click.command("vault-policy")
-@click.option("--read-only", is_flag=True, help="Only what `status`, `plan` and `spend` need.")
+@click.option(
+    "--read-only", is_flag=True, help="Grant only the permissions for `status`, `plan` and `spend`."
+)
 @click.option(
     "--mount",
     "mounts",
     multiple=True,
     metavar="MOUNT",
-    help="A KV engine with a slash in its mount path, such as team/kv. Repeatable.",
+    help="The mount path of a KV engine, needed only if it contains a slash, as in team/kv. Repeatable.",
 )
-@click.option("--sign-up", metavar="GROUP", help="Only what a service needs to add customers.")
-@click.option("--uninstall", is_flag=True, help="Also what `uninstall` needs.")
-@click.option("--json", "as_json", is_flag=True, help="Print the policy in Vault's JSON form.")
+@click.option(
+    "--sign-up",
+    metavar="GROUP",
+    help="Grant only the permissions that your sign-up service needs to add customers to this group.",
+)
+@click.option(
+    "--uninstall", is_flag=True, help="Also grant the permissions for `rotator uninstall`."
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the policy as JSON instead of HCL.")
 @pass_session
 def vault_policy(
     session: CliSession,
@@ -32,17 +40,19 @@ def vault_policy(
     uninstall: bool,
     as_json: bool,
 ) -> None:
-    """Print the least Vault policy that rotator needs for this configuration. Sends nothing.
+    """Print a least-privilege Vault policy with the permissions rotator needs.
 
-    The policy names each path, so write it again when you add a target. For a group it has one
-    wildcard, which fits all customers.
-    Applications need a policy of their own to read their secrets.
+    The policy is generated from the configuration, without contacting Vault. It lists the path of
+    each target's secret, so write the policy to Vault again after you add a target. One wildcard
+    covers all customers of a group.
+
+    The policy is only for rotator. Applications need their own policies to read their keys.
 
     \b
     Examples:
       rotator vault-policy | vault policy write rotator -
       rotator vault-policy --json > rotator-policy.json
-      rotator vault-policy --read-only    for a token that changes nothing
+      rotator vault-policy --read-only   # for a monitoring token
       rotator vault-policy --mount team/kv
       rotator vault-policy --sign-up customers | vault policy write sign-up -
       rotator vault-policy --uninstall | vault policy write rotator -

@@ -55,18 +55,20 @@ def parse_future_day(value: str, zone: tzinfo | None = None) -> datetime:
     return midnight
 
 
-json_option = click.option("--json", "as_json", is_flag=True, help="Print a JSON document.")
-csv_option = click.option("--csv", "as_csv", is_flag=True, help="Print a table for a spreadsheet.")
-group_option = click.option("--group", help="The group.  [default: the only one]")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+csv_option = click.option("--csv", "as_csv", is_flag=True, help="Print the result as CSV.")
+group_option = click.option(
+    "--group", help="The group of customers. Needed only if the configuration has several."
+)
 over_option = click.option(
     "--over",
     type=click.IntRange(0, 100),
     metavar="PERCENT",
-    help="Only those who have spent so much of their limit.",
+    help="Show only those that have spent at least this percentage of their limit.",
 )
 timeout_option = click.option(
     "--timeout",
     type=parse_duration_option,
     metavar="DURATION",
-    help="How long to try, such as 90s.  [default: twice daemon.claim_timeout]",
+    help="How long to keep trying, such as 90s.  [default: twice the setting daemon.claim_timeout]",
 )

@@ -34,7 +34,7 @@ def parse_base_url(value: str) -> str:
 key_file_option = click.option(
     "--key-file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Read the management key from this file, and do without a configuration.",
+    help="Read the OpenRouter management key from this file, and run without a configuration.",
 )
 base_url_option = partial(
     click.option, "--base-url", type=parse_base_url, metavar="URL", default=DEFAULT_BASE_URL

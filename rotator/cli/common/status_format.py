@@ -35,7 +35,7 @@ all_option = click.option(
     "--all",
     "everything",
     is_flag=True,
-    help="Show every line, also on a terminal, and a line for each customer.",
+    help="Show a row for every customer too, and do not shorten long output.",
 )
 
 

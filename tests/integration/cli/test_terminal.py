@@ -153,15 +153,17 @@ def leaves(group: click.Group, prefix: tuple[str, ...] = ()) -> list[tuple[str, 
     return found
 
 
-def test_every_command_has_help_with_an_example() -> None:
+def test_every_command_has_help_with_an_example_that_fits_80_columns() -> None:
     commands = leaves(cli)
     assert len(commands) >= len(COMMANDS)
-    for words in commands:
-        result = CliRunner().invoke(cli, [*words, "--help"])
+    groups = {words[:-1] for words in commands}
+    for words in [*commands, *groups]:
+        # click uses a width of 78 on a terminal with 80 columns.
+        result = CliRunner().invoke(cli, [*words, "--help"], terminal_width=78)
         assert result.exit_code == 0
         assert "Examples:\n    rotator " in result.output or "rotator " in result.output, words
         assert "Examples:" in result.output, words
-        assert all(len(line) <= 100 for line in result.output.splitlines()), words
+        assert all(len(line) <= 80 for line in result.output.splitlines()), words
 
 
 def test_the_shell_is_offered_commands_and_the_targets_of_the_configuration(stand: Stand) -> None:

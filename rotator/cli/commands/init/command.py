@@ -31,10 +31,10 @@ from rotator.services.init.workflow import InitRequest, create_configuration
 @click.command()
 @click.argument("paths", nargs=-1, metavar="[PATH...]")
 @click.option(
-    "--from", "start", metavar="PATH", help="Go on with this secret, after an interrupted search."
+    "--from", "start", metavar="PATH", help="Resume an interrupted search at this secret."
 )
-@base_url_option(help="Where OpenRouter is.")
-@click.option("--yes", is_flag=True, help="Do not ask, and use the default answers.")
+@base_url_option(help="The URL of the OpenRouter API.")
+@click.option("--yes", is_flag=True, help="Do not prompt. Use the default answers.")
 @pass_session
 @click.pass_context
 def init(
@@ -46,14 +46,19 @@ def init(
     base_url: str,
     yes: bool,
 ) -> int:
-    """Look for keys of your OpenRouter account in Vault, and write a configuration for them.
+    """Find your OpenRouter keys in Vault, and write a configuration file for them.
 
-    PATH is where to look, such as `secret/apps`; without one, it is every KV engine that you may list.
-    The configuration is config.toml in this directory, or the file that --config names.
+    Each Vault field that contains a key of your account becomes a target, whose key rotator will
+    rotate. The command searches below each PATH, such as secret/apps, or by default in every KV
+    engine that your token can list. It writes config.toml in the current directory, or the file given
+    with --config.
 
-    This changes nothing in Vault or at OpenRouter. It uses OPENROUTER_MANAGEMENT_KEY and the variables
-    of the `vault` or `bao` command, such as VAULT_ADDR and VAULT_TOKEN, and asks for what is missing.
-    Vault's own audit log shows each secret that it reads.
+    The command changes nothing in Vault or at OpenRouter. It does read every secret that it searches,
+    so expect these reads in Vault's audit log.
+
+    It takes the OpenRouter management key from OPENROUTER_MANAGEMENT_KEY, and connects to Vault with
+    the same variables as the `vault` or `bao` command, such as VAULT_ADDR and VAULT_TOKEN. It prompts
+    for anything that is missing.
 
     \b
     Examples:

@@ -50,14 +50,14 @@ _LATE_INPUT_WARNING = "more text arrived after the paste had ended, and was not 
 
 
 @click.command(context_settings={"allow_extra_args": True})
-@click.option("--yes", is_flag=True, help="Do not ask before a key is stopped.")
+@click.option("--yes", is_flag=True, help="Revoke keys without asking for confirmation.")
 @click.option(
     "--include-hashes",
     is_flag=True,
-    help="Also stop keys of which the input has only the SHA-256, beside other keys.",
+    help="If the input contains both keys and hashes, also revoke the keys that appear only as a hash.",
 )
 @key_file_option
-@base_url_option(help="Where OpenRouter is, without a configuration.")
+@base_url_option(help="The URL of the OpenRouter API, when running without a configuration.")
 @json_option
 @pass_session
 @click.pass_context
@@ -71,30 +71,37 @@ def leaked(
     base_url: str,
     as_json: bool,
 ) -> int:
-    """Identify leaked keys, replace them and disable them.
+    """Identify leaked keys, replace them and revoke them.
 
-    Paste any text at the prompt, or pass it on standard input, such as a log, a scanner's report or
-    a Kubernetes manifest. Keys are found in base64, UTF-16 and escaped text too. A masked key, as
-    OpenRouter shows it, or a key's SHA-256 is enough. A key is never printed, and never accepted
-    as an argument, which other users of the machine could see.
+    Paste the key at the prompt, or pass any text that contains keys on standard input, such as a log,
+    a secret scanner's report or a Kubernetes manifest. Keys are also found in base64, UTF-16 and
+    escaped text. Instead of the key, you can give its masked form from OpenRouter's console, or its
+    SHA-256 hash. Keys are never printed, and are not accepted as arguments, because other users of
+    the machine could see them.
 
-    Each target that serves the key gets a new key first, and only the leaked key is disabled. If no
-    replacement can be published, for example without Vault, the leaked key is deleted. Without a
-    configuration, a management key in OPENROUTER_MANAGEMENT_KEY or --key-file is enough.
+    Each target that uses a leaked key first gets a new key. Then only the leaked key is disabled.
+    If no new key can be published, for example because Vault is unavailable, the leaked key is
+    deleted instead. OpenRouter may accept a disabled key for a few more seconds, so the command
+    waits up to two minutes for the key to be rejected.
 
-    OpenRouter may accept a disabled key for some more seconds. After all keys are stopped, the
-    command waits for that, for two minutes at most.
+    If the input contains only hashes, every hash counts as leaked. If it also contains keys, each hash
+    needs its own confirmation, because logs often contain the hashes of healthy keys. --yes does not
+    give this confirmation; --include-hashes does.
 
-    Logs contain the hashes of healthy keys. So a hash beside a key needs its own confirmation or
-    --include-hashes; --yes is not enough. In an input without any key, every hash counts as leaked.
-
-    Exit code: 0 OpenRouter rejects every key that was found; 1 failed, the message says why; 2 the
-    input has no key, or one that cannot be identified; 3 something needs attention.
+    No configuration is needed if you provide an OpenRouter management key in
+    OPENROUTER_MANAGEMENT_KEY or with --key-file. The leaked key is then deleted and not replaced.
 
     \b
     Examples:
-      rotator leaked                     asks for the key
-      rotator leaked --yes < report.json
+      rotator leaked                       # prompts for the key
+      rotator leaked --yes < report.json   # revokes every key in a file
+
+    \b
+    Exit codes:
+      0  OpenRouter rejects every key that was found
+      1  a key could not be revoked; the message says why
+      2  the input contains no key, or a key that cannot be identified
+      3  you need to act; the message says how
     """
     if ctx.args:
         raise click.UsageError(

@@ -45,7 +45,11 @@ _LIMIT_RESET_BY_PERIOD = {
 
 @click.group()
 def member() -> None:
-    """Look after the customers of a [[group]]. A sign-up service can do the same through Vault.
+    """Manage customers, who each get their own key and spending limit.
+
+    Customers belong to a group, which is a [[group]] table in the configuration. Instead of running
+    these commands, your sign-up service can make the same changes by writing the group's customer
+    list in Vault.
 
     \b
     Examples:
@@ -80,7 +84,7 @@ _why_option = click.option(
     "--why",
     type=parse_reason_option,
     metavar="TEXT",
-    help="The reason, which `rotator history` shows.",
+    help="The reason for the change. `rotator history` shows it.",
 )
 
 
@@ -100,15 +104,19 @@ def _common_options(command: C) -> C:
 def _setting_options(command: C) -> C:
     """Add ``--limit``, ``--plan`` and ``--policy`` to a command."""
     for option in (
-        click.option("--policy", metavar="NAME", help="The policy, or `default`."),
         click.option(
-            "--plan", metavar="NAME", help="One of the group's plans, or `default` for none."
+            "--policy",
+            metavar="NAME",
+            help="A rotation policy from the configuration, or `default` for the group's policy.",
+        ),
+        click.option(
+            "--plan", metavar="NAME", help="One of the group's plans, or `default` for no plan."
         ),
         click.option(
             "--limit",
             type=_parse_limit,
             metavar="USD[/PERIOD]",
-            help="Such as 20/month, 20/never (for life), 20 (the period stays), unlimited, or default.",
+            help="The spending limit: 20/day, 20/week, 20/month, 20/never (a lifetime limit), 20 (keeps the current period), `unlimited`, or `default`.",
         ),
     ):
         command = option(command)
@@ -123,43 +131,48 @@ def _pop_settings(options: dict[str, Any]) -> dict[str, Any]:
 
 
 _yes_option = click.option(
-    "--yes", is_flag=True, help="Do not ask before more than the group's `max_ended` are stopped."
+    "--yes",
+    is_flag=True,
+    help="Do not ask for confirmation, even if this cuts off more customers than the group's `max_ended` setting allows.",
 )
 
 
 def _day_option(name: str, description: str) -> Callable[[C], C]:
     """Return an option that takes a future day in UTC, with `description` as its help."""
-    help_text = f"{description}: a weekday or a date, which begins at midnight UTC."
+    help_text = f"{description} DAY is a weekday or a date, and starts at midnight UTC."
     return click.option(
         name, type=lambda value: parse_future_day(value, UTC), metavar="DAY", help=help_text
     )
 
 
 @member.command()
-@_day_option("--until", "The day on which their keys end")
+@_day_option("--until", "Make the customers' access expire on this day.")
 @_setting_options
 @_common_options
 @pass_session
 def add(
     session: CliSession, /, *, names: tuple[str, ...], until: datetime | None, **options: Any
 ) -> int:
-    """Add customers. Returns when their keys are served.
+    """Add customers and create their keys.
+
+    NAME is the id that you choose for a customer. The command returns when the keys are ready to be
+    read from the customers' secrets.
 
     \b
     Examples:
       rotator member add acme beta
-      rotator member add acme --plan pro
-      rotator member add acme --until 2027-01-15          a trial
-      rotator member add acme --limit 20/month --json     in a group without plans
+      rotator member add acme --plan pro --json
+      rotator member add acme --until 2027-01-15   # a trial that expires
+      rotator member add acme --limit 20/month     # if the group has no plans
     """
     state = "active" if until is None else append_schedule_step("active", until, "ended")
     settings = {"state": state, **_pop_settings(options)}
     return _update(session, names, settings, add=True, **options)
 
 
-@member.command("set")
-@_day_option("--until", "The day on which a --plan or a higher --limit ends by itself")
-@_day_option("--from", "The day from which it counts")
+@member.command("set", short_help="Change customers' plan, spending limit or rotation policy.")
+@_day_option("--until", "Make the new plan or higher limit temporary: it expires on this day.")
+@_day_option("--from", "Schedule the change for this day.")
 @_setting_options
 @_yes_option
 @_common_options
@@ -167,14 +180,16 @@ def add(
 def set_(
     session: CliSession, /, *, names: tuple[str, ...], until: datetime | None, **options: Any
 ) -> int:
-    """Change the plan, limit or policy of customers. What you leave out stays.
+    """Change the plan, spending limit or rotation policy of customers.
+
+    NAME is a customer's id. Settings that you do not give are not changed.
 
     \b
     Examples:
       rotator member set acme beta --plan pro
       rotator member set acme --plan free --from 2027-02-01
-      rotator member set acme --limit 100 --until friday
-      rotator member set acme --limit 50/month            in a group without plans
+      rotator member set acme --limit 100 --until friday   # temporary increase
+      rotator member set acme --limit 50/month   # if the group has no plans
     """
     settings, starts = _pop_settings(options), options.pop("from")
     if not settings:
@@ -192,13 +207,20 @@ def set_(
 
 
 @member.command()
-@_day_option("--from", "The day from which it counts, unless you `resume` them before")
-@click.option("--lock", is_flag=True, help="Only `resume` ends it, whatever others write.")
+@_day_option("--from", "Schedule the suspension for this day. `rotator member resume` cancels it.")
+@click.option(
+    "--lock",
+    is_flag=True,
+    help="Keep the customers suspended even if your sign-up service marks them as active. Only `rotator member resume` ends the suspension.",
+)
 @_yes_option
 @_common_options
 @pass_session
 def suspend(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -> int:
-    """Disable all keys of customers, until `resume`.
+    """Disable all keys of customers until you resume them.
+
+    NAME is a customer's id. OpenRouter rejects the customer's requests until you run
+    `rotator member resume NAME`.
 
     \b
     Examples:
@@ -214,37 +236,45 @@ def suspend(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -
     return _update(session, names, {"state": "suspended"}, starts=starts, **options)
 
 
-@member.command(short_help="Switch the keys of customers on again.")
-@click.option("--stay", is_flag=True, help="Also remove the day on which they would end.")
+@member.command(short_help="Restore the access of suspended or ended customers.")
+@click.option(
+    "--stay", is_flag=True, help="Also cancel a scheduled end, such as the expiry of a trial."
+)
 @_common_options
 @pass_session
 def resume(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -> int:
-    """Switch the keys of suspended or ended customers on again.
+    """Restore the access of suspended or ended customers.
 
-    Customers who are on a trial, or have cancelled, still end on their day, unless you add
-    --stay.
+    NAME is a customer's id. The customer's key is enabled again, or replaced if it has already been
+    deleted. If the customer's access is scheduled to end, for example after a trial or a
+    cancellation, it still ends on that day unless you add --stay.
 
     \b
     Examples:
       rotator member resume acme
-      rotator member resume acme --stay                   has paid on the trial
+      rotator member resume acme --stay   # the trial customer has paid
     """
     keep_end = not options.pop("stay")
     return _update(session, names, {"state": "active"}, keep_scheduled_end=keep_end, **options)
 
 
-@member.command(short_help="Disable all keys of customers who have left.")
-@_day_option("--from", "The day on which they leave")
+@member.command(short_help="Revoke all keys of customers who have left.")
+@_day_option("--from", "Schedule the end for this day.")
 @_yes_option
 @_common_options
 @pass_session
 def end(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -> int:
-    """Disable all keys of customers who have left, and delete them after the quarantine.
+    """Revoke all keys of customers who have left.
+
+    NAME is a customer's id. The keys are disabled immediately, and deleted after the quarantine period
+    of the rotation policy. Until then, `rotator member resume NAME` restores the same key.
+
+    To cancel an end that you scheduled with --from, run `rotator member resume NAME --stay`.
 
     \b
     Examples:
       rotator member end acme
-      rotator member end acme --from 2027-02-01     `member resume acme --stay` takes it back
+      rotator member end acme --from 2027-02-01
     """
     starts = options.pop("from")
     return _update(session, names, {"state": "ended"}, starts=starts, **options)

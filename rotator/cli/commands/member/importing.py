@@ -50,30 +50,32 @@ def _parse_mappings(_: click.Context, __: click.Parameter, values: Sequence[str]
     return mappings
 
 
-@click.command("import", short_help="Add and change customers from a CSV file.")
+@click.command("import", short_help="Add and update customers from a CSV file.")
 @click.argument(
     "file", type=click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
 )
-@click.option("--dry-run", is_flag=True, help="Only say what would change.")
+@click.option("--dry-run", is_flag=True, help="Only show what would change.")
 @click.option(
     "--map-column",
     metavar="TITLE=NAME",
     multiple=True,
     callback=_parse_mappings,
-    help="Read a column as member or a setting; or, if it holds true and false, as active or suspended.",
+    help="Read the column TITLE as the column NAME, such as budget=limit. For a column of true and false, NAME can be `active` or `suspended`.",
 )
 @click.option("--ignore-column", metavar="TITLE", multiple=True, help="Skip a column.")
-@click.option("--ignore-row", metavar="ID", multiple=True, help="Skip a row, such as Total.")
+@click.option(
+    "--ignore-row", metavar="ID", multiple=True, help="Skip the row with this id, such as Total."
+)
 @click.option(
     "--match-ids",
     is_flag=True,
-    help="Match ids to existing customers regardless of leading zeros and case.",
+    help="Ignore leading zeros and case when matching ids to existing customers.",
 )
 @click.option(
     "--new-member",
     metavar="ID",
     multiple=True,
-    help="Add a customer whose row looks like a sum or like an existing customer.",
+    help="Confirm that this id is a new customer, although it looks like a total row or like an existing id.",
 )
 @group_option
 @pass_session
@@ -89,19 +91,22 @@ def import_(
     new_member: Sequence[str],
     group: str | None,
 ) -> int:
-    """Add and change many customers at once, from a CSV file as spreadsheets save it.
+    """Add and update customers from a CSV file, such as a spreadsheet export.
 
-    The first row names the columns: member, and any of state, plan, limit, limit_reset and policy.
-    An empty cell leaves the setting as it is. With one mistake in the file nothing is changed.
-    Customers who are not in the file stay as they are. If FILE is -, standard input is read.
+    The first row must contain the column titles: member (the customer's id), and any of state, plan,
+    limit, limit_reset and policy. An empty cell leaves that setting unchanged, and customers who are
+    not in the file are not changed. If the file has any error, nothing is imported. Use "-" as FILE
+    to read standard input.
 
-    Other columns are ignored, unless they seem to restrict spending or access: then the import
-    stops until you map or ignore them. Options that take a title or an id can be repeated.
+    Other columns are ignored. However, if a column looks as if it restricts spending or access, the
+    import stops until you map it or ignore it with the options below. Options that take a TITLE or
+    an ID can be repeated.
 
     \b
     Examples:
       rotator member import customers.csv --dry-run
-      rotator member import customers.csv --map-column budget=limit --ignore-row Total
+      rotator member import customers.csv --map-column budget=limit
+      rotator member import customers.csv --ignore-row Total
     """
     if both := map_column.keys() & set(map(normalize_column_title, ignore_column)):
         raise click.UsageError(

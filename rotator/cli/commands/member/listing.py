@@ -40,7 +40,7 @@ from rotator.services.customer_listing import (
 )
 
 
-@click.command("list", short_help="List customers, and what they can still spend.")
+@click.command("list", short_help="List customers with their settings and remaining budget.")
 @group_option
 @over_option
 @csv_option
@@ -49,13 +49,15 @@ from rotator.services.customer_listing import (
 def list_(
     session: CliSession, *, group: str | None, over: int | None, as_csv: bool, as_json: bool
 ) -> None:
-    """List customers with their settings, and what their keys can still spend.
+    """List customers with their settings and remaining budget.
+
+    With --csv, export the customers' settings in the format that `rotator member import` reads.
 
     \b
     Examples:
       rotator member list
-      rotator member list --over 80
-      rotator member list --csv > customers.csv     their settings, as `member import` takes them
+      rotator member list --over 80   # customers close to their limit
+      rotator member list --csv > customers.csv
       rotator member list --json | jq '.members[] | select(.state != "active")'
     """
     if as_csv and as_json:
