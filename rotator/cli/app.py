@@ -102,7 +102,7 @@ class CliSession:
         """
         config = self.read_config_file(lenient=lenient)
         for validation_error in config.ignored:
-            warn(f"left out: {validation_error}")
+            warn(f"skipping invalid configuration: {validation_error}")
         self.set_up_logging(config, log_level)
         return config
 
@@ -115,7 +115,7 @@ class CliSession:
         except ConfigurationError as error:
             if len(error.problems) > 1 or os.access(self.config_path, os.R_OK):
                 raise
-            hint = "name the file with --config FILE, or in ROTATOR_CONFIG; `rotator init` writes a first one"
+            hint = "specify the configuration with --config FILE or ROTATOR_CONFIG, or run `rotator init` to create one"
             raise ConfigurationError((*error.problems, hint)) from None
 
     def set_up_logging(self, config: Config, log_level: str | None = None) -> None:
@@ -159,7 +159,7 @@ class LazyCommandGroup(click.Group):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if os.environ.get("ROTATOR_CONFIG") == "":
-            ctx.fail("ROTATOR_CONFIG is empty: name a file, or unset it")
+            ctx.fail("ROTATOR_CONFIG is empty: set it to a file, or unset it")
         with _sanitize_click_errors():
             return super().parse_args(ctx, normalize_args(args))
 
@@ -198,7 +198,7 @@ class LazyCommandGroup(click.Group):
         name = args[0]
         if name in MOVED_COMMANDS and not ctx.resilient_parsing:
             ctx.fail(
-                f"`rotator {name}` has moved: type `{MOVED_COMMANDS[name]}` in rotator's source tree"
+                f"`rotator {name}` has moved: run `{MOVED_COMMANDS[name]}` in rotator's source tree"
             )
         if name not in COMMANDS and not name.startswith("-") and not ctx.resilient_parsing:
             from rotator.core.formatting import format_suggestion
@@ -280,7 +280,7 @@ def _reject_empty_arguments(command: click.Command) -> None:
 def _validate_not_empty(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
     del ctx
     if value == "" or (isinstance(value, tuple) and "" in value):
-        message = "is empty: is a variable of your script not set?"
+        message = "is empty: check for an unset variable in your script"
         raise click.BadParameter(message, param_hint=parameter.human_readable_name)
     return value
 
@@ -292,7 +292,7 @@ def report_error(error: RotatorError) -> int:
             warn(problem)
         return exit_codes.USAGE
     if isinstance(error, InvariantViolationError):
-        warn(f"this is a defect of rotator, please report it; nothing was changed: {error}")
+        warn(f"internal error, please report this bug; nothing was changed: {error}")
         return exit_codes.FAILURE
     if isinstance(error, AuditUnavailableError):
         warn(f"cannot write the audit trail, so nothing was changed: {error} (run `rotator check`)")

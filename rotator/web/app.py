@@ -119,7 +119,7 @@ class WebApp:
         try:
             return self._route(request)
         except Exception as error:  # noqa: BLE001 - one failed request must not stop the server
-            _log.error("%s for %s", type(error).__name__, request.path, exc_info=True)
+            _log.error("failed to serve %s: %s", request.path, type(error).__name__, exc_info=True)
             return WebResponse(500, b"internal error\n")
 
     def _route(self, request: WebRequest) -> WebResponse:
@@ -147,7 +147,7 @@ class WebApp:
         if route == "allowances" and self._read_allowance_token is not None:
             return self._serve_allowance(request, self._read_allowance_token, name)
         if not self._is_page_enabled:
-            message = b"the status page is off; turn it on with page = true in [http]\n"
+            message = b"the status page is disabled; enable it with page = true in [http]\n"
             return WebResponse(404, message if request.path == "/" else b"not found\n")
         if not self._is_allowed_host(request.host):
             message = b"use an IP address or localhost to see this page, not a host name\n"
@@ -161,7 +161,7 @@ class WebApp:
         try:
             token = read_token()
         except (ConfigurationError, ServiceError) as error:
-            _log.error("http.allowances cannot be read: %s", error)
+            _log.error("failed to read the token in http.allowances: %s", error)
             return WebResponse(503, b"the token of http.allowances cannot be read\n")
         presented = Secret(request.authorization.removeprefix("Bearer "))
         if not compare_digest(presented.sha256(), token.sha256()):

@@ -14,7 +14,12 @@ MAX_SPENDERS = 8
 """The maximum number of targets in the panel."""
 
 _NEAR_LIMIT_FRACTION = 0.9
-_PERIOD_LABELS = {"daily": "today", "weekly": "this week", "monthly": "this month", None: "in all"}
+_PERIOD_LABELS = {
+    "daily": "today",
+    "weekly": "this week",
+    "monthly": "this month",
+    None: "lifetime",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +68,7 @@ def build_spending_panel(usage_by_target: Mapping[str, BudgetUsage]) -> Spending
     text = f"{total} this month by {format_target_count(len(spending))}."
     if near_limit_count:
         verb = "has" if near_limit_count == 1 else "have"
-        text += f" {format_target_count(near_limit_count).capitalize()} {verb} spent 90 % of a limit or more."
+        text += f" {format_target_count(near_limit_count).capitalize()} {verb} spent 90% of a limit or more."
     return SpendingPanel([_build_spender_row(name, usage) for name, usage in top], text)
 
 

@@ -73,7 +73,7 @@ def adopt(
         results = adopt_target(config, AdoptionRequest(name, timeout), caller)
     (outcome,) = results.outcomes
     is_new = outcome.verdict is ResultCode.ADOPTED
-    status = "is managed by rotator now" if is_new else "was made by rotator"
+    status = "is managed by rotator now" if is_new else "was created by rotator"
     line = f"{name}: {short_hash(outcome.new)} {status} (version {outcome.version})"
     json_fields = {"key": outcome.new, "secret_version": outcome.version} if as_json else None
     return print_single_outcome(results, line, json_fields=json_fields)
@@ -86,5 +86,5 @@ def _adopt_all(config: Config, *, as_json: bool) -> int:
         print_json({"instance": config.instance, "installation": installation_id})
         return exit_codes.DONE
     echo(f'all keys of the instance "{config.instance}" belong to this installation')
-    echo("`rotator run` takes over those that Vault does not know, within a minute")
+    echo("`rotator run` adopts the keys that no ledger records, within a minute")
     return exit_codes.DONE

@@ -87,9 +87,7 @@ def verify(
       2  a file cannot be read
     """
     if "" in heads:  # old scripts read the digest from a ledger field that no longer exists
-        warn(
-            "--head is empty, so it is left out. To compare with what Vault remembers, use --ledgers."
-        )
+        warn("ignoring an empty --head. To compare with the hashes in the ledgers, use --ledgers.")
     request = AuditVerificationRequest(files, tuple(filter(None, heads)), is_recording=recording)
     config = session.load_config() if ledgers else None
     try:

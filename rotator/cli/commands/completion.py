@@ -25,4 +25,4 @@ def completion(shell: str) -> None:
     script = completion_class(root.command, {}, "rotator", "_ROTATOR_COMPLETE").source()
     click.echo(script)
     if is_terminal():
-        click.echo(f"# To turn it on, see `rotator completion --help` ({shell}).", err=True)
+        click.echo(f"# To enable completion, see `rotator completion --help` ({shell}).", err=True)

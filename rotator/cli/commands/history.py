@@ -80,9 +80,7 @@ def history(session: CliSession, *, names: tuple[str, ...], since: datetime, as_
         for entry in result.entries:
             echo(format_entry(entry, now, with_target=len(names) != 1), indent=15)
         if not result.entries and not result.inconclusive:
-            echo(
-                f"Nothing is known to have happened since {format_entry_time(since, now).strip()}."
-            )
+            echo(f"No events found since {format_entry_time(since, now).strip()}.")
     return exit_codes.FAILURE if result.inconclusive else exit_codes.DONE
 
 
@@ -96,7 +94,7 @@ def _describe_gap(gap: HistoryGap) -> str:
         others = [f"{file} ({cause})" for file, cause in unreadable.items() if cause != first_cause]
         return "cannot read " + "; ".join([f"{format_names(files)} ({first_cause})", *others])
     if gap.trail_start is None:
-        return f"there is no audit trail at {gap.audit_path}: type this where rotator runs"
+        return f"there is no audit trail at {gap.audit_path}: run this command on the machine where rotator runs"
     start = format_entry_time(gap.trail_start, current_time()).strip()
     return f"the audit trail here begins on {start}: older files may be in a backup"
 
@@ -104,8 +102,10 @@ def _describe_gap(gap: HistoryGap) -> str:
 def _describe_fallback(gap: HistoryGap) -> str:
     """Return a sentence on how the ledgers fill the gap, with a leading space, or ""."""
     if gap.skipped_targets:
-        return f" Name some of the {gap.skipped_targets} targets to see what Vault remembers."
+        return (
+            f" To see the history in the ledgers, name some of the {gap.skipped_targets} targets."
+        )
     if gap.filled_from_ledgers:
-        subject = "What is older" if gap.trail_start is not None else "This"
-        return f" {subject} is from the ledgers in Vault, which remember less."
+        subject = "Older events" if gap.trail_start is not None else "These events"
+        return f" {subject} come from the ledgers, which have less detail."
     return ""

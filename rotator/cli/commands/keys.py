@@ -119,7 +119,7 @@ def _print_table(entries: list[KeyListEntry], *, show_all: bool) -> None:
     has_several_workspaces = len({entry.workspace for entry in entries}) > 1
     has_owners = any(entry.owner is not None for entry in entries)
     header = ["KEY", "NAME", "LAST USE", "THIS MONTH", "LIMIT", "CAN STILL SPEND"]
-    header += ["WORKSPACE"] * has_several_workspaces + ["WHOSE"] * has_owners
+    header += ["WORKSPACE"] * has_several_workspaces + ["OWNER"] * has_owners
     lines = []
     for entry in shown_entries:
         key = entry.key

@@ -36,7 +36,7 @@ def test(session: CliSession) -> int:
     """
     result = send_test_notification(session.load_config(), terminal_caller())
     if result.failures:
-        warn(f"{result.failures}; the others did")
+        warn(f"{result.failures}; the other destinations received the notification")
         return exit_codes.FAILURE
-    echo(f"sent to {pluralize(result.destinations, 'receiver')}")
+    echo(f"sent to {pluralize(result.destinations, 'destination')}")
     return exit_codes.DONE

@@ -95,15 +95,15 @@ def _print_forecast(forecast: RotationForecast, writes_per_day: int) -> None:
         [f"{day:%a %Y-%m-%d}", str(count), str(count * WRITES_PER_ROTATION)]
         for day, count in forecast.rotations_by_day.items()
     ]
-    print_table(("DAY", "ROTATIONS", "CHANGES"), lines, right_aligned=(1, 2))
+    print_table(("DAY", "ROTATIONS", "WRITES"), lines, right_aligned=(1, 2))
     echo()
     total = pluralize(sum(forecast.rotations_by_day.values()), "rotation")
-    echo(f"{total}; {writes_per_day} changes a day (openrouter.writes_per_day)")
+    echo(f"{total}; the quota is {writes_per_day} writes a day (openrouter.writes_per_day)")
     if forecast.days_over_quota:
         days = pluralize(len(forecast.days_over_quota), "day")
         echo(
-            f"{days} with more than that allows: some keys are replaced later. "
-            "Replace them less often, or spread them with `jitter`."
+            f"{days} over the quota: some rotations will be delayed. "
+            "Rotate less often, or spread rotations with `jitter`."
         )
 
 
@@ -133,11 +133,11 @@ def describe_next_step(row: StatusRow) -> str:
         limit = "NO spending limit"
         if new_key.limit is not None:
             limit = f"limit {format_limit(new_key.limit, new_key.limit_reset)}"
-        return f"make a key, {limit} ({target_plan.reason})"
+        return f"create a key, {limit} ({target_plan.reason})"
     if target_plan.action is not None:
         return f"{target_plan.action.pending_text} ({target_plan.reason})"
     if target_plan.needs:
-        return f"look closer ({target_plan.reason})"
+        return f"fetch more details ({target_plan.reason})"
     if target_plan.reason in _IMMEDIATE_STEP_BY_REASON:
         return f"{_IMMEDIATE_STEP_BY_REASON[target_plan.reason]} ({target_plan.reason})"
     if (
@@ -152,7 +152,7 @@ def describe_next_step(row: StatusRow) -> str:
     if target_plan.wake_at is None:
         blocker = next((finding for finding in target_plan.findings if finding.attention), None)
         reason = next((finding.reason for finding in target_plan.findings), target_plan.reason)
-        return f"leave it alone ({blocker.reason})" if blocker else f"nothing ({reason})"
+        return f"wait for an operator ({blocker.reason})" if blocker else f"nothing ({reason})"
     stage_ends = [
         (key.progress.until, key.progress.stage)
         for key in status.retiring
@@ -161,9 +161,9 @@ def describe_next_step(row: StatusRow) -> str:
     if not stage_ends:
         is_temporary = any(finding.reason is Reason.TEMPORARY for finding in target_plan.findings)
         return (
-            f"let access end ({Reason.TEMPORARY})"
+            f"let access expire ({Reason.TEMPORARY})"
             if is_temporary
-            else f"look ({target_plan.reason})"
+            else f"check again ({target_plan.reason})"
         )
     _, stage = min(stage_ends)
     return f"{_NEXT_STEP_BY_STAGE[stage]} ({stage})"
@@ -180,5 +180,5 @@ _IMMEDIATE_STEP_BY_REASON = {
     Reason.FIRST_SEEN: "read the secret for the first time",
     Reason.CHANGED_NOT_READ: "read the changed secret",
     Reason.LEFT_UNREAD: "read the changed secret",
-    Reason.SECRET_DELETED: "look at the deleted secret",
+    Reason.SECRET_DELETED: "check the deleted secret",
 }

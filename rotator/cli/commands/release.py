@@ -59,9 +59,9 @@ def release(session: CliSession, *, name: str, timeout: timedelta | None) -> int
     (outcome,) = results.outcomes
     customer = parse_customer_ref(name)
     if customer is not None and outcome.reason in (Reason.SUSPENDED, Reason.ENDED):
-        hint = f"`rotator member resume {customer.customer_id}` switches its key on again"
+        hint = f"`rotator member resume {customer.customer_id}` enables its key again"
         return print_single_outcome(
-            results, f"{name} is {outcome.reason}, so all its keys are off ({hint})"
+            results, f"{name} is {outcome.reason}, so all its keys are disabled ({hint})"
         )
     return print_single_outcome(
         results, f"{name} is released{f': {outcome.detail}' if outcome.detail else ''}"
@@ -80,11 +80,11 @@ def _release_group(config: Config, request: GroupReleaseRequest) -> int:
     with interruptible_caller() as caller:
         result = release_group(config, request, caller, partial(print_customers, "released"))
     if result.retried:
-        print_customers("tried again", result.retried)
+        print_customers("retried", result.retried)
     if result.released or result.retried:
-        echo("`rotator run` does what their settings say, `rotator status` shows how far it is")
+        echo("`rotator run` applies their settings, and `rotator status` shows the progress")
     else:
-        echo(f"no customer of {name} was waiting")
+        echo(f"no customer of {name} was waiting for approval or a retry")
     for outcome in result.failures:
         warn(f"{outcome.name}: {outcome.detail}")
     return exit_codes.DONE

@@ -44,7 +44,7 @@ from rotator.services.rotation import (
 
 _VAULT_UNAVAILABLE_WARNING = (
     "the leaked key was not disabled and may still work, because no replacement can be published without Vault. "
-    "To stop it anyway, run `rotator leaked`, and paste the key or the hash that `rotator keys --json` shows"
+    "To revoke it anyway, run `rotator leaked`, and paste the key or the hash that `rotator keys --json` shows"
 )
 
 
@@ -155,8 +155,8 @@ def _confirm_text_overwrite(overwrite: TextOverwrite, *, yes: bool) -> bool:
     name, secret, version = overwrite.target.name, overwrite.target.secret, overwrite.version
     field, path = shlex.quote(secret.field), shlex.quote(secret.path)
     warn(
-        f"{name}: a key replaces the whole text in {secret} ({overwrite.length:,} characters). "
-        f"Version {version} keeps it: `vault kv get -version={version} -field={field} {path}`"
+        f"{name}: the new key will overwrite all the text in {secret} ({overwrite.length:,} characters). "
+        f"You can recover the text from version {version}: `vault kv get -version={version} -field={field} {path}`"
     )
     try:
         confirm_or_abort("Replace it?", yes=yes)
@@ -169,11 +169,9 @@ def _confirm_newer_ledgers(targets: Iterable[str]) -> bool:
     """Ask whether to replace leaked keys although a newer release wrote the targets' ledgers."""
     names = " ".join(targets)
     if not os.isatty(0):
-        warn(f"to do it all the same, type `rotator rotate {names} --compromised --yes`")
+        warn(f"to replace the keys anyway, run `rotator rotate {names} --compromised --yes`")
         return False
-    question = (
-        f"Replace the keys of {escape_controls(names)} all the same, and disable the old ones now?"
-    )
+    question = f"Replace the keys of {escape_controls(names)} anyway, and disable the old ones now?"
     try:
         return is_confirmed(question)
     except click.Abort:  # the results so far are still printed

@@ -127,7 +127,7 @@ def _print_result(result: SingleRunResult) -> None:
     idle_count = f"; nothing to do for {idle}" if idle else ""
     echo(f"{pluralize(len(result.targets), 'target')}{idle_count}")
     if result.listing_error is not None:
-        warn(f"could not list the account's keys: {result.listing_error}")
+        warn(f"failed to list the account's keys: {result.listing_error}")
     for target in result.unconfigured_targets:
         actions = summarize_actions(target.actions)
         echo(f"{target.name}, which is not in this configuration: {actions}")
@@ -137,7 +137,7 @@ def _print_result(result: SingleRunResult) -> None:
 
 def _format_target(target: ReconciledTarget) -> Iterator[str]:
     """Yield what the run did to a target and, after a failure, which old keys still work."""
-    fallback = "noted what has changed" if target.actions else "nothing done"
+    fallback = "updated its ledger" if target.actions else "nothing done"
     summary = (
         f"{target.name}: {target.status.state}, {summarize_actions(target.actions) or fallback}"
     )

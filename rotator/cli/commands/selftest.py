@@ -231,7 +231,7 @@ def _print_summary(report: SelftestReport) -> None:
     echo()
     echo(f"{passed} passed, {failed} failed, {skipped} skipped; {keys}.")
     if not report.complete:
-        cause = "was interrupted" if report.interrupted else "met errors"
+        cause = "was interrupted" if report.interrupted else "had errors"
         echo(f"The test {cause} and is incomplete: run it again.")
     if failed:
         echo("Please report the failure, with the output of `rotator selftest --json`.")

@@ -81,7 +81,7 @@ def spend(
       3  a target's stored state is corrupt, or from a newer version of rotator
     """
     if (as_csv and as_json) or (last_week and month):
-        raise click.UsageError("use --csv or --json, and --last-week or --month, not both")
+        raise click.UsageError("cannot combine --csv with --json, or --last-week with --month")
     if month is not None and not _MONTH_PATTERN.fullmatch(month):
         raise click.BadParameter("must be a month such as 2026-11", param_hint="--month")
 
@@ -118,9 +118,11 @@ def spend(
 def _warn_about_missing_targets(missing: Mapping[str, Finding]) -> None:
     """Warn about the targets that the total omits because their ledgers are unreadable."""
     for name, finding in sorted(missing.items())[:_MAX_MISSING_WARNINGS]:
-        warn(f"the sum lacks {name}: {finding.sentence}")
+        warn(f"the total omits {name}: {finding.sentence}")
     if len(missing) > _MAX_MISSING_WARNINGS:
-        warn(f"and {len(missing) - _MAX_MISSING_WARNINGS} more: `rotator spend --json` has all")
+        warn(
+            f"and {len(missing) - _MAX_MISSING_WARNINGS} more: `rotator spend --json` lists them all"
+        )
 
 
 def _print_caveats(report: SpendReport, *, include_other_keys: bool) -> None:
@@ -129,7 +131,7 @@ def _print_caveats(report: SpendReport, *, include_other_keys: bool) -> None:
         amount = format_money(report.other_keys.credits)
         print_terminal_hint(f"Not in the table: other keys of the account spent {amount}.")
     if undercounted := [row.name for row in report.rows if row.is_lower_bound]:
-        caveat = "may have spent more: a key was deleted before all that it had spent was seen"
+        caveat = "may have spent more: a key was deleted before its final usage was recorded"
         print_terminal_hint(f"{format_names(undercounted)} {caveat}.")
 
 
@@ -195,7 +197,7 @@ def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool
     has_byok = any(row.spent.byok for row in rows)
     header = [by.upper()]
     header += ["SPENT"] if report.end is not None else ["TODAY", "THIS WEEK", "THIS MONTH"]
-    header += ["OWN PROVIDER KEYS"] * has_byok
+    header += ["BYOK"] * has_byok
     has_limits = any(row.limit_share is not None for row in rows)
     header += ["OF LIMIT"] * has_limits
     lines = []
@@ -222,7 +224,7 @@ def _print_report(report: SpendReport, by: Grouping, *, include_other_keys: bool
     for owner, names in names_by_key_owner.items():
         verb = "uses" if len(names) == 1 else "use"
         echo(
-            f"{' and '.join(names) if len(names) < 3 else format_names(names)} {verb} the key of {owner}, where it counts."
+            f"{' and '.join(names) if len(names) < 3 else format_names(names)} {verb} the key of {owner}, so that spending is counted for {owner}."
         )
     if len(rows) == 1 and (allowance := rows[0].allowance) is not None:
         of_limit = (

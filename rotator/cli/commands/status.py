@@ -85,8 +85,8 @@ def status(session: CliSession, *, names: tuple[str, ...], as_json: bool, everyt
             if report.customers_at_limit:
                 echo(f"{format_names(report.customers_at_limit, 5)}: {Reason.LIMIT_SPENT.meaning}")
             if config.warnings:
-                advice = pluralize(len(config.warnings), "piece")
-                echo(f"{advice} of advice about the configuration: `rotator check --offline`")
+                warning_count = pluralize(len(config.warnings), "configuration warning")
+                echo(f"{warning_count}: run `rotator check --offline` for details")
             print_last_run(config, report)
         report_row_errors(report.rows)
     return status_exit_code(report)

@@ -66,7 +66,7 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
         on_old_keys_changed=lambda target, actions: echo(f"{target}: {actions}"),
         on_old_keys_remaining=partial(_print_remaining_keys, config),
         on_documents_removed=lambda count: echo(
-            f"removed {pluralize(count, 'document')} from Vault"
+            f"removed {pluralize(count, 'document')} from the store"
         ),
     )
     try:
@@ -77,7 +77,7 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
         warn("nothing was removed (without a terminal, add --yes)")
         return exit_codes.FAILURE
     if commands := [*_vault_cleanup_commands(leftovers), *_host_cleanup_commands(config)]:
-        echo("To remove the rest, type this:")
+        echo("To remove the rest, run:")
     for command in commands:
         echo(f"  {command}", wrap=False)
     return exit_codes.DONE
@@ -86,31 +86,32 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
 def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
     """Print what uninstalling will remove and what it will keep."""
     if plan is None:
-        echo(f"Vault has nothing of rotator at {config.vault.state}")
+        echo(f"rotator has no data at {config.vault.state}")
         return
-    echo("This is removed for good:")
+    echo("This will be removed permanently:")
     documents = pluralize(plan.document_count, "document")
-    echo(f"- rotator's own data: {documents} in Vault at {config.vault.state}")
+    echo(f"- rotator's own data: {documents} at {config.vault.state}")
     _print_item(
-        f"also of targets that {config.source} does not name. Has another file them?",
+        f"including the data of targets that are not in {config.source} (another configuration may still use them)",
         plan.unconfigured_targets,
     )
     _print_old_keys("- old keys, unless an application still uses them", plan.due_keys)
-    echo("This stays:")
+    echo("This will be kept:")
     _print_old_keys("- old keys", plan.kept_keys)
     if plan.served_targets:
         # This is the only list that is shortened: it needs no action, and the secrets remain.
         targets = format_names(plan.served_targets, _MAX_SERVED_TARGETS_LISTED)
-        echo(f"- served keys, and the secrets in Vault that hold them: {targets}", indent=4)
+        echo(f"- served keys, and the secrets that contain them: {targets}", indent=4)
     _print_item(
-        "served keys that end. rotator will not replace them",
+        "served keys that expire. rotator will not replace them",
         [f"{target} on {expiry:%Y-%m-%d}" for target, expiry in plan.expirations.items()],
     )
     _print_item(
-        "served keys that are off. rotator will not enable them again", plan.deactivated_targets
+        "served keys that are disabled. rotator will not enable them again",
+        plan.deactivated_targets,
     )
     _print_item(
-        "lists of customers. Changes, end dates and temporary limits have no effect any more",
+        "customer lists. Edits, end dates and temporary limits will no longer be applied",
         [path for group in config.groups for path in group.members],
     )
     _print_item("the audit trail", [str(config.audit.path or "standard output")])

@@ -30,7 +30,7 @@ def parse_reason_option(value: str) -> str:
         raise click.BadParameter("is not valid text in this terminal's encoding (see LANG)")
     if redact(reason) != reason:
         raise click.BadParameter(
-            "contains something like a secret, and `rotator status` would show it: leave it out"
+            "seems to contain a secret, which `rotator status` would show: remove it"
         )
     return reason
 
@@ -48,7 +48,9 @@ def parse_future_day(value: str, zone: tzinfo | None = None) -> datetime:
     try:
         day = weekday_match or date.fromisoformat(value)
     except ValueError:
-        raise click.BadParameter("must be a day, such as friday or 2026-12-20") from None
+        raise click.BadParameter(
+            "must be a weekday or a date, such as friday or 2026-12-20"
+        ) from None
     midnight = datetime.combine(day, time(), zone).astimezone(zone)
     if midnight <= now or not is_plausible_timestamp(midnight):
         raise click.BadParameter("must be a day in the future")

@@ -50,18 +50,21 @@ def print_next_steps(outcomes: Iterable[Outcome]) -> None:
     pronoun, key_is = ("it", "key is") if len(served) == 1 else ("them", "keys are")
     if served and day:
         print_terminal_hint(
-            f"Vault serves {pronoun} now. The replaced {key_is} not disabled before {day}, so applications have time "
-            f"to read {pronoun}. {rollback_command} takes that back."
+            f"The {key_is} now served. The replaced {key_is} not disabled before {day}, so that "
+            f"applications have time to switch. To undo this, run {rollback_command}."
         )
     elif served:
         old_keys_disabled = any(outcome.keys for outcome in served)
         impact = (
-            f" Applications are refused until they read {pronoun}." if old_keys_disabled else ""
+            f" Applications' requests are rejected until they read {pronoun}."
+            if old_keys_disabled
+            else ""
         )
-        print_terminal_hint(f"Vault serves {pronoun} now.{impact}")
+        print_terminal_hint(f"The {key_is} now served.{impact}")
     elif day:
         print_terminal_hint(
-            f"Applications that still have it are refused. {rollback_command} serves it again, until {day}."
+            "Requests with a disabled key are now rejected. "
+            f"To serve the old key again, run {rollback_command} before {day}."
         )
 
 

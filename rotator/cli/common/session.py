@@ -83,8 +83,10 @@ def terminal_caller(stopping: Callable[[], bool] = lambda: False) -> Caller:
 
     def on_audit_fallback(error: AuditUnavailableError) -> None:
         meta[exit_codes.AUDIT_FALLBACK_META_KEY] = True
-        advice = "Save the lines that follow: they are the audit trail now"
-        warn(f"an emergency does not wait for the audit file. {advice} ({error})")
+        advice = "Save the following lines, because they are the only audit record"
+        warn(
+            f"cannot write the audit file, continuing because this is an emergency. {advice} ({error})"
+        )
 
     return Caller(warn, stopping, _open_audit_stream, on_audit_fallback)
 
@@ -101,7 +103,7 @@ def _open_audit_stream(config: Config, mode: str) -> AbstractContextManager[Bina
     output = None
     if mode != "run" and (output := open_daemon_stdout(config.source)) is None:
         warn(
-            "audit events are on this command's own standard output: found no `rotator run` "
+            "writing audit events to this command's standard output: found no `rotator run` "
             "with the same user and configuration that writes to a pipe or a terminal"
         )
     reserve_stdout_for_audit(output is None)

@@ -64,8 +64,8 @@ def management_key_source(key_file: Path | None) -> SecretSource:
 def read_management_key(session: CliSession, key_file: Path | None) -> Secret:
     """Set up standalone logging, and read the management key from `key_file` or the environment."""
     if key_file is None and MANAGEMENT_KEY_ENV_VAR not in os.environ:
-        advice = f"set {MANAGEMENT_KEY_ENV_VAR}, or name a file with --key-file"
-        raise click.UsageError(f"there is no management key: {advice}")
+        advice = f"set {MANAGEMENT_KEY_ENV_VAR}, or use --key-file FILE"
+        raise click.UsageError(f"no management key was provided: {advice}")
     session.set_up_standalone_logs()
     return SecretResolver(os.environ).read(management_key_source(key_file), "the management key")
 
@@ -88,7 +88,7 @@ def exit_on_service_error() -> Iterator[None]:
         advice = (
             ""
             if error.advice
-            else f"; use a management key that may do that: {MANAGEMENT_KEYS_URL}"
+            else f"; use a management key that has this permission: {MANAGEMENT_KEYS_URL}"
         )
         warn(f"{error}{advice}")
         click.get_current_context().exit(exit_codes.ATTENTION)

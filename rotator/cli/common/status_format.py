@@ -56,21 +56,21 @@ def status_exit_code(status: StatusReport) -> int:
 def print_global_warnings(report: StatusReport) -> None:
     """Print problems that affect all targets, or that make the rest of the output unreliable."""
     if report.question is not None:
-        echo(f"No key is changed until you answer this: {report.question}.")
+        echo(f"No key will be changed until you resolve this: {report.question}.")
     if (
         isinstance(report.openrouter_error, UnauthorizedError)
         and report.openrouter_error.status is not None
     ):
-        echo("OpenRouter refuses the management key. No key is changed until it accepts it again.")
+        echo("OpenRouter rejects the management key. No key can be changed until this is fixed.")
         echo(str(report.openrouter_error))
     elif report.openrouter_error is not None:
-        echo(f"OpenRouter could not be asked which keys work: {report.openrouter_error}")
+        echo(f"Failed to check with OpenRouter which keys work: {report.openrouter_error}")
     if report.credit is not None and (credit_alert := report.credit.build_alerts().get("ended")):
         echo(f"{credit_alert}.")
     throttled_until = report.throttled_until()
     if throttled_until is not None:
         echo(
-            f"OpenRouter asked for a pause (HTTP 429). It ends {format_time_until(throttled_until, report.now)}."
+            f"OpenRouter is rate limiting rotator (HTTP 429). Changes resume {format_time_until(throttled_until, report.now)}."
         )
     notes = [
         warning
@@ -150,7 +150,9 @@ def print_groups(groups: Iterable[GroupSummary]) -> None:
         echo(f"{group.name}: {states}")
         if group.pending_first_keys[0]:
             count, minutes = group.pending_first_keys
-            echo(f"{group.name}: {pluralize(count, 'first key')} to come, in about {minutes} min")
+            echo(
+                f"{group.name}: {pluralize(count, 'first key')} pending, ready in about {minutes} min"
+            )
         if group.without_key:
             hint = f"`rotator status {CustomerRef(group.name, group.without_key[0])}` says why"
             echo(f"{group.name}: no working key: {format_names(group.without_key, 5)} ({hint})")

@@ -48,7 +48,7 @@ def print_details(
     for label, text in (*customer_lines, *_detail_lines(status, now)):
         echo(f"  {label:<9} {text}", indent=12)
     for index, entry in enumerate(recent_entries):
-        echo(f"  {'' if index else 'lately':<9} {format_entry(entry, now)}", indent=12)
+        echo(f"  {'' if index else 'recent':<9} {format_entry(entry, now)}", indent=12)
 
 
 def _customer_lines(customer: Customer, now: datetime) -> Iterator[tuple[str, str]]:
@@ -61,9 +61,9 @@ def _customer_lines(customer: Customer, now: datetime) -> Iterator[tuple[str, st
             if customer.limit_increase.limit == inf
             else format_money(customer.limit_increase.limit)
         )
-        yield "raise", f"{limit} until {format_utc_day(customer.limit_increase.until)}"
+        yield "increase", f"{limit} until {format_utc_day(customer.limit_increase.until)}"
     if upcoming := format_upcoming_changes(customer.schedules, now):
-        yield "later", upcoming
+        yield "upcoming", upcoming
 
 
 def _detail_lines(status: TargetStatus, now: datetime) -> Iterator[tuple[str, str]]:
@@ -79,7 +79,7 @@ def _detail_lines(status: TargetStatus, now: datetime) -> Iterator[tuple[str, st
         for attachment in status.served.attached:
             yield (
                 "attached",
-                f"{'maybe not yet ' if status.served.unguarded else ''}to the {attachment}",
+                f"{'possibly not yet ' if status.served.unguarded else ''}to the {attachment}",
             )
         yield from _limit_lines(status, status.served)
         yield from _pending_setting_lines(status.target.key, status.served)
@@ -92,7 +92,7 @@ def _detail_lines(status: TargetStatus, now: datetime) -> Iterator[tuple[str, st
         yield "retiring", _format_retiring_key(status, retiring, now)
     for key_hash in status.ledger.unexplained if status.ledger is not None else ():
         disable_command = f"`rotator keys disable {key_hash[:12]}`"
-        yield "unknown", f"{key_hash}. If it is not needed: {disable_command}"
+        yield "untracked", f"{key_hash}. If this key is not needed, run {disable_command}"
     if status.hold is not None:
         until = (
             f" until {_format_time(status, status.hold.until, now)}"
@@ -115,13 +115,13 @@ def _limit_lines(status: TargetStatus, served: ServedKey) -> Iterator[tuple[str,
     """Yield the served key's limit, and its origin if that is not the configuration."""
     limit = status.limit
     if served.limit_kept:
-        yield "limit", "the key keeps its own until the next rotation"
+        yield "limit", "the key keeps its current limit until the next rotation"
     elif limit is not None and limit.amount is not None and status.target.key.limit is None:
         yield "limit", f"{format_limit(limit.amount, limit.reset)} (set on the key at OpenRouter)"
     elif limit is not None and limit.amount is not None:
         is_period_inherited = limit.reset is not None and status.target.key.limit_reset is None
         origin = (
-            " (the key came with this period; set `limit_reset` for another)"
+            " (period inherited from the key; set `limit_reset` to change it)"
             if is_period_inherited
             else ""
         )
@@ -132,15 +132,18 @@ def _pending_setting_lines(settings: KeySettings, served: ServedKey) -> Iterator
     """Yield the configured expiry and workspace if they take effect only with the next key."""
     lifetime, expires_at, workspace = settings.expires_in, served.expires_at, settings.workspace_id
     if lifetime == NO_EXPIRY and expires_at is not None:
-        yield "later", "from the next rotation on, keys have no end"
+        yield "upcoming", "from the next rotation on, keys do not expire"
     if (
         lifetime is not None
         and lifetime != NO_EXPIRY
         and (expires_at is None or expires_at - served.minted_at < lifetime / 2)
     ):
-        yield "later", f"from the next rotation on, each key lasts {format_duration(lifetime)}"
+        yield (
+            "upcoming",
+            f"from the next rotation on, keys expire after {format_duration(lifetime)}",
+        )
     if workspace is not None and workspace != served.workspace:
-        yield "later", f"from the next rotation on, keys are made in workspace {workspace}"
+        yield "upcoming", f"from the next rotation on, keys are created in workspace {workspace}"
 
 
 def _format_retiring_key(status: TargetStatus, retiring: RetiringKeyStatus, now: datetime) -> str:
@@ -152,7 +155,7 @@ def _format_retiring_key(status: TargetStatus, retiring: RetiringKeyStatus, now:
     last_use = ""
     if key.last_used_at is not None:
         last_use = f" Last used {format_time_ago(key.last_used_at, now)}"
-        in_use_note = ": an application still has it, and must read its key again"
+        in_use_note = ": an application still uses it, and must reload its key"
         last_use += (
             f"{in_use_note if key.last_used_at > key.since and key.disabled_at is None else ''}."
         )
@@ -163,16 +166,16 @@ def _format_claim(claim: Claim, expires_at: datetime, now: datetime) -> str:
     """Describe a change in progress: who holds the claim, and when it can be taken over."""
     summary = f"{claim.kind} by {claim.holder} since {format_timestamp(claim.started_at)}"
     if expires_at <= now:
-        return f"{summary}, interrupted. The next pass repairs it."
-    return f"{summary}. If that process is dead, another one takes over {format_time_until(expires_at, now)}."
+        return f"{summary}, interrupted. The next reconcile recovers it."
+    return f"{summary}. If that process has crashed, another one takes over {format_time_until(expires_at, now)}."
 
 
 def format_failure(failure: FailureRecord, consumer_impact: str, now: datetime) -> str:
     """Describe a failure: how often and why, the impact on applications, and the next retry."""
     times = "once" if failure.count == 1 else f"{failure.count} times in a row"
-    retry = f"Tried again {format_time_until(failure.next_try, now)}."
+    retry = f"Next retry {format_time_until(failure.next_try, now)}."
     if failure.next_try <= now:
-        retry = "Tried again with the next look; `rotator run --once` looks now."
+        retry = "A retry is due; `rotator run --once` retries now."
     cause = failure.reason.describe(failure.detail).rstrip(". ")
     return f"{times} since {format_timestamp(failure.since)}: {cause}. {consumer_impact} {retry}"
 

@@ -100,6 +100,6 @@ def test_following_the_guide_leads_to_a_daemon_that_rotates(
         (again,) = (each for each in stop.splitlines() if each.startswith("rotator()"))
         told = follower.do(f"{again}\n{allow}\n{look}rotator uninstall --yes")
         assert "billing-api" in told
-        follower.do(told.rpartition("type this:\n")[2])
+        follower.do(told.rpartition("To remove the rest, run:\n")[2])
         assert "rotator" not in follower.do("vault policy list; vault secrets list")
         assert served(own_vault), "the application's key stays"

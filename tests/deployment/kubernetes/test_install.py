@@ -182,9 +182,7 @@ def test_the_rest_of_the_guide_changes_and_uninstalls(installed: Installed) -> N
         f"ROTATOR_CONFIG=config.toml OPENROUTER_MANAGEMENT_KEY={installed.sandbox.management_key}"
     )
     (look,) = blocks("operations.md", "Remove rotator")
-    assert "documents in Vault at rotator/main" in installed.follower.do(
-        f"export {first_hour}\n{look}"
-    )
+    assert "documents at rotator/main" in installed.follower.do(f"export {first_hour}\n{look}")
     words = ("get", "deployment,configmap,serviceaccount,networkpolicy", "--namespace", NAMESPACE)
     left = installed.cluster.kubectl(*words, "--selector=app.kubernetes.io/name=rotator")
     assert "No resources found" in left.stderr

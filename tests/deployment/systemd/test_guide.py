@@ -47,7 +47,7 @@ def test_following_the_guide_leads_to_a_service_that_rotates_and_ends_with_none(
     machine.do("rotator vault-policy | vault policy write rotator -")
     allow = advice(machine.run("bash", "-c", look, check=False).stdout)
     assert "billing-api" in machine.do(f"{allow}\n{look}")
-    rest = machine.do("rotator uninstall --yes").partition("type this:\n")[2]
+    rest = machine.do("rotator uninstall --yes").partition("To remove the rest, run:\n")[2]
     assert "vault delete auth/approle/role/rotator\n" in rest
     machine.do("\n".join(each for each in rest.splitlines() if "vault " not in each))
     assert machine.run("ls", "-d", *INSTALLED, check=False).stdout.count("No such file") == 5

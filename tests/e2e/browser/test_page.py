@@ -209,7 +209,7 @@ def test_it_asks_for_itself_again(browser: Browser) -> None:
         before, module.REFRESH_SECONDS = module.REFRESH_SECONDS, 1
         try:
             with visiting(browser, address) as visit:
-                assert visit.page.locator("h1").inner_text() == "All 2 targets are fine"
+                assert visit.page.locator("h1").inner_text() == "All 2 targets are healthy"
                 first = next(iter(sample.made.values()))
                 sample.unreachable(first, "vault: no route to host")
                 state.registry.record_report(first, sample.told[first.name], DAY)

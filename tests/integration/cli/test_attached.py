@@ -75,7 +75,7 @@ def test_status_says_what_a_key_lacks_after_a_leak_until_it_has_that(stand: Stan
     broken = Fault(kind=FaultKind.ERROR, path="*/guardrails/*", count=None)
     stand.sandbox.faults.add(broken)
     stand.call("rotate", "app", "--compromised", "--yes")
-    assert f"maybe not yet to the guardrail {guardrail}" in stand.call("status", "app").output
+    assert f"possibly not yet to the guardrail {guardrail}" in stand.call("status", "app").output
     assert "may be missing its guardrail" in " ".join(stand.call("check").output.split())
     stand.sandbox.faults.clear()
     stand.call("run", "--once")

@@ -54,7 +54,7 @@ def test_an_emergency_leaves_lines_to_save(stand: Stand, tmp_path: Path, command
     before = stand.audit.read_bytes()
     ran = on_a_full_disk(stand, *command.split(), given=found)
     assert ran.returncode == 3, ran.stderr
-    assert "Save the lines that follow" in ran.stderr
+    assert "Save the following lines" in ran.stderr
     assert "File too large" in ran.stderr
     assert not works(stand, found)
     assert stand.audit.read_bytes() == before
@@ -88,7 +88,7 @@ def test_a_trail_of_root_s_stops_no_emergency_and_is_named(stand: Stand) -> None
     process = stand.start("leaked", "--yes", python=OF_ROOT)
     _, err = process.communicate(found, timeout=240)
     assert process.returncode == 3, err
-    assert "Save the lines that follow" in err
+    assert "Save the following lines" in err
     assert not works(stand, found)
     assert works(stand, stand.value())
     assert stand.call("rotate", "billing-api").exit_code == 0

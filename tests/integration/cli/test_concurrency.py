@@ -28,7 +28,7 @@ STORY: tuple[tuple[tuple[str, ...], int, str], ...] = (
     (("rollback", "billing-api"), 0, "billing-api: OLD -> NEW (version N)"),
     (("retire", "billing-api"), 0, "billing-api: OLD is disabled"),
     (("retire", "billing-api"), 0, "billing-api has no old key that still works"),
-    (("adopt", "billing-api"), 0, "billing-api: OLD was made by rotator (version N)"),
+    (("adopt", "billing-api"), 0, "billing-api: OLD was created by rotator (version N)"),
     (("rollback", "search"), 1, ""),
     (("rotate", "--all"), 0, "billing-api: OLD -> NEW (version N)\nsearch: OLD -> NEW (version N)"),
 )

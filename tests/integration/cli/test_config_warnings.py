@@ -22,11 +22,11 @@ def test_the_line_for_cron_mails_nothing_while_all_is_well(stand: Stand) -> None
 
 def test_status_check_and_the_daemon_tell_it(stand: Stand) -> None:
     stand.write(more=GROUP)
-    assert "1 piece of advice about the configuration" in stand.call("status").stdout
+    assert "1 configuration warning" in stand.call("status").stdout
     checked = stand.call("check", "--offline")
     assert (checked.exit_code, "max_limit: is not set" in checked.stdout) == (0, True)
     daemon = stand.start("run")
     assert daemon.stderr is not None
     assert any("max_limit: is not set" in line for line in daemon.stderr)
     stand.write(more=f"{GROUP}max_limit = 50\n")
-    assert "advice" not in stand.call("status").stdout
+    assert "configuration warning" not in stand.call("status").stdout

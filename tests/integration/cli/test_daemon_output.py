@@ -20,7 +20,7 @@ from tests.integration.adapters.audit.samples import judge
 from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand, eventually
 
-ALONE = "audit events are on this command's own standard output"
+ALONE = "writing audit events to this command's standard output"
 
 
 @pytest.fixture

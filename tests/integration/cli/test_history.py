@@ -106,7 +106,7 @@ def test_without_a_trail_the_ledgers_tell_and_one_line_says_so(rotated: Stand) -
         assert result.exit_code == 0, result.output
         (note,) = result.stderr.splitlines()
         assert why in note
-        assert "the ledgers in Vault, which remember less" in note
+        assert "the ledgers, which have less detail" in note
         assert "rotator saw it for the first time" in result.stdout
         assert "put it on hold: migration" in result.stdout
         assert f" -> {new}" in result.stdout
@@ -117,7 +117,7 @@ def test_without_a_trail_and_vault_it_fails(rotated: Stand) -> None:
     rotated.sandbox.vault.sealed = True
     result = rotated.call("history", "billing-api")
     assert (result.exit_code, result.stdout) == (1, "")
-    assert "type this where rotator runs" in result.stderr
+    assert "run this command on the machine where rotator runs" in result.stderr
 
 
 def test_a_trail_that_begins_later_is_said_so(rotated: Stand) -> None:
@@ -162,7 +162,7 @@ def test_since_takes_a_duration_or_a_date(rotated: Stand) -> None:
     assert len(told(rotated, "--since", str(today - timedelta(days=1)))) == 5
     assert len(told(rotated, "--since", "12h")) == 5
     (nothing,) = told(rotated, "--since", "1ms")
-    assert nothing.startswith("Nothing is known to have happened since ")
+    assert nothing.startswith("No events found since ")
 
 
 def test_times_are_local_for_people_and_utc_in_json(rotated: Stand) -> None:
@@ -183,10 +183,10 @@ def test_status_of_a_target_ends_with_the_last_five(rotated: Stand) -> None:
     rotated.call("hold", "billing-api", "--why", "lunch")
     rotated.call("release", "billing-api")
     lines = rotated.run("status", "billing-api").stdout.splitlines()
-    assert lines[-5].startswith("  lately    ")
+    assert lines[-5].startswith("  recent    ")
     assert "replaced for" in lines[-5]
     assert lines[-1].endswith(" released it")
-    assert "lately" not in rotated.run("status").stdout
+    assert "recent" not in rotated.run("status").stdout
 
 
 @pytest.mark.parametrize("trail", ["-", "missing/audit.jsonl", "."])
@@ -194,7 +194,7 @@ def test_status_does_without_a_trail(rotated: Stand, trail: str) -> None:
     rotated.write(["billing-api"], audit=trail if trail == "-" else str(rotated.folder / trail))
     result = rotated.run("status", "billing-api")
     assert (result.returncode, result.stderr) == (0, "")
-    assert "lately" not in result.stdout
+    assert "recent" not in result.stdout
 
 
 def test_the_document_has_every_field(rotated: Stand) -> None:

@@ -190,7 +190,9 @@ def test_a_configuration_that_cannot_be_written_is_printed(newcomer: Newcomer) -
     result = newcomer.call("--yes", "secret/apps/billing")
     assert result.exit_code == 2
     assert "[[target]]" in result.stdout
-    assert "cannot be written: File name too long; the configuration is above" in result.stderr
+    assert (
+        "cannot be written: File name too long; the configuration is printed above" in result.stderr
+    )
 
 
 def test_without_a_terminal_it_names_each_variable_that_is_missing(newcomer: Newcomer) -> None:
@@ -257,7 +259,7 @@ def test_an_installation_that_is_there_goes_on(newcomer: Newcomer) -> None:
     assert (config.instance, config.vault.state) == ("prod", "secret/rotator")
     assert [each.name for each in config.targets] == ["billing"]
     assert newcomer.rotator("status").exit_code == 0
-    assert "continues with it" in " ".join(result.stdout.split())
+    assert "uses that state" in " ".join(result.stdout.split())
 
 
 def test_other_engines_and_folders_of_others_are_named_with_what_to_type(
@@ -368,10 +370,10 @@ def test_on_a_terminal_it_asks_for_what_is_missing(newcomer: Newcomer) -> None:
     os.close(slave)
     shown = ""
     for question, answer in (
-        ("Vault's address", newcomer.sandbox.vault_url),
-        ("Your Vault token", newcomer.sandbox.vault_token),
-        ("The management key", newcomer.sandbox.management_key),
-        ("Which secret should get a first key? [secret/apps/openrouter]", ""),
+        ("Vault address", newcomer.sandbox.vault_url),
+        ("Vault token", newcomer.sandbox.vault_token),
+        ("OpenRouter management key", newcomer.sandbox.management_key),
+        ("Path of the secret for your first key [secret/apps/openrouter]", ""),
         ("rotator run", None),
     ):
         while question not in " ".join(shown.split()) or not shown.rstrip(" ").endswith(

@@ -129,7 +129,7 @@ def test_the_management_key_may_be_in_a_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        ((), f"set {MANAGEMENT_KEY_ENV_VAR}, or name a file with --key-file"),
+        ((), f"set {MANAGEMENT_KEY_ENV_VAR}, or use --key-file FILE"),
         (("--base-url", "http://example.com"), "must start with https://"),
         (("--idle", "90"), "a duration is"),
     ],

@@ -71,7 +71,7 @@ def test_a_served_key_is_replaced_and_the_other_old_keys_keep_their_grace(stand:
     ran = leaked(stand, f'export OPENROUTER_API_KEY="{found}"\r\n\n', "--yes")
     assert ran.returncode == 0, ran.stderr
     assert "The key works. billing-api uses it." in ran.stdout
-    assert "OpenRouter refuses the key now." in ran.stdout
+    assert "OpenRouter rejects the key now." in ran.stdout
     assert not works(stand, found)
     assert stand.value() != found
     assert works(stand, stand.value())
@@ -200,7 +200,7 @@ def test_on_a_terminal_it_asks_and_shows_nothing_of_the_key(stand: Stand) -> Non
     code, shown = on_a_terminal(stand, f"{found}\n", "n\n")
     assert code == 3
     assert "Nothing was changed." in shown
-    assert "Go on? [y/N]" in shown
+    assert "Continue? [y/N]" in shown
     assert works(stand, found)
     code, shown = on_a_terminal(stand, f"{found}\n", "y\n")
     assert code == 0, shown
@@ -213,7 +213,7 @@ def test_on_a_terminal_it_asks_before_a_whole_text_is_replaced(stand: Stand) -> 
     words = ("rotate", "billing-api", "--overwrite-foreign")
     code, shown = on_a_terminal(stand, "n\n", words=words)
     assert (code, stand.value()) == (1, "# my notes")
-    assert "Version 1 keeps it" in shown
+    assert "from version 1: " in shown
     assert on_a_terminal(stand, "y\n", words=words)[0] == 0
     assert works(stand, stand.value())
 
@@ -574,10 +574,10 @@ def test_a_mistake_in_the_configuration_leaves_a_way_without_one(stand: Stand) -
 def test_a_key_that_is_typed_as_an_argument_is_refused(stand: Stand) -> None:
     ran = leaked(stand, "", f"sk-or-v1-{'a' * 64}")
     assert ran.returncode == 2
-    assert "do not type the key as an argument" in ran.stderr
+    assert "do not pass the key as an argument" in ran.stderr
 
 
 def test_a_deleted_key_needs_nothing(stand: Stand) -> None:
     ran = leaked(stand, f"sk-or-v1-{'a' * 64}", "--yes")
     assert ran.returncode == 0, ran.stderr
-    assert "There is nothing left to stop." in ran.stdout
+    assert "There is nothing left to revoke." in ran.stdout

@@ -81,7 +81,7 @@ def test_a_mistake_says_what_to_type(stand: Stand, words: list[str], told: str) 
         (["set", "shop", "--limit", "+ $10"], "write 30 for 10 more"),
         (["set", "shop", "--limit", "+10.25"], "write 30.25 for 10.25 more"),
         (["set", "shop", "--limit", "-50"], "now: write 0"),
-        (["set", "shop", "--limit", "+1e3"], "must be as in 20, 20/day"),
+        (["set", "shop", "--limit", "+1e3"], "must be a limit such as 20, 20/day"),
         (["set", "shop", "--limit", "+10", "--until", "friday"], "$20 lifetime now: write 30"),
         (["set", "free", "--limit", "+10"], "free: there is no limit now"),
         (["add", "new", "--limit", "+10"], "new: the limit is $20/month now: write 30"),
@@ -309,21 +309,21 @@ def test_the_horizon_shows_what_does_not_fit_into_a_day(stand: Stand) -> None:
     patch(stand, **{f"c{each}": {} for each in range(60)})
     stand.call("run", "--once")
     shown = stand.call("plan", "--horizon", "10d").stdout
-    assert "rotations; 10000 changes a day" in shown
-    assert "days with more" not in shown
+    assert "rotations; the quota is 10000 writes a day" in shown
+    assert "over the quota" not in shown
     text = stand.path.read_text().replace(
         'timeout = "2s"', 'timeout = "2s"\nwrites_per_day = 100', 1
     )
     stand.path.write_text(text)
     shown = stand.call("plan", "--horizon", "10d").stdout
-    assert "days with more than that allows" in shown
+    assert "days over the quota" in shown
 
 
 def test_who_forgets_the_group_is_told_the_whole_name(stand: Stand) -> None:
     assert "customers/acme" in stand.call("status", "acme").output
     assert "it is a group" in stand.call("rotate", "customers").output
     added = stand.call("member", "add", "acme", "--limit", "60/month").stdout
-    assert "state active, limit 60.0, limit reset monthly" in " ".join(added.split())
+    assert "state active, limit $60, limit reset monthly" in " ".join(added.split())
 
 
 def test_a_customer_who_is_named_is_off_at_once_whoever_else_waits(stand: Stand) -> None:
@@ -334,7 +334,7 @@ def test_a_customer_who_is_named_is_off_at_once_whoever_else_waits(stand: Stand)
     assert "c0, c1, c2, c3, c4 would be stopped" in shown.stdout
     result = stand.call("member", "suspend", "c7")
     assert result.exit_code == 0
-    assert "customers/c7 is suspended: all its keys are off" in result.stdout
+    assert "customers/c7 is suspended: all its keys are disabled" in result.stdout
     assert (key_of(stand, "c7") or {})["disabled"]
     assert stand.call("member", "end", "c0").exit_code == 0
     assert (key_of(stand, "c0") or {})["disabled"]
@@ -347,7 +347,7 @@ def test_a_release_says_what_it_did_and_to_whom(stand: Stand) -> None:
     patch(stand, **{f"c{each}": {"state": "suspended"} for each in range(5)}, c5={"limit": 0})
     one = stand.call("release", "customers/c0")
     assert one.exit_code == 0
-    assert "customers/c0 is suspended, so all its keys are off" in " ".join(one.stdout.split())
+    assert "customers/c0 is suspended, so all its keys are disabled" in " ".join(one.stdout.split())
     assert [(key_of(stand, f"c{each}") or {})["disabled"] for each in (0, 1)] == [True, False]
     again = stand.call("release", "customers/c0")
     assert (again.exit_code, again.stdout) == (one.exit_code, one.stdout)
@@ -444,7 +444,7 @@ def test_once_a_policy_is_mended_one_command_serves_all_who_failed_and_nobody_el
     assert stand.call("run", "--once").exit_code == 1, "they wait for their next try"
     released = stand.call("release", "customers")
     assert released.exit_code == 0, released.output
-    assert "2 customers tried again: acme, beta" in released.stdout
+    assert "2 customers retried: acme, beta" in released.stdout
     assert key_of(stand, "acme")
     assert key_of(stand, "beta")
     assert key_of(stand, "fine") == before

@@ -88,7 +88,7 @@ def test_of_many_mistakes_the_first_are_shown(stand: Stand) -> None:
     text = "member,limit\n" + "".join(f"c{each},much{each}\n" for each in range(25))
     shown = stand.call("member", "import", save(stand, text), "--dry-run").output
     assert shown.count("customers.csv:") == 20
-    assert "and 5 more mistakes" in shown
+    assert "and 5 more errors" in shown
 
 
 def test_the_preview_says_who_is_cut_off_and_who_is_not_in_the_list(stand: Stand) -> None:
@@ -116,7 +116,7 @@ def test_the_preview_says_who_is_cut_off_and_who_is_not_in_the_list(stand: Stand
             "new: new, state active, limit $1,500/month",
         ]
         assert summary[:2] == ["1 new, 3 changed, 1 unchanged", "2 customers cut off: c0, c1"]
-        assert summary[2].startswith("7 customers not in the list: c4, c5, c6, c7, c8 and 2 more.")
+        assert summary[2].startswith("7 customers not in the file: c4, c5, c6, c7, c8 and 2 more.")
         assert summary[2].endswith("`rotator member end c4` ends one")
         assert summary[3] == "ignored columns: Company"
     assert stand.call("run", "--once").exit_code == 0
@@ -253,7 +253,7 @@ def test_a_new_name_in_a_list_of_those_to_stop_may_be_misspelt(stand: Stand) -> 
     patch(stand, mueller={}, schmidt={}, acme1={})
     listed = save(stand, "member,state\nmueler,suspended\nschmidt,suspended\nacme2,active\n")
     shown = stand.call("member", "import", listed, "--dry-run").stdout
-    assert "mueler: new, state suspended, limit $20/month; is it mueller?\n" in shown
+    assert "mueler: new, state suspended, limit $20/month; did you mean mueller?\n" in shown
     assert "acme2: new, state active, limit $20/month\n" in shown
     assert "member end mueller" not in shown
 
@@ -291,6 +291,6 @@ def test_a_saved_list_takes_back_no_stop_that_waits_and_no_credit_for_later(stan
     patch(stand, **{each: {"plan": "pro", "state": "suspended"} for each in debtors})
     before = stand.sandbox.vault.read("customers")["data"]
     saved = stand.call("member", "list", "--csv")
-    assert "an import would change them: a, c0, c1 and 3 more" in saved.stderr
+    assert "importing them would change these customers: a, c0, c1 and 3 more" in saved.stderr
     stand.call("member", "import", save(stand, saved.stdout))
     assert stand.sandbox.vault.read("customers")["data"] == before

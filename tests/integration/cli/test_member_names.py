@@ -41,10 +41,10 @@ def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: S
     assert stand.call("member", "add", "a", "b", "customers/c", "b").exit_code == 0
     assert off(stand) == set()
     for verb, told in (
-        (["suspend"], "is suspended: all its keys are off"),
+        (["suspend"], "is suspended: all its keys are disabled"),
         (["resume"], ": state active; "),
-        (["set", "--limit", "30"], ": limit 30.0; "),
-        (["end"], "is ended: all its keys are off"),
+        (["set", "--limit", "30"], ": limit $30; "),
+        (["end"], "is ended: all its keys are disabled"),
     ):
         before = written(stand)
         result = stand.call("member", *verb, "a", "b", "c")
@@ -53,7 +53,7 @@ def test_several_customers_are_changed_in_one_write_and_each_has_a_line(stand: S
         lines = sorted(result.stdout.splitlines())
         assert [line[:11] for line in lines] == ["customers/a", "customers/b", "customers/c"]
         assert all(told in line for line in lines)
-        assert off(stand) == ({"a", "b", "c"} if "off" in told else set())
+        assert off(stand) == ({"a", "b", "c"} if "disabled" in told else set())
 
 
 def test_with_one_mistake_nothing_is_changed_and_the_message_has_all_names(stand: Stand) -> None:
@@ -162,7 +162,7 @@ def test_the_reason_is_in_the_history_as_text(stand: Stand) -> None:
         assert "changed its settings: state=suspended (has not paid\\x1b[2J)" in shown
     refused = stand.call("member", "resume", "acme", "--why", "sk-or-v1-" + "0" * 64)
     assert refused.exit_code == 2
-    assert "something like a secret" in refused.output
+    assert "seems to contain a secret" in refused.output
 
 
 @pytest.mark.parametrize("words", [("suspend",), ("end",), ("set", "--limit", "0.5")])
@@ -186,7 +186,7 @@ def test_on_a_terminal_a_person_answers(stand: Stand) -> None:
     names = have(stand, 4)
     code, _, shown = on_a_terminal(stand, "n\n", "member", "suspend", *names)
     assert code == 1
-    assert "This stops 4 of 4 customers: c0, c1, c2 and 1 more. Go on? [y/N]" in shown
+    assert "This stops 4 of 4 customers: c0, c1, c2 and 1 more. Continue? [y/N]" in shown
     assert off(stand) == set()
     code, out, _ = on_a_terminal(stand, "y\n", "member", "suspend", *names, "--json")
     assert code == 0

@@ -39,13 +39,13 @@ def test_a_customer_buys_a_plan_and_another_one(stand: Stand) -> None:
 def test_the_list_says_whose_key_does_not_have_a_changed_price_yet(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP + PLANS)
     stand.call("member", "add", "acme", "--plan", "pro")
-    assert "Not this limit yet" not in stand.call("member", "list").stdout
+    assert "Limit not applied yet" not in stand.call("member", "list").stdout
     stand.write([], policy=CALM, more=GROUP + PLANS.replace("limit = 50.0", "limit = 60.0"))
     told = " ".join(stand.call("member", "list").stdout.split())
-    assert "Not this limit yet: acme. `rotator run` sets it" in told
+    assert "Limit not applied yet: acme. `rotator run` applies it" in told
     assert stand.call("run", "--once").exit_code == 0
     assert limits(stand) == {"acme": 60}
-    assert "Not this limit yet" not in stand.call("member", "list").stdout
+    assert "Limit not applied yet" not in stand.call("member", "list").stdout
 
 
 def test_who_is_suspended_can_buy_a_plan_and_is_told_both(stand: Stand) -> None:
@@ -54,7 +54,7 @@ def test_who_is_suspended_can_buy_a_plan_and_is_told_both(stand: Stand) -> None:
     assert "customers/acme is suspended: all" in stand.call("member", "suspend", "acme").stdout
     result = stand.call("member", "set", "acme", "--plan", "pro")
     assert (
-        "customers/acme is suspended: all its keys are off; once it is active: plan pro"
+        "customers/acme is suspended: all its keys are disabled; once it is active: plan pro"
         in result.stdout
     )
 
@@ -66,7 +66,7 @@ def test_a_raise_says_what_follows(stand: Stand) -> None:
     assert result.exit_code == 0, result.output
     told = " ".join(result.stdout.split())
     assert "customers/acme: limit $100/month until Friday, 20" in told
-    assert "from then on $50/month, and refused if more is spent by then" in told
+    assert "from then on $50/month, so requests will be rejected if more than that is" in told
     assert limits(stand) == {"acme": 100}
     result = stand.call("member", "set", "acme", "--plan", "free")
     told = " ".join(result.stdout.split())
@@ -74,7 +74,7 @@ def test_a_raise_says_what_follows(stand: Stand) -> None:
     assert "from then on $5/month" in told
     stand.call("member", "set", "acme", "--plan", "pro")
     shown = " ".join(stand.call("status", "customers/acme").stdout.split())
-    assert "plan pro raise $100 until Friday, 20" in shown
+    assert "plan pro increase $100 until Friday, 20" in shown
     (acme,) = stand.document("member", "list")["members"]
     assert acme["raised_until"] is not None
     assert stand.sandbox.vault.read("customers")["data"]["acme"] == {
@@ -93,7 +93,7 @@ def test_a_raise_says_what_follows(stand: Stand) -> None:
         (["--limit", "40", "--until", "friday"], "has a limit of $50 anyway"),
         (["--limit", "70/day", "--until", "friday"], "or a --limit without a period"),
         (["--limit", "-5", "--until", "friday"], "the limit is $50/month now: write 45"),
-        (["--limit", "nan", "--until", "friday"], "must be as in 20, 20/day"),
+        (["--limit", "nan", "--until", "friday"], "must be a limit such as 20, 20/day"),
         (["--limit", "70", "--until", "2020-01-01"], "must be a day in the future"),
     ],
 )
@@ -146,8 +146,10 @@ def test_one_customer_of_two_groups_has_two_keys_and_one_state(stand: Stand) -> 
         assert {each["disabled"] for each in stand.issued().values()} == {off}
     told = stand.call("member", "set", "acme", "--plan", "free")
     second, first = sorted(told.stdout.splitlines())
-    assert second == "background/acme is ended: all its keys are off"
-    assert "customers/acme is ended: all its keys are off; once it is active: plan free" in first
+    assert second == "background/acme is ended: all its keys are disabled"
+    assert (
+        "customers/acme is ended: all its keys are disabled; once it is active: plan free" in first
+    )
     told = stand.call("member", "resume", "acme", "--group", "background")
     assert told.exit_code == 2
     assert "omit --group" in " ".join(told.output.split())
@@ -163,7 +165,7 @@ def test_a_plan_can_begin_or_end_on_a_day(stand: Stand) -> None:
     assert limits(stand) == {"acme": 50}
     assert "plan free from 2030-02-01" in " ".join(stand.call("member", "list").stdout.split())
     shown = " ".join(stand.call("status", "customers/acme").stdout.split())
-    assert "later plan free from 2030-02-01 00:00 UTC" in shown
+    assert "upcoming plan free from 2030-02-01 00:00 UTC" in shown
     (acme,) = stand.document("member", "list")["members"]
     assert acme["next"] == [
         {"setting": "plan", "value": "free", "from": "2030-02-01T00:00:00.000Z"}
@@ -206,7 +208,7 @@ def test_a_suspension_on_a_day_is_off_once_the_customer_has_paid(stand: Stand) -
     (acme,) = stand.document("member", "list")["members"]
     assert len(acme["next"]) == 1
     refused = stand.call("member", "suspend", "acme", "--from", "2099-01-07", "--lock")
-    assert "give --from or --lock, not both" in refused.output
+    assert "use --from or --lock, not both" in refused.output
 
 
 def test_a_plan_for_a_while_changes_nothing_that_comes_after_it(stand: Stand) -> None:

@@ -48,7 +48,7 @@ def test_a_list_that_cannot_be_written_holds_up_nobody(stand: Stand) -> None:
     fault = stand.sandbox.faults.add(broken("/v1/secret/data/two"))
     result = stand.call("member", "suspend", "acme", "beta")
     assert result.exit_code == 3, result.output
-    assert "customers/acme is suspended: all its keys are off" in result.stdout
+    assert "customers/acme is suspended: all its keys are disabled" in result.stdout
     assert "customers/beta: all its keys are disabled and stay disabled" in result.output
     assert "write secret/two" in result.output
     assert off(stand, "acme", "beta", "gamma") == [True, True, False]

@@ -87,7 +87,7 @@ def test_on_a_terminal_it_asks_once_everything_else_is_done(upgraded: Stand) -> 
     assert code == 0, err
     assert [line.split(":")[0] for line in out.splitlines()] == ["search", "billing-api"]
     assert TOLD in err
-    assert "billing-api all the same" in err
+    assert "billing-api anyway" in err
     assert all(upgraded.issued()[each]["disabled"] for each in leaked)
 
 
@@ -120,7 +120,7 @@ def test_a_leaked_key_that_such_a_target_uses_too_is_replaced_once_in_each(upgra
     leaked = upgraded.served()
     code, out, err = on_a_terminal(upgraded, "y\n", "rotate", "search", "--compromised")
     assert code == 0, err
-    assert "Replace the keys of billing-api all the same" in err
+    assert "Replace the keys of billing-api anyway" in err
     works = {key for key, shown in upgraded.issued().items() if not shown["disabled"]}
     assert works == {upgraded.served("billing-api"), upgraded.served("search")}
     assert out.count("search: ") == 2, "one new key, and then that the old ones are off"

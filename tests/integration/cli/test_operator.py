@@ -196,8 +196,8 @@ KEY = "sk-or-v1-0123456789abcdef0123456789abcdef"
 @pytest.mark.parametrize(
     ("why", "said"),
     [
-        (f"{KEY} leaked", "like a secret"),
-        ("hvs.CAESIJ0123456789abcdef", "like a secret"),
+        (f"{KEY} leaked", "seems to contain a secret"),
+        ("hvs.CAESIJ0123456789abcdef", "seems to contain a secret"),
         ("", "1 to 500 characters"),
         (" \n", "1 to 500 characters"),
         ("x" * 501, "1 to 500 characters"),

@@ -101,7 +101,7 @@ def test_without_vault_an_emergency_names_the_command_that_needs_none(stand: Sta
     stand.sandbox.vault.sealed = True
     result = stand.call("rotate", "billing-api", "--compromised")
     assert result.exit_code == 1
-    assert "To stop it anyway, run `rotator leaked`" in result.stderr
+    assert "To revoke it anyway, run `rotator leaked`" in result.stderr
     (key,) = stand.document("keys")["keys"]
     assert stand.run("leaked", "--yes", given=key["hash"]).returncode == 3
     assert not stand.sandbox.account.works(key["hash"])

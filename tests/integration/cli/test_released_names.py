@@ -79,7 +79,7 @@ def test_an_empty_head_from_a_field_that_ledgers_no_longer_have_counts_as_none(
     stand.call("run", "--once")
     result = stand.call("audit", "verify", str(stand.audit), "--head", "")
     assert result.exit_code == 0
-    assert "--head is empty" in result.stderr
+    assert "ignoring an empty --head" in result.stderr
     assert "--ledgers" in result.stderr
 
 

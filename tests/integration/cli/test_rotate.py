@@ -126,7 +126,7 @@ def test_status_shows_what_it_can_of_a_file_with_a_mistake_and_says_that_it_has_
     for command in ("status", "plan"):
         result = stand.call(command)
         assert result.exit_code == 2, result.output
-        assert "left out: " in result.stderr
+        assert "skipping invalid configuration: " in result.stderr
         assert "no targets" in result.stdout
 
 
@@ -137,7 +137,7 @@ def test_a_mistake_in_the_file_does_not_hold_up_an_emergency(stand: Stand) -> No
     stand.path.write_text(stand.path.read_text() + "sise = 3\n[polcy.weekly]\nevery = 7\n")
     result = stand.call("rotate", "billing-api", "--compromised")
     assert result.exit_code == 0, result.output
-    assert "left out: " in result.stderr
+    assert "skipping invalid configuration: " in result.stderr
     assert "target[1].sise" in result.stderr
     assert "left out may still use an old key" in result.stderr
     assert stand.issued()[leaked]["disabled"]
@@ -260,7 +260,7 @@ def test_before_a_whole_text_is_replaced_the_version_that_keeps_it_is_named(stan
     done = stand.call("rotate", "billing-api", "--overwrite-foreign")
     assert done.exit_code == 0
     told = " ".join(done.stderr.split())
-    assert "a key replaces the whole text in secret/apps/billing-api#OPENROUTER_API_KEY" in told
+    assert "will overwrite all the text in secret/apps/billing-api#OPENROUTER_API_KEY" in told
     assert "`vault kv get -version=1 -field=OPENROUTER_API_KEY secret/apps/billing-api`" in told
     assert stand.sandbox.vault.read("apps/billing-api", 1)["data"][FIELD] == text
 

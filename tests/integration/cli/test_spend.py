@@ -175,7 +175,7 @@ def test_who_has_spent_most_of_a_limit_is_listed_with_limit_and_share(stand: Sta
     [
         (("--month", "2020-01"), 1, "no spend report for 2020-01"),
         (("--month", "november"), 2, "must be a month such as 2026-11"),
-        (("--month", "2026-11", "--last-week"), 2, "--last-week or --month, not both"),
+        (("--month", "2026-11", "--last-week"), 2, "or --last-week with --month"),
         (("nobody",), 2, "has no target 'nobody'; its targets are billing-api"),
         (("billing-api",), 0, "spent nothing, or does not exist: billing-api"),
     ],
@@ -274,8 +274,8 @@ def test_a_sum_that_lacks_targets_names_them_and_is_not_done(three: Stand) -> No
     assert result.exit_code == 1
     assert "1 target spent $2.25 so far." in result.stdout
     newer, refused = result.stderr.splitlines()
-    assert "the sum lacks newer: A newer version of rotator wrote the target's ledger" in newer
-    assert "the sum lacks refused: " in refused
+    assert "the total omits newer: A newer version of rotator wrote the target's ledger" in newer
+    assert "the total omits refused: " in refused
     told = three.document("spend", code=1)
     assert [each["name"] for each in told["spending"]] == ["billing-api"]
     assert [(each["name"], each["reason"]) for each in told["missing"]] == [
@@ -299,7 +299,10 @@ def test_of_many_that_are_missing_a_few_are_named(stand: Stand) -> None:
         stand.sandbox.vault.write(f"rotator/targets/{name}", {"schema": 2})
     result = stand.call("spend")
     assert result.exit_code == 3
-    assert result.stderr.splitlines()[-1] == "rotator: and 4 more: `rotator spend --json` has all"
+    assert (
+        result.stderr.splitlines()[-1]
+        == "rotator: and 4 more: `rotator spend --json` lists them all"
+    )
 
 
 def test_a_damaged_report_says_what_to_do(stand: Stand) -> None:

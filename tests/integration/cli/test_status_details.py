@@ -42,10 +42,10 @@ def test_an_application_that_still_has_the_old_key_is_seen_within_the_grace_peri
     old = stand.served("billing-api")
     assert old is not None
     stand.call("rotate", "billing-api")
-    assert "an application still has it" not in stand.call("status", "billing-api").stdout
+    assert "an application still uses it" not in stand.call("status", "billing-api").stdout
     stand.times.shift = timedelta(minutes=1)
     stand.sandbox.account.spend(old, 0.01)
-    assert "an application still has it" in stand.call("status", "billing-api").stdout
+    assert "an application still uses it" in stand.call("status", "billing-api").stdout
 
 
 def test_a_failure_says_what_failed_since_when_and_when_it_is_tried_again(stand: Stand) -> None:
@@ -59,7 +59,7 @@ def test_a_failure_says_what_failed_since_when_and_when_it_is_tried_again(stand:
     assert told.returncode == 1
     assert "failing" in told.stdout
     assert "since 20" in told.stdout
-    assert "The served key keeps working. Tried again in" in told.stdout
+    assert "The served key keeps working. Next retry in" in told.stdout
     assert stand.served("billing-api") == served
 
 
@@ -73,7 +73,7 @@ def test_a_name_that_is_no_target_is_wrong_usage(stand: Stand) -> None:
 def test_a_management_key_that_cannot_be_read_is_not_blamed_on_openrouter(stand: Stand) -> None:
     stand.write(management_key='{ env = "NOT_THERE" }')
     told = stand.call("status").stdout.splitlines()[0]
-    assert told.startswith("OpenRouter could not be asked which keys work: ")
+    assert told.startswith("Failed to check with OpenRouter which keys work: ")
     assert "env NOT_THERE: is not set" in told
 
 
@@ -107,15 +107,18 @@ def test_the_limit_is_shown_with_its_period() -> None:
         shown(KeySettings(limit=20.0, limit_reset="never"), terms=monthly)["limit"]
         == "$20 lifetime"
     )
-    assert "the key came with this period" in shown(KeySettings(limit=20.0), terms=monthly)["limit"]
+    assert "period inherited from the key" in shown(KeySettings(limit=20.0), terms=monthly)["limit"]
 
 
 def test_what_applies_only_to_the_next_key_is_said_so() -> None:
-    assert "each key lasts 60d" in shown(KeySettings(expires_in=60 * DAY))["later"]
-    assert "no end" in shown(KeySettings(expires_in=NO_EXPIRY), expires_at=NOW + 90 * DAY)["later"]
-    assert "workspace w1" in shown(KeySettings(workspace_id="w1"))["later"]
+    assert "keys expire after 60d" in shown(KeySettings(expires_in=60 * DAY))["upcoming"]
+    assert (
+        "do not expire"
+        in shown(KeySettings(expires_in=NO_EXPIRY), expires_at=NOW + 90 * DAY)["upcoming"]
+    )
+    assert "workspace w1" in shown(KeySettings(workspace_id="w1"))["upcoming"]
     ends = WRITTEN + 60 * DAY
-    assert "later" not in shown(KeySettings(expires_in=60 * DAY), expires_at=ends)
+    assert "upcoming" not in shown(KeySettings(expires_in=60 * DAY), expires_at=ends)
 
 
 def test_an_old_key_that_waits_for_a_target_that_cannot_be_read_says_so(stand: Stand) -> None:

@@ -68,7 +68,7 @@ def test_a_step_that_fails_is_told_with_cause_time_safety_and_the_next_try(name:
     assert lab.account.accepts(lab.served_hash() or "")
     line = told(lab)["failing"]
     assert str(format_timestamp(begun)) in line
-    assert "The served key keeps working. Tried again in" in line
+    assert "The served key keeps working. Next retry in" in line
     assert seen.state in (TargetState.FAILING, TargetState.CHANGING)
 
 
@@ -101,7 +101,7 @@ def test_a_claim_that_ran_out_is_told_as_interrupted() -> None:
     assert seen.claim is not None
     assert (seen.claim.kind, seen.state) == (ClaimKind.ROTATE, TargetState.CHANGING)
     lab.clock.advance(CLAIM_TIMEOUT + timedelta(seconds=1))
-    assert "interrupted. The next pass repairs it." in told(lab)["changing"]
+    assert "interrupted. The next reconcile recovers it." in told(lab)["changing"]
     lab.run()
     assert "changing" not in told(lab), "it was settled, and followed up at once"
 
@@ -194,6 +194,6 @@ def test_a_pause_that_openrouter_asked_for_is_the_first_line(
         )
         return capsys.readouterr().out
 
-    assert first().startswith("OpenRouter asked for a pause (HTTP 429). It ends in ")
+    assert first().startswith("OpenRouter is rate limiting rotator (HTTP 429). Changes resume in ")
     lab.clock.advance(timedelta(hours=1))
     assert first() == ""

@@ -92,7 +92,7 @@ def test_what_a_target_needs_fits_eighty_columns(stand: Stand) -> None:
     told = on_a_terminal(stand, "plan")
     assert all(len(line) <= 80 for line in told)
     assert any("`rotator rotate zz-foreign --overwrite-foreign`" in line for line in told)
-    assert any("new" in line and "make a key, NO spending limit" in line for line in told)
+    assert any("new" in line and "create a key, NO spending limit" in line for line in told)
     assert any("`rotator plan`" in line for line in on_a_terminal(stand, "status"))
 
 
@@ -285,14 +285,14 @@ def test_an_answer_says_what_is_true_now_and_what_takes_it_back(stand: Stand) ->
 
     day = r"\w+day, 20\d\d-\d\d-\d\d, \d\d:\d\d UTC"
     rotated = told("rotate", "billing-api")
-    assert "(version 2) Vault serves it now." in rotated
-    assert re.search(f"The replaced key is not disabled before {day}, so applications", rotated)
-    assert "`rotator rollback billing-api` takes that back." in rotated
-    assert "`rotator rollback billing-api` takes that back." in told("rollback", "billing-api")
+    assert "(version 2) The key is now served." in rotated
+    assert re.search(f"The replaced key is not disabled before {day}, so that", rotated)
+    assert "To undo this, run `rotator rollback billing-api`." in rotated
+    assert "To undo this, run `rotator rollback billing-api`." in told("rollback", "billing-api")
     retired = told("retire", "billing-api")
-    assert re.search(f"`rotator rollback billing-api` serves it again, until {day}", retired)
+    assert re.search(f"again, run `rotator rollback billing-api` before {day}", retired)
     leaked = told("rotate", "billing-api", "--compromised")
-    assert "Applications are refused until they read it." in leaked
+    assert "Applications' requests are rejected until they read it." in leaked
     assert told("member", "set", "acme", "--limit", "2/day").endswith(
         " acme may spend $2/day. acme had limit $60/month before."
     )
@@ -301,9 +301,9 @@ def test_an_answer_says_what_is_true_now_and_what_takes_it_back(stand: Stand) ->
         " acme had limit $9/day before."
     )
     ended = told("member", "end", "acme")
-    assert "`rotator member resume acme` switches the same keys on again." in ended
-    assert re.search(f"After {day}, that needs new keys.", ended)
-    assert "on again" not in told("member", "resume", "acme")
+    assert "`rotator member resume acme` enables the same keys again." in ended
+    assert re.search(f"After {day}, resuming creates new keys.", ended)
+    assert "the same keys again" not in told("member", "resume", "acme")
     assert "`rotator member resume acme`" in told("member", "suspend", "acme")
 
 

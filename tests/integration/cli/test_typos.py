@@ -112,7 +112,7 @@ def test_a_vault_that_is_not_there_is_told_with_where_it_was_looked_for(stand: S
 def test_an_empty_word_of_a_script_is_refused(stand: Stand, words: tuple[str, ...]) -> None:
     result = stand.call(*words)
     assert result.exit_code == 2
-    assert "is empty: is a variable of your script not set?" in result.stderr
+    assert "is empty: check for an unset variable in your script" in result.stderr
 
 
 def test_an_empty_name_of_the_configuration_is_not_the_usual_one(

@@ -31,8 +31,8 @@ def test_it_lists_asks_and_leaves_what_applications_use(stand: Stand) -> None:
     keys, before = stand.issued(), left(stand)
     told = stand.call("uninstall", "--dry-run")
     assert told.exit_code == 0
-    assert f"{len(before) - 1} documents in Vault at secret/rotator" in told.stdout
-    assert "hold them: billing, search" in told.stdout
+    assert f"{len(before) - 1} documents at secret/rotator" in told.stdout
+    assert "contain them: billing, search" in told.stdout
     assert re.search("search  [0-9a-f]{64}  enabled", told.stdout)
     assert stand.call("uninstall").exit_code == 1  # nobody is there to say yes
     assert left(stand) == before
@@ -42,7 +42,7 @@ def test_it_lists_asks_and_leaves_what_applications_use(stand: Stand) -> None:
     assert stand.sandbox.account.works(stand.served("billing"))
     assert stand.events()[-1]["event"] == "process.stop"
     assert stand.call("audit", "verify", str(stand.audit)).exit_code == 0
-    assert "has nothing of rotator" in stand.call("uninstall").stdout
+    assert "rotator has no data at" in stand.call("uninstall").stdout
     assert stand.call("run", "--once").exit_code == 3, "a job that was forgotten makes no new keys"
     assert stand.issued() == keys
 
@@ -152,7 +152,7 @@ key = { limit = 20.0, limit_reset = "monthly" }
     told = stand.call("uninstall", "--yes")
     assert told.exit_code == 0, told.output
     assert "not enable them again: customers/beta" in told.stdout
-    assert "no effect any more: secret/customers" in told.stdout
+    assert "will no longer be applied: secret/customers" in told.stdout
     assert left(stand) == []
     assert stand.sandbox.vault.read("customers")["data"] == {
         "acme": {},

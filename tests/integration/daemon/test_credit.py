@@ -179,6 +179,6 @@ def test_each_command_says_that_the_credit_has_ended(stand: Stand) -> None:
     with running(stand) as daemon:
         eventually(lambda: daemon.state.credit, "the daemon asked for the credit")
         (notice,) = collect_notices(daemon.state, None)
-        assert notice.title == "The account's credit has ended"
+        assert notice.title == "The account's credits are exhausted"
     found = [each for each in stand.document("check", code=3)["checks"] if not each["ok"]]
     assert [each["name"] for each in found] == ["credit"]

@@ -243,5 +243,5 @@ def test_every_view_names_exhausted_credits(stand):
     with running(stand) as daemon:
         eventually(lambda: daemon.state.credit, "the daemon has read the credits")
         page, metrics = web_views(daemon)
-        assert "credit has ended" in page.render({}).decode()
+        assert "credits are exhausted" in page.render({}).decode()
         assert "rotator_account_credit_ended 1.0" in metrics.render().decode()

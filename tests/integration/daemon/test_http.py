@@ -59,7 +59,7 @@ def test_it_lives_before_vault_answers_and_is_ready_after(stand: Stand) -> None:
     assert "rotator_ready 0.0" in asked(port, "/metrics")[1]
     stand.sandbox.faults.clear()
     eventually(lambda: asked(port, "/readyz")[0] == 200, "Vault lets it in")
-    eventually(lambda: "The one target is fine" in asked(port, "/")[1], "a first key")
+    eventually(lambda: "The only target is healthy" in asked(port, "/")[1], "a first key")
     stand.sandbox.faults.add(VAULT_AWAY)
     assert asked(port, "/readyz")[0] == 200
     assert asked(port, "/healthz")[0] == 200
@@ -99,7 +99,7 @@ def test_a_refused_management_key_shows_and_does_not_end_the_process(stand: Stan
     eventually(
         lambda: "rotator_management_key_refused 1.0" in asked(port, "/metrics")[1], "it is refused"
     )
-    assert "OpenRouter refuses the management key" in asked(port, "/")[1]
+    assert "OpenRouter rejects the management key" in asked(port, "/")[1]
     assert asked(port, "/healthz")[0] == 200
     assert ended(process)[0] == 0
 
@@ -147,7 +147,7 @@ def test_what_is_spent_is_on_the_page_and_in_the_metrics_and_is_warned_of(stand:
     text = stand.write(more=table(), daemon=often).read_text()
     stand.path.write_text(f'{text}key = {{ limit = 20.0, limit_reset = "monthly" }}\n')
     process, port = running(stand)
-    eventually(lambda: "The one target is fine" in asked(port, "/")[1], "a first key")
+    eventually(lambda: "The only target is healthy" in asked(port, "/")[1], "a first key")
     stand.sandbox.account.spend(stand.served(), 15.5)
     metric = 'rotator_target_limit_share{target="billing-api"} 0.775'
     eventually(lambda: metric in asked(port, "/metrics")[1], "a listing has shown it")

@@ -433,7 +433,7 @@ def test_a_test_message_is_sent_by_hand(stand: Stand, receiver: Receiver) -> Non
     assert "[notify]" in stand.call("notify", "test").output
     stand.environment["RECEIVER"] = receiver.url
     stand.write(more='[notify]\nto = [{ env = "RECEIVER" }]\n')
-    assert stand.call("notify", "test").stdout == "sent to 1 receiver\n"
+    assert stand.call("notify", "test").stdout == "sent to 1 destination\n"
     assert receiver.messages[0]["title"] == "rotator test"
     stand.environment["DEAD"] = "json://127.0.0.1:1/secret-token"
     stand.write(more='[notify]\nto = [{ env = "RECEIVER" }, { env = "DEAD" }]\n')

@@ -57,7 +57,7 @@ def test_without_a_listing_it_says_so_and_fails(stand: Stand) -> None:
     stand.sandbox.faults.add(fault)
     result = stand.call("run", "--once")
     assert result.exit_code == 1
-    assert "could not list the account's keys" in result.stderr
+    assert "failed to list the account's keys" in result.stderr
 
 
 def test_what_a_dead_process_left_open_in_the_audit_trail_is_settled(stand: Stand) -> None:

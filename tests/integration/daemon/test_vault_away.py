@@ -61,7 +61,7 @@ def test_people_hear_once_that_vault_is_away_and_once_that_it_is_over(
         if not vault.sealed:
             vault.revoke(stand.sandbox.vault_token)
         eventually(lambda: daemon.state.outage, "the daemon knows it")
-        assert collect_notices(daemon.state, None)[0].title == "Vault cannot be used"
+        assert collect_notices(daemon.state, None)[0].title == "Vault is unavailable"
         for _ in range(3):
             told.send()
             stand.sandbox.calls.reset()

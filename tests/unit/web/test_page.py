@@ -52,8 +52,8 @@ NAMES = {name_of(number) for number in range(1000)}
     ("sample", "headline", "tone"),
     [
         (fleet(0), "No target is configured", "wait"),
-        (fleet(1), "The one target is fine", "fine"),
-        (fleet(30), "All 30 targets are fine", "fine"),
+        (fleet(1), "The only target is healthy", "fine"),
+        (fleet(30), "All 30 targets are healthy", "fine"),
         (fleet(30, busy=True), "No target needs attention", "fine"),
         (fleet(30, bad=1), "1 of 30 targets needs attention", "bad"),
         (fleet(30, bad=3), "3 of 30 targets need attention", "bad"),
@@ -78,7 +78,7 @@ def test_targets_that_were_not_looked_at_yet_are_no_problem_and_not_in_order(
     sample = fleet(3)
     sample.told.clear()
     page = shown(sample, clock)
-    assert page.one("h1").text == "3 of 3 targets are still to be checked"
+    assert page.one("h1").text == "3 of 3 targets have not been checked yet"
     assert page.all("article") == []
 
 
@@ -95,7 +95,7 @@ def test_what_needs_a_person_comes_before_all_else_with_its_reason(clock: FakeCl
     assert {name_of(0), name_of(1), name_of(2)} == set(names(page)[:3])
     text = " ".join(card.text for card in cards)
     assert Reason.FOREIGN_VALUE.meaning in text
-    assert "14 times in a row, for 2h. Next try in 9m" in text
+    assert "14 times in a row, for 2h. Next retry in 9m" in text
     assert Reason.BLOCKED.meaning in text
     lines = page.all("li", "row")
     assert len(lines) == 27
@@ -220,18 +220,18 @@ def test_what_stops_the_whole_process_is_said_first(clock: FakeClock) -> None:
     page = asked(WebApp(state, recorder, host="127.0.0.1", page=True), "")
     titles = [each.text.split(".")[0] for each in page.all("section", "notice")]
     assert [title[:30] for title in titles] == [
-        "OpenRouter refuses the managem",
+        "OpenRouter rejects the managem",
         "The audit trail cannot be writ",
-        "A thread hangs billing-api: op",
+        "A thread is stuck billing-api:",
         "The configuration file is not ",
-        "The last resync failed Lost ke",
+        "The last resync failed Orphane",
         "The management key expires in ",
     ]
 
 
 def test_where_nothing_can_be_changed_the_page_is_not_green(clock: FakeClock) -> None:
     page = shown(fleet(3), clock, key_refused="openrouter: 401")
-    assert page.one("h1").text == "OpenRouter refuses the management key"
+    assert page.one("h1").text == "OpenRouter rejects the management key"
     assert "bad" in page.one("section", "verdict").classes
 
 
@@ -363,7 +363,7 @@ def test_the_page_follows_a_new_report(clock: FakeClock) -> None:
     sample = fleet(2)
     state = sample.state(clock)
     whole = WebApp(state, heard(clock), host="127.0.0.1", page=True)
-    assert asked(whole, "").one("h1").text == "All 2 targets are fine"
+    assert asked(whole, "").one("h1").text == "All 2 targets are healthy"
     target = sample.made[name_of(1)]
     sample.unreachable(target, "vault: no route", NOW + MINUTE)
     state.registry.record_report(target, sample.told[target.name], HOUR)
@@ -374,8 +374,8 @@ def test_the_page_follows_a_new_report(clock: FakeClock) -> None:
 def test_a_pause_that_openrouter_asked_for_is_shown_with_its_end(clock: FakeClock) -> None:
     ends = clock.now() + timedelta(minutes=4)
     text = shown(fleet(3), clock, paused=240.0).source
-    assert "OpenRouter asked for a pause" in text
-    assert f"It ends at {ends:%H:%M:%S} UTC." in text
+    assert "OpenRouter is rate limiting rotator" in text
+    assert f"attempted until {ends:%H:%M:%S} UTC." in text
 
 
 def test_a_target_on_hold_has_no_time_for_its_next_rotation(clock: FakeClock) -> None:
@@ -405,5 +405,5 @@ def test_the_top_spenders_are_shown_with_their_limits_however_many_there_are(
         "$40 this month, $36.40 of $40 this week",
         "$30.50 this month, no limit",
     ]
-    told = "$220.50 this month by 10,003 targets. 2 targets have spent 90 % of a limit or more."
+    told = "$220.50 this month by 10,003 targets. 2 targets have spent 90% of a limit or more."
     assert told in [each.text for each in page.all("p", "filter")]

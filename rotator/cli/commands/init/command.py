@@ -92,7 +92,7 @@ def init(
     except ConfigWriteError as error:
         for line in error.text.splitlines():
             echo(line, wrap=False)
-        warn(f"{error}; the configuration is above")
+        warn(f"{error}; the configuration is printed above")
         return exit_codes.USAGE
     except ServiceError as error:
         if not error.advice:

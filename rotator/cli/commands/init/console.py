@@ -58,6 +58,6 @@ class TerminalConsole:
             ("rotator", "--config", other_file, "init", "--from", remaining[0], *options, *paths)
         )
         return (
-            f"{error or 'interrupted'}; not looked at yet: {pluralize(len(remaining), 'secret')}. "
-            f"`{command}` goes on there; copy its targets into this configuration"
+            f"{error or 'interrupted'}; not searched yet: {pluralize(len(remaining), 'secret')}. "
+            f"To resume, run `{command}`, then copy the targets that it finds into this configuration"
         )

@@ -32,12 +32,12 @@ def _print_state_notes(result: InitResult) -> None:
     state, mount = result.state, result.dedicated_mount
     if state.installation is not None:
         echo(
-            f"{state.prefix} has the data of a rotator, {state.instance}: the configuration continues with it. "
-            "If it had policies or hooks of its own, add them."
+            f"{state.prefix} contains the state of the rotator instance {state.instance}, and the new configuration uses that state. "
+            "If the previous configuration had policies or hooks, add them again."
         )
     if state.other_prefixes:
         echo(
-            f"There is another one at {format_names(state.other_prefixes)}; `state` and `instance` say which one is meant."
+            f"More rotator state is at {format_names(state.other_prefixes)}; to use it instead, change `state` and `instance`."
         )
     if state.installation is None and state.writable and not state.prefix.startswith(f"{mount}/"):
         echo(
@@ -59,7 +59,7 @@ def print_next_steps(
     Args:
         config_is_exported: whether ``ROTATOR_CONFIG`` names the file already.
     """
-    echo("Next, type:")
+    echo("Next, run:")
     echo()
     if not result.state.writable and not result.has_dedicated_mount:
         echo(f"  {_format_mount_command(result.dedicated_mount)}", wrap=False)
@@ -68,12 +68,10 @@ def print_next_steps(
         echo(f"  read -rs {variable} && export {variable}    # then paste your token", wrap=False)
     if not config_is_exported:
         echo(f"  export ROTATOR_CONFIG={shlex.quote(str(file))}", wrap=False)
-    echo("  rotator plan          # what will happen, and why", wrap=False)
-    echo("  rotator run --once    # does what is due now, such as a first key", wrap=False)
+    echo("  rotator plan          # preview what rotator will do", wrap=False)
+    echo("  rotator run --once    # do what is due now, such as creating a first key", wrap=False)
     echo()
-    echo(
-        "To keep rotator running, continue with this file. It belongs to the keys that rotator makes."
-    )
+    echo("Keep this file: it identifies this installation's keys. To run rotator permanently:")
     echo()
     echo("  with systemd     docs/install-systemd.md", wrap=False)
     echo("  in a container   docs/install-container.md", wrap=False)

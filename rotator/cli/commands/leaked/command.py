@@ -105,8 +105,8 @@ def leaked(
     """
     if ctx.args:
         raise click.UsageError(
-            "do not type the key as an argument: other users of this machine can see it, and your shell "
-            "remembers it. Run `rotator leaked`, and paste the key when asked. For a file, run `rotator leaked < FILE`"
+            "do not pass the key as an argument: other users of this machine can see it, and your shell "
+            "saves it in its history. Run `rotator leaked`, and paste the key when asked. For a file, run `rotator leaked < FILE`"
         )
     candidates = find_candidates(read_input())
     access = _load_access(session, key_file, base_url)

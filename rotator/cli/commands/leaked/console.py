@@ -53,10 +53,10 @@ class LeakConsole:
         try:
             match confirmation:
                 case ConfirmStop(strategy):
-                    return self._ask(f"{strategy.description} Go on?", yes=self.yes)
+                    return self._ask(f"{strategy.description} Continue?", yes=self.yes)
                 case ConfirmForcedStop(cause, deletes):
                     verb = "Delete" if deletes else "Disable"
-                    return self._ask(f"{cause} {verb} the key all the same?", yes=self.yes)
+                    return self._ask(f"{cause} {verb} the key anyway?", yes=self.yes)
                 case ConfirmHashLeaked():
                     question = "The input has only the hash of this key. Has the key leaked too?"
                     return self._ask(question, yes=self.include_hashes)
@@ -114,7 +114,5 @@ def _ask_for_target_name(target: str) -> bool:
     """Have the operator type the target's name. ``--yes`` does not answer this prompt."""
     if not os.isatty(0):
         return False
-    prompt = (
-        f"To delete it here all the same, type the name of that target ({escape_controls(target)})"
-    )
+    prompt = f"To delete the key anyway, enter the name of that target ({escape_controls(target)})"
     return bool(click.prompt(prompt, "", show_default=False, err=True) == target)

@@ -58,7 +58,7 @@ def _read_stream() -> bytes:
         warn("waiting for the key on standard input")
         if not _is_stdin_readable(_STDIN_TIMEOUT_SECONDS):
             raise click.UsageError(
-                f"no key came on standard input within {_STDIN_TIMEOUT_SECONDS:.0f} s"
+                f"no key arrived on standard input within {_STDIN_TIMEOUT_SECONDS:.0f} s"
             )
     with open(0, "rb", closefd=False) as stream:
         return stream.read(MAX_INPUT_BYTES + 1)

@@ -43,9 +43,11 @@ def print_stop_result(leak: LeakAssessment, stop: StopResult) -> None:
         echo(f"{outcome.name}: {format_replacement(outcome)}")
     print_next_steps(stop.replaced)
     if stop.propagation_seconds:
-        echo(f"The key is stopped. {describe_propagation(stop.propagation_seconds)}")
+        echo(f"The key is revoked. {describe_propagation(stop.propagation_seconds)}")
     elif stop.stopped:
-        echo("OpenRouter refuses the key now." if leak.works else "There is nothing left to stop.")
+        echo(
+            "OpenRouter rejects the key now." if leak.works else "There is nothing left to revoke."
+        )
     if stop.detail:
         warn(stop.detail)
     if stop.targets_without_key:

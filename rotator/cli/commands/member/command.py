@@ -75,7 +75,7 @@ def _parse_limit(value: str) -> dict[str, Any]:
             limit = {"limit": parse_setting("limit", float(amount))}
     if not limit or (slash and period not in _LIMIT_RESET_BY_PERIOD):
         raise click.BadParameter(
-            "must be as in 20, 20/day, 20/week, 20/month, 20/never, unlimited, default"
+            "must be a limit such as 20, 20/day, 20/week, 20/month, 20/never, unlimited or default"
         )
     return {**limit, "limit_reset": _LIMIT_RESET_BY_PERIOD[period]} if slash else limit
 
@@ -193,11 +193,11 @@ def set_(
     """
     settings, starts = _pop_settings(options), options.pop("from")
     if not settings:
-        raise click.UsageError("say what to change: --plan, --limit or --policy")
+        raise click.UsageError("specify what to change: --plan, --limit or --policy")
     if until is None and starts is None:
         return _update(session, names, settings, **options)
     if until is not None and starts is not None:
-        raise click.UsageError("give --from or --until, not both")
+        raise click.UsageError("use --from or --until, not both")
     resets_temporarily = until is not None and DEFAULT in settings.values()
     is_prepaid_plan = starts is not None and settings.keys() == {"plan", "limit"}
     if (settings.keys() not in ({"plan"}, {"limit"}) and not is_prepaid_plan) or resets_temporarily:
@@ -232,7 +232,7 @@ def suspend(session: CliSession, /, *, names: tuple[str, ...], **options: Any) -
     if starts is None:
         return _suspend_now(session, names, **options)
     if options.pop("lock"):
-        raise click.UsageError("give --from or --lock, not both")
+        raise click.UsageError("use --from or --lock, not both")
     return _update(session, names, {"state": "suspended"}, starts=starts, **options)
 
 

@@ -43,7 +43,7 @@ def _parse_mappings(_: click.Context, __: click.Parameter, values: Sequence[str]
         title, _equals, name = map(normalize_column_title, value.rpartition("="))
         if not title or name not in MAPPABLE_COLUMNS:
             raise click.BadParameter(
-                f"must be TITLE=NAME, with a NAME of {', '.join(MAPPABLE_COLUMNS)}"
+                f"must be TITLE=NAME, where NAME is one of {', '.join(MAPPABLE_COLUMNS)}"
             )
         if mappings.setdefault(title, name) != name:
             raise click.BadParameter(f"the column {quote_untrusted(title)} is mapped twice")
@@ -135,10 +135,10 @@ def import_(
         raise click.UsageError(_format_errors(file, error.problems)) from None
     if result.added_count:
         minutes = max(1, result.added_count // config.openrouter.writes_per_minute)
-        echo(f"{pluralize(result.added_count, 'first key')} to come, in about {minutes} min")
-        echo("`rotator run` makes them, and `rotator status` shows how far it is")
+        echo(f"{pluralize(result.added_count, 'first key')} pending, ready in about {minutes} min")
+        echo("`rotator run` creates the keys, and `rotator status` shows the progress")
     elif result.written_count:
-        echo("`rotator run` does what has changed, and `rotator status` shows how far it is")
+        echo("`rotator run` applies the changes, and `rotator status` shows the progress")
     if result.deferred_stops_warning is not None:
         warn(result.deferred_stops_warning)
         return exit_codes.ATTENTION
@@ -154,7 +154,7 @@ def _read_file(file: Path, layout: CsvLayout) -> CustomerFile:
 def _confirm_typos(typos: Mapping[str, str]) -> bool:
     """On a terminal, ask whether to add ids that resemble existing ids, and abort if not."""
     confirm_or_abort(
-        f"Add {format_names([f'{new} beside {existing}' for new, existing in typos.items()])}?",
+        f"Add {format_names([f'{new} in addition to {existing}' for new, existing in typos.items()])}?",
         yes=False,
     )
     return True
@@ -172,7 +172,7 @@ def _format_errors(file: Path, errors: Iterable[CsvProblem]) -> str:
         for message, (first_line, *other_lines) in lines_by_message.items()
     ]
     omitted = len(messages) - _MAX_PRINTED_LINES
-    footer = [f"and {pluralize(omitted, 'more mistake')}"] if omitted > 0 else []
+    footer = [f"and {pluralize(omitted, 'more error')}"] if omitted > 0 else []
     return "\n".join(["nothing was changed:", *messages[:_MAX_PRINTED_LINES], *footer])
 
 
@@ -180,14 +180,14 @@ def _print_preview(preview: ImportPreview, *, group_name: str, dry_run: bool) ->
     """Print what the import changes. Only a dry run lists every change."""
     if preview.unchecked_limit_count:
         echo(
-            f"{preview.unchecked_limit_count} get a lower limit, too many to ask who has spent it "
-            f"already: `rotator spend {group_name}` shows what each has spent"
+            f"{preview.unchecked_limit_count} customers get a lower limit, too many to check who has "
+            f"already reached it: `rotator spend {group_name}` shows what each has spent"
         )
     changes = preview.changes
     printed = changes if dry_run else changes[:_MAX_PRINTED_LINES]
     for change in printed:
         similar_id = preview.possible_typos.get(change.customer)
-        hint = f"is it {similar_id}?" if similar_id else change.limit_reached
+        hint = f"did you mean {similar_id}?" if similar_id else change.limit_reached
         echo(f"{change.customer}: {_format_change(change)}{f'; {hint}' if hint else ''}")
     if len(changes) > len(printed):
         echo(f"and {len(changes) - len(printed)} more")
@@ -233,6 +233,6 @@ def _print_absent(preview: ImportPreview) -> None:
     example = next((customer for customer in preview.absent if customer not in misspelled), None)
     hint = f"; `rotator member end {example}` ends one" if example is not None else ""
     echo(
-        f"{pluralize(len(preview.absent), 'customer')} not in the list: {format_names(preview.absent, 5)}. "
-        f"They stay as they are{hint}"
+        f"{pluralize(len(preview.absent), 'customer')} not in the file: {format_names(preview.absent, 5)}. "
+        f"They are not changed{hint}"
     )

@@ -66,7 +66,7 @@ def list_(
     listing = list_customers(session.load_config(), request, terminal_caller())
     if listing.invalid_ids:
         invalid = format_names(listing.invalid_ids)
-        warn(f"settings with a mistake do not count: {invalid}. See `rotator status`")
+        warn(f"ignoring the invalid settings of {invalid}. See `rotator status`")
     if as_csv:
         _print_csv(listing)
     elif as_json:
@@ -90,11 +90,13 @@ def _print_table(listing: CustomerListing) -> None:
     echo(pluralize(len(customers), "customer"))
     if listing.outdated_limit_ids:
         echo(
-            f"Not this limit yet: {format_names(listing.outdated_limit_ids)}. `rotator run` sets it within a "
+            f"Limit not applied yet: {format_names(listing.outdated_limit_ids)}. `rotator run` applies it within a "
             "minute; if you changed the configuration, reload it first (SIGHUP)"
         )
     if listing.is_too_large_for_usage:
-        echo(f"Too many to ask what each can still spend: see `rotator spend {listing.group.name}`")
+        echo(
+            f"Too many customers to look up what each can still spend: see `rotator spend {listing.group.name}`"
+        )
 
 
 def _table_cells(listing: CustomerListing, customer: ListedCustomer) -> dict[str, str]:
@@ -142,7 +144,7 @@ def _print_csv(listing: CustomerListing) -> None:
     print_csv(("member", "state", *SETTING_PARSERS), rows)
     if without_settings:
         warn(
-            f"without settings, because an import would change them: {format_names(without_settings)}"
+            f"exported without settings, because importing them would change these customers: {format_names(without_settings)}"
         )
 
 

@@ -24,6 +24,7 @@ from rotator.core.customers.scheduled_settings import format_upcoming_changes
 from rotator.core.customers.settings import DEFAULT, Customer
 from rotator.core.formatting import (
     format_configured_limit,
+    format_exact_money,
     format_limit,
     format_names,
     format_utc_day,
@@ -102,8 +103,8 @@ def _confirm_mass_stop(mass_stop: MassStop) -> bool:
     stopped = mass_stop.stopped
     summary = f"This stops {len(stopped)} of {mass_stop.total} customers: {format_names(stopped)}"
     if not os.isatty(0):
-        raise click.UsageError(f"nothing was changed. {summary}. To do it all the same, add --yes")
-    return is_confirmed(f"{summary}. Go on?")
+        raise click.UsageError(f"nothing was changed. {summary}. To proceed anyway, add --yes")
+    return is_confirmed(f"{summary}. Continue?")
 
 
 def _print_json(outcomes: Sequence[Outcome], locations: Mapping[str, SecretRef]) -> None:
@@ -138,19 +139,25 @@ def _print_outcome(
     if outcome.verdict is not ResultCode.DONE:
         warn(f"{outcome.name}: {outcome.detail}")
         return
-    changed = ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in settings.items())
+    changed = ", ".join(_format_setting(name, value) for name, value in settings.items())
     parts = [part for part in (changed, *upcoming) if part]
     if outcome.reason in (Reason.SUSPENDED, Reason.ENDED):
         pending = (
             f"; once it is active: {'; '.join(parts)}" if parts and "state" not in settings else ""
         )
-        echo(f"{outcome.name} is {outcome.reason}: all its keys are off{pending}")
+        echo(f"{outcome.name} is {outcome.reason}: all its keys are disabled{pending}")
         return
     if outcome.new is not None:
         parts.append(f"{short_hash(outcome.new)} is served at {location.path}")
     if outcome.detail:
         parts.append(outcome.detail)
     echo(f"{outcome.name}: {'; '.join(parts)}")
+
+
+def _format_setting(name: str, value: object) -> str:
+    if name == "limit" and isinstance(value, int | float):
+        value = format_exact_money(value)
+    return f"{name.replace('_', ' ')} {value}"
 
 
 def _describe_upcoming(group: Group, change: CustomerChange) -> Iterator[str]:
@@ -160,7 +167,7 @@ def _describe_upcoming(group: Group, change: CustomerChange) -> Iterator[str]:
         yield (
             f"limit {format_configured_limit(group.resolve_key_settings(customer))} until {format_utc_day(increase.until)}; from then on "
             f"{format_configured_limit(group.resolve_key_settings(replace(customer, limit_increase=None)))}, "
-            "and refused if more is spent by then"
+            "so requests will be rejected if more than that is already spent"
         )
     schedules = {
         name: text for name, text in customer.schedules.items() if name not in change.settings
@@ -182,7 +189,7 @@ def _describe_changes(
         key = group.resolve_key_settings(change.after)
         # Spell out the amount, because an operator may mean cents by 500, and no limit by 0.
         if "limit" in request.settings and key.limit is not None and key.limit != inf:
-            zero = ", so every call is refused; `--limit unlimited` means no limit"
+            zero = ", so every request is rejected; `--limit unlimited` means no limit"
             amount = format_limit(key.limit, key.resolve_limit_reset(None))
             yield f"{change.customer} may spend {amount}{zero if key.limit == 0 else ''}."
         if change.before and (previous := _format_settings(group, change.before, request.settings)):
@@ -210,5 +217,7 @@ def _explain_resume(outcomes: Iterable[Outcome]) -> None:
         dict.fromkeys(require_customer_ref(outcome.name).customer_id for outcome in stopped)
     )
     deleted_at = min((outcome.until for outcome in stopped if outcome.until), default=None)
-    deadline = f" After {format_utc_day(deleted_at)}, that needs new keys." if deleted_at else ""
-    print_terminal_hint(f"`rotator member resume {ids}` switches the same keys on again.{deadline}")
+    deadline = (
+        f" After {format_utc_day(deleted_at)}, resuming creates new keys." if deleted_at else ""
+    )
+    print_terminal_hint(f"`rotator member resume {ids}` enables the same keys again.{deadline}")
