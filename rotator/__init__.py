@@ -1,3 +1,3 @@
-"""Keeps OpenRouter API keys young: mints, publishes to HashiCorp Vault, and retires the predecessors."""
+"""Rotates OpenRouter API keys: creates a new key, publishes it and retires the old key."""
 
 __version__ = "0.5.0"

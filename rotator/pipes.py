@@ -1,4 +1,4 @@
-"""Tells if a pipe has room. Writing to a pipe that nobody reads would block for ever."""
+"""Waits until a pipe is writable, because a write to a full pipe can block forever."""
 
 from __future__ import annotations
 
@@ -6,13 +6,15 @@ import select
 from typing import Any
 
 ATOMIC_WRITE_BYTES = select.PIPE_BUF
-"""A pipe with room takes this many bytes without blocking (pipe(7))."""
+"""A writable pipe accepts this many bytes atomically and without blocking (pipe(7))."""
 
 
 def wait_until_writable(stream: Any, seconds: float) -> bool:
-    """Tell if a stream takes a `ATOMIC_WRITE_BYTES` now, or within some seconds.
+    """Wait up to `seconds` for a stream to become writable, and return whether it did.
 
-    Also true for anything but a pipe, and for a pipe without a reader: there a write fails at once.
+    A writable stream accepts `ATOMIC_WRITE_BYTES` without blocking. The result is also true for a
+    stream that is not a pipe, and for a pipe whose reader has closed it, because a write to such a
+    pipe fails immediately.
     """
     try:
         descriptor: int = stream.fileno()

@@ -1,8 +1,8 @@
-"""Masks what looks like a credential in text that leaves the process.
+"""Masks anything that looks like a credential in text that leaves the process.
 
-This is the second line of defence. Plaintext is kept in `rotator.secret.Secret`, which prints as a
-mask. What gets past that, such as a header in an exception's message, is recognised here by its
-pattern. SHA-256 digests are not credentials and stay readable.
+This is the second line of defense. The first is `rotator.secret.Secret`, which holds plaintext and
+prints as a mask. Credentials that bypass it, such as a header in an exception's message, are
+recognized here by their pattern. SHA-256 digests are not credentials and stay readable.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ import unicodedata
 
 MASK = "***"
 
-# OpenRouter keys, Vault tokens (the third pattern: before Vault 1.10), JSON web tokens, and passwords
-# in URLs. None matches a quote or a backslash, so that a masked JSON document stays valid.
-# Each begins with fixed letters, which are found fast: every event and log line is searched.
+# OpenRouter keys, Vault tokens (the third pattern is the format before Vault 1.10), JSON web
+# tokens, bearer tokens and passwords in URLs. No pattern matches a double quote or a backslash, so
+# that a redacted JSON document stays valid. Each pattern begins with literal characters, which
+# makes the search fast; every audit event and log line is searched.
 _CREDENTIAL_PATTERNS = (
     (r"sk-or-[A-Za-z0-9_-]{6,}", f"sk-or-{MASK}"),
     (r"(hv[sbr])\.[A-Za-z0-9_-]{8,}", rf"\1.{MASK}"),
@@ -26,13 +27,16 @@ _CREDENTIAL_PATTERNS = (
     (r"([Bb](?i:earer))[ \t]+[A-Za-z0-9._~+/=-]{6,}", rf"\1 {MASK}"),
     (r"(://)[^/\s:@\"\\]*:[^/\s@\"\\]+@", rf"\1{MASK}@"),
 )
-_TEXT_PATTERNS = tuple((re.compile(shape, re.ASCII), mask) for shape, mask in _CREDENTIAL_PATTERNS)
+_TEXT_PATTERNS = tuple(
+    (re.compile(pattern, re.ASCII), mask) for pattern, mask in _CREDENTIAL_PATTERNS
+)
 _BYTES_PATTERNS = tuple(
-    (re.compile(shape.encode()), mask.encode()) for shape, mask in _CREDENTIAL_PATTERNS
+    (re.compile(pattern.encode()), mask.encode()) for pattern, mask in _CREDENTIAL_PATTERNS
 )
 
-# What follows such a name, if it has a scheme before it or looks like more than a word: if it has a
-# digit. That is looked for in so many characters only, or a long text would take a quadratic time.
+# Matches the value after a name such as "password", if the value has an authorization scheme or
+# contains a digit (an ordinary word does not). The lookahead for the digit is bounded, because it
+# would otherwise take quadratic time on a long text.
 _NAMED_CREDENTIAL_PATTERN = re.compile(
     r"(?i)\b(authorization|x-vault-token|client_token|secret[_-]id|password|management_key)"
     r"(b?['\"]?\s*[:=]\s*b?['\"]?|['\"]\s*,\s*b?['\"])"
@@ -42,10 +46,10 @@ _NAMED_CREDENTIAL_PATTERN = re.compile(
 
 
 def redact(text: str) -> str:
-    """Return a text in which everything that looks like a credential is masked."""
-    for shape, mask in _TEXT_PATTERNS:
-        if shape.search(text):  # much cheaper than `sub`, and nearly always false
-            text = shape.sub(mask, text)
+    """Return the text with everything masked that looks like a credential."""
+    for pattern, mask in _TEXT_PATTERNS:
+        if pattern.search(text):  # much cheaper than `sub`, and nearly always false
+            text = pattern.sub(mask, text)
     return (
         _NAMED_CREDENTIAL_PATTERN.sub(rf"\1\2{MASK}", text)
         if _NAMED_CREDENTIAL_PATTERN.search(text)
@@ -54,18 +58,19 @@ def redact(text: str) -> str:
 
 
 def redact_bytes(data: bytes) -> bytes:
-    """Return bytes in which everything with a credential's own shape is masked.
+    """Return the bytes with credentials masked that are recognizable by their own format.
 
-    JSON stays valid JSON. Only `redact` also finds what follows a name such as ``X-Vault-Token:``.
+    Valid JSON stays valid. Unlike `redact`, this does not mask a value merely because it follows a
+    name such as ``X-Vault-Token:``.
     """
-    for shape, mask in _BYTES_PATTERNS:
-        if shape.search(data):
-            data = shape.sub(mask, data)
+    for pattern, mask in _BYTES_PATTERNS:
+        if pattern.search(data):
+            data = pattern.sub(mask, data)
     return data
 
 
 def escape_control_characters(text: str) -> str:
-    """Return a text in which nothing moves a terminal's cursor, colours it or ends the line."""
+    """Escape the characters that could move a terminal's cursor, change colors or end the line."""
     if text.isascii() and text.isprintable():
         return text
     return "".join(

@@ -1,7 +1,7 @@
-"""The only two types that hold plaintext: one secret, and the fields of one Vault secret.
+"""The only two types that hold plaintext: a single secret value, and the fields of a stored secret.
 
-Both print as a mask. They cannot be compared, hashed, copied or pickled. Only `reveal` returns the
-plaintext, so that every use is easy to find.
+Both print as a mask, and cannot be compared, hashed, copied or pickled. Only `reveal` returns the
+plaintext, so that every use of it is easy to find.
 """
 
 from __future__ import annotations
@@ -15,13 +15,15 @@ from typing import Any, NoReturn
 MASK = "***"
 
 API_KEY_PATTERN = re.compile(r"sk-or-[a-z0-9]{1,8}-[0-9a-f]{64}(?![0-9A-Za-z])", re.ASCII)
-"""How OpenRouter's keys look today."""
+"""The current format of OpenRouter's API keys."""
 
 LENIENT_API_KEY_PATTERN = re.compile(r"(?<![A-Za-z0-9])sk-or-[A-Za-z0-9._~+/-]{6,}=*", re.ASCII)
-"""How they may look one day: OpenRouter promises no form, but each is a bearer token (RFC 6750)."""
+"""A fallback for future key formats. OpenRouter guarantees only a bearer token (RFC 6750)."""
 
 
 class _MaskedValue:
+    """Base class that prints as a mask and blocks every implicit way to expose the value."""
+
     __slots__ = ()
 
     def __repr__(self) -> str:
@@ -33,7 +35,7 @@ class _MaskedValue:
         return repr(self)
 
     def __eq__(self, other: object) -> bool:
-        """Refuse. Timing or test output could leak a value, so compare digests."""
+        """Raise `TypeError`: timing or test output could leak the value. Compare digests."""
         raise TypeError(f"{type(self).__name__} cannot be compared; compare its digest")
 
     def __hash__(self) -> int:
@@ -44,7 +46,7 @@ class _MaskedValue:
 
 
 class Secret(_MaskedValue):
-    """A key, a token or a password."""
+    """An API key, token or password, or a text that contains one."""
 
     __slots__ = ("_value",)
 
@@ -52,33 +54,39 @@ class Secret(_MaskedValue):
         self._value = value
 
     def reveal(self) -> str:
-        """Return the plaintext. Call this only to hand it to a service."""
+        """Return the plaintext. Call this only where it is needed, and never log the result."""
         return self._value
 
     def sha256(self) -> str:
-        """Return the SHA-256 as 64 hex digits, which is what OpenRouter calls a key's ``hash``.
+        """Return the SHA-256 as 64 hex digits. For an API key, this equals OpenRouter's ``hash``.
 
-        JSON can contain a lone surrogate, which UTF-8 cannot. No key has one, so any digest will do.
+        A value read from JSON may contain a lone surrogate, which UTF-8 cannot encode. No key
+        contains one, so any digest is acceptable for such a value.
         """
         return hashlib.sha256(self._value.encode("utf-8", "surrogatepass")).hexdigest()
 
     def extract_keys(self) -> tuple[Secret, ...]:
-        """Return the different keys of OpenRouter in this text, whatever stands around them."""
-        found = API_KEY_PATTERN.findall(self._value) or LENIENT_API_KEY_PATTERN.findall(self._value)
-        return tuple(map(Secret, dict.fromkeys(found)))
+        """Return the distinct OpenRouter keys in this text, ignoring whatever surrounds them."""
+        matches = API_KEY_PATTERN.findall(self._value) or LENIENT_API_KEY_PATTERN.findall(
+            self._value
+        )
+        return tuple(map(Secret, dict.fromkeys(matches)))
 
     def extract_key(self) -> Secret:
-        """Return the one key in this text, or all of the text if it has none, or several."""
-        found = self.extract_keys()
-        return found[0] if len(found) == 1 else self
+        """Return the key in this text if there is exactly one, and otherwise the whole text."""
+        keys = self.extract_keys()
+        return keys[0] if len(keys) == 1 else self
 
     def with_key(self, key: Secret) -> Secret:
-        """Return this text with another key in place of its own. No other character changes."""
+        """Return this text with its key replaced by `key`, preserving the surrounding text.
+
+        If the text does not contain exactly one key, the whole text is replaced.
+        """
         return Secret(self._value.replace(self.extract_key().reveal(), key.reveal()))
 
 
 class SecretFields(_MaskedValue):
-    """All fields of one version of a Vault secret, also those of other people."""
+    """All fields of one version of a stored secret, including those rotator does not manage."""
 
     __slots__ = ("_fields",)
 
@@ -86,21 +94,25 @@ class SecretFields(_MaskedValue):
         self._fields = dict(fields)
 
     def reveal(self) -> dict[str, Any]:
-        """Return a copy of the fields. Call this only to write them to Vault."""
+        """Return a plaintext copy of the fields. Never log the result."""
         return dict(self._fields)
 
     def names(self) -> Iterator[str]:
+        """Iterate over the field names, without exposing the values."""
         return iter(self._fields)
 
     def get_secret(self, field: str) -> Secret | None:
-        """Return one field, or None if it is missing or empty. What is no string is returned as JSON."""
+        """Return a field's value, or None if it is missing or empty. A non-string becomes JSON."""
         value = self._fields.get(field)
         if value in (None, ""):
             return None
         return Secret(value if isinstance(value, str) else json.dumps(value))
 
     def with_key(self, field: str, key: Secret) -> SecretFields:
-        """Return a copy with a new key in one field: in place of the one in there, or of everything."""
+        """Return a copy with `key` in `field`, replacing the old key as `Secret.with_key` does.
+
+        If the old key was inside a JSON object or list, the field keeps that structure.
+        """
         text = self.get_secret(field)
         value: Any = key.reveal() if text is None else text.with_key(key).reveal()
         if not isinstance(self._fields.get(field), str | None) and value != key.reveal():
@@ -108,5 +120,5 @@ class SecretFields(_MaskedValue):
         return SecretFields({**self._fields, field: value})
 
     def without_field(self, field: str) -> SecretFields:
-        """Return a copy that lacks one field."""
-        return SecretFields({name: each for name, each in self._fields.items() if name != field})
+        """Return a copy without the given field."""
+        return SecretFields({name: value for name, value in self._fields.items() if name != field})
