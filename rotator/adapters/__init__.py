@@ -1,5 +1,5 @@
-"""One package or module per outside system, each a stranger to the others.
+"""Adapters for external systems: one package or module for each, independent of the others.
 
-An adapter implements one port of `rotator.ports`, is the only importer of its
-client library, and lets none of that library's exceptions out.
+An adapter implements ports from `rotator.ports`. It is the only importer of its client library, and
+translates all of that library's exceptions into those of `rotator.errors`.
 """

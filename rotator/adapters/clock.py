@@ -1,4 +1,4 @@
-"""The system's clock: the one place that reads it."""
+"""The system clock. Other modules get the time from an injected `rotator.ports.Clock`."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from datetime import UTC, datetime
 
 
 class SystemClock:
-    """The time of this machine; implements `rotator.ports.Clock`."""
+    """Implements `rotator.ports.Clock` with this machine's clocks."""
 
     def now(self) -> datetime:
-        """Return the wall clock's time (aware, UTC); it may step when somebody sets it."""
+        """Return the wall-clock time in UTC. It jumps when the system time is set."""
         return datetime.now(UTC)
 
     def monotonic(self) -> float:
-        """Return seconds on a clock that never steps back and goes on while the machine sleeps.
+        """Return seconds on a clock that never goes backwards and keeps running during suspend.
 
-        Linux's ``CLOCK_MONOTONIC`` stands still while a machine is suspended. A process that
-        woke up would take yesterday's claim for a fresh one, so ``CLOCK_BOOTTIME`` is read where
-        there is one (clock_gettime(2)).
+        On Linux, ``CLOCK_MONOTONIC`` stops while the machine is suspended, so a resumed process
+        would treat yesterday's claim as still valid. ``CLOCK_BOOTTIME`` is therefore used where it
+        exists (clock_gettime(2)).
         """
         return time.clock_gettime(_MONOTONIC_CLOCK_ID)
 
     def sleep(self, seconds: float) -> None:
-        """Wait for so many seconds, if any."""
+        """Block for `seconds`. A zero or negative duration returns immediately."""
         if seconds > 0:
             time.sleep(seconds)
 
 
-# Elsewhere than on Linux CLOCK_MONOTONIC counts the time asleep, or nothing better is there.
+# On other systems, CLOCK_MONOTONIC either includes suspended time or is the best clock available.
 _MONOTONIC_CLOCK_ID: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)

@@ -1,4 +1,4 @@
-"""Runs hooks: a command without a shell, a signed HTTP request, or a message to people."""
+"""Runs hooks. A hook is a command (run without a shell), a signed webhook or a notification."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ from rotator.ports import Clock
 from rotator.secret import Secret
 
 SIGNATURE_HEADER = "X-Rotator-Signature"
-"""The header with ``sha256=`` and the HMAC of the body, as hex."""
+"""The webhook header that contains ``sha256=`` and the hex HMAC of the body."""
 
 _MAX_STDERR_BYTES = 64 * 1024
-"""Bytes that are kept of what a command prints. Its last line says why it failed."""
+"""How much of the end of a command's standard error is kept. Its last line explains a failure."""
 
 _NOTIFICATION_TEMPLATES = {
     HookEvent.PUBLISHED: "{target} has a new key\nIt is in {secret}. A program that reads its key only at its start must be "
@@ -43,16 +43,19 @@ _NOTIFICATION_TEMPLATES = {
 }
 
 _INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "DBUS_SESSION_BUS_ADDRESS", "XDG_RUNTIME_DIR")
-"""Variables that a command gets from us. All others may hold secrets."""
+"""The environment variables that a command inherits. Any other variable may contain a secret."""
 
 
 def describe_missing_program(program: str) -> str:
-    """Say that a program cannot be found here, or return nothing. Services and cron have a short PATH."""
+    """Return why a program cannot be run, or "" if it is found and executable.
+
+    A common cause is the short PATH of systemd services and cron jobs.
+    """
     if which(program) is not None:
         return ""
     if "/" in program:
-        mode = "this account may not run it: `chmod +x`"
-        return mode if os.access(program, os.F_OK) else "there is no such program"
+        not_executable = "this account may not run it: `chmod +x`"
+        return not_executable if os.access(program, os.F_OK) else "there is no such program"
     return "not in the PATH of this process: write its full path"
 
 
@@ -66,21 +69,21 @@ class _HookConnection(HTTPConnection):
 
 
 class _HookTlsConnection(HTTPSConnection, _HookConnection):
-    """The same with TLS. In this order, `HTTPSConnection` wraps the socket of `_HookConnection`."""
+    """The TLS variant. With this base order, `HTTPSConnection` wraps `_HookConnection`'s socket."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hook:
-    """One ``[[hook]]``.
+    """One ``[[hook]]`` of the configuration.
 
     Attributes:
-        on: the event.
-        targets: patterns of the names that it is for, such as ``customers/*``.
-        timeout: seconds that it may take.
-        call: a program and its arguments, where to send a request, or "notify".
-        secret: reads the key of the signature, or None for no signature.
-        clock: to end a command that takes too long.
-        notify: sends people a title and a text.
+        on: the event that triggers the hook.
+        targets: glob patterns of the target names to which it applies, such as ``customers/*``.
+        timeout: the timeout in seconds.
+        call: a command with its arguments, a webhook URL, or "notify".
+        secret: returns the key that signs a webhook; None for an unsigned webhook.
+        clock: measures the timeout.
+        notify: sends a notification, given its title and text.
     """
 
     on: HookEvent
@@ -92,13 +95,13 @@ class Hook:
     notify: Callable[[str, str], object] | None = None
 
     def applies_to(self, target: str) -> bool:
-        return any(fnmatchcase(target, each) for each in self.targets)
+        return any(fnmatchcase(target, pattern) for pattern in self.targets)
 
     def run(self, facts: Mapping[str, str]) -> None:
-        """Run it.
+        """Run the hook, passing it `facts` about the event.
 
         Raises:
-            Transient: it failed or took too long.
+            TransientError: the hook failed or timed out.
         """
         if self.call == NOTIFY_HOOK and self.notify is not None:
             title, text = _NOTIFICATION_TEMPLATES[self.on].format_map(facts).splitlines()
@@ -109,8 +112,11 @@ class Hook:
             self._run_command(self.call, facts)
 
     def _run_command(self, command: tuple[str, ...], facts: Mapping[str, str]) -> None:
-        own = {name: os.environ[name] for name in _INHERITED_ENV_VARS if name in os.environ}
-        environment = own | {f"ROTATOR_{name.upper()}": value for name, value in facts.items()}
+        """Run a command with a minimal environment, plus a ``ROTATOR_*`` variable per fact."""
+        inherited = {name: os.environ[name] for name in _INHERITED_ENV_VARS if name in os.environ}
+        environment = inherited | {
+            f"ROTATOR_{name.upper()}": value for name, value in facts.items()
+        }
         name = command[0]
         try:
             with subprocess.Popen(
@@ -119,49 +125,54 @@ class Hook:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
                 env=environment,
-                start_new_session=True,
+                start_new_session=True,  # so that a timeout can kill its children too
             ) as process:
-                errors = self._wait_and_read_stderr(process)
+                stderr = self._wait_and_read_stderr(process)
         except subprocess.TimeoutExpired:
             raise TransientError("hook", name, f"not done after {self.timeout:.0f} s") from None
         except OSError as error:
-            told = describe_missing_program(name) or error.strerror or type(error).__name__
-            raise TransientError("hook", name, told) from None
+            detail = describe_missing_program(name) or error.strerror or type(error).__name__
+            raise TransientError("hook", name, detail) from None
         if process.returncode != 0:
-            lines = errors.decode(errors="replace").strip().splitlines() or [""]
-            told = f"exit code {process.returncode}: {sanitize_message(lines[-1])}".rstrip(": ")
-            raise TransientError("hook", name, told)
+            lines = stderr.decode(errors="replace").strip().splitlines() or [""]
+            detail = f"exit code {process.returncode}: {sanitize_message(lines[-1])}".rstrip(": ")
+            raise TransientError("hook", name, detail)
 
     def _wait_and_read_stderr(self, process: subprocess.Popen[bytes]) -> bytes:
-        """Wait for a command, and return the end of its standard error.
+        """Wait for a command to exit, and return the end of its standard error.
 
-        One that hangs ends with its children. It may also be done while a service that it started
-        keeps the pipe.
+        On timeout, the command and its children are killed. This does not wait for the pipe to
+        close, because a service that the command started may keep the pipe open.
+
+        Raises:
+            subprocess.TimeoutExpired: the command did not exit in time.
         """
         assert process.stderr is not None
-        pipe, errors = process.stderr.fileno(), b""
+        pipe, stderr = process.stderr.fileno(), b""
         deadline = self.clock.monotonic() + self.timeout
-        news = select.poll()
-        news.register(pipe)
+        poller = select.poll()
+        poller.register(pipe)
         try:
-            while (left := deadline - self.clock.monotonic()) > 0:
-                is_done = process.poll() is not None
-                if not news.poll(0 if is_done else 50):
-                    if is_done:
+            while (remaining := deadline - self.clock.monotonic()) > 0:
+                # Check for the exit before polling the pipe, so that the last output is not lost.
+                has_exited = process.poll() is not None
+                if not poller.poll(0 if has_exited else 50):
+                    if has_exited:
                         break
-                elif piece := os.read(pipe, _MAX_STDERR_BYTES):
-                    errors = (errors + piece)[-_MAX_STDERR_BYTES:]
+                elif chunk := os.read(pipe, _MAX_STDERR_BYTES):
+                    stderr = (stderr + chunk)[-_MAX_STDERR_BYTES:]
                 else:
-                    process.wait(left)
+                    process.wait(remaining)
                     break
             if process.poll() is None:
                 raise subprocess.TimeoutExpired(process.args, self.timeout)
-            return errors
+            return stderr
         finally:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
 
     def _call_webhook(self, url: str, facts: Mapping[str, str]) -> None:
+        """POST the facts as JSON, signed if the hook has a secret. Only a 2xx is a success."""
         body, host = json.dumps(facts).encode(), urlsplit(url).hostname or ""
         headers = {"Content-Type": "application/json", "User-Agent": f"rotator/{__version__}"}
         if self.secret is not None:
@@ -173,19 +184,22 @@ class Hook:
             headers[SIGNATURE_HEADER] = f"sha256={digest}"
         try:
             status = self._post_request(url, body, headers)
-        except (OSError, HTTPException) as error:  # the rest of a URL is often a password
-            told = describe_network_error(error, self.timeout, host)
-            raise TransientError("hook", "request", told) from None
-        if not 200 <= status < 300:  # a redirect is none either: the facts would not be sent along
+        except (OSError, HTTPException) as error:
+            # Name only the host, because the rest of a webhook URL is often a credential.
+            detail = describe_network_error(error, self.timeout, host)
+            raise TransientError("hook", "request", detail) from None
+        # A redirect is a failure too, because following it would drop the request body.
+        if not 200 <= status < 300:
             raise TransientError("hook", host, f"HTTP {status}")
 
     def _post_request(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
-        """Send a request, and return the status of its answer. No proxy is used.
+        """Send a POST request without a proxy, and return the response's status.
 
         Raises:
-            OSError, HTTPException: there was no answer within the time-out, however slowly it came.
+            OSError, HTTPException: the request failed, or the response did not arrive within the
+                timeout. A response that trickles in does not extend the timeout.
         """
-        parts, ends = urlsplit(url), self.clock.monotonic() + self.timeout
+        parts, deadline = urlsplit(url), self.clock.monotonic() + self.timeout
         host, port = parse_host_and_port(url)
         connection = _HookConnection(host, port, self.timeout)
         if parts.scheme == "https":
@@ -193,22 +207,22 @@ class Hook:
             connection = _HookTlsConnection(host, port, timeout=self.timeout, context=context)
         with closing(connection):
             connection.connect()
-            connection.sock.settimeout(max(0.001, ends - self.clock.monotonic()))
+            connection.sock.settimeout(max(0.001, deadline - self.clock.monotonic()))
             query = f"?{parts.query}" if parts.query else ""
-            # http.client rejects spaces and non-ASCII characters. Existing escapes stay as they are.
+            # http.client rejects spaces and non-ASCII characters. Existing escapes are kept.
             target = quote(f"{parts.path or '/'}{query}", safe=punctuation)
             connection.request("POST", target, body, dict(headers))
             return connection.getresponse().status
 
 
 class ConfiguredHooks:
-    """`rotator.ports.Hooks` for what the configuration names."""
+    """Implements `rotator.ports.Hooks` with the hooks of the configuration."""
 
     def __init__(self, hooks: tuple[Hook, ...] = ()) -> None:
         self._hooks = hooks
 
     def events(self, target: str) -> frozenset[HookEvent]:
-        return frozenset(each.on for each in self._hooks if each.applies_to(target))
+        return frozenset(hook.on for hook in self._hooks if hook.applies_to(target))
 
     def run(self, event: HookEvent, target: str, facts: Mapping[str, str]) -> None:
         for hook in self._hooks:

@@ -1,7 +1,7 @@
-"""Sends messages to people: mail, Slack, Teams and others, by apprise.
+"""Sends notifications through apprise, to email, Slack, Teams and other services.
 
-Each receiver is an apprise URL (https://github.com/caronc/apprise/wiki), which often holds a
-password, so it is a secret.
+Each destination is an apprise URL (https://github.com/caronc/apprise/wiki). Such a URL often
+contains a password, so it is treated as a secret.
 """
 
 from __future__ import annotations
@@ -29,11 +29,14 @@ from rotator.secret import MASK, Secret
 APPRISE_INSTALL_HINT = "install it beside rotator: pip install apprise"
 
 _MAX_PAGER_BODY_CHARS = 1024
-"""Who takes no more characters, such as PagerDuty, pages somebody for each part: the text is cut instead."""
+"""Services with a body limit up to this size get a truncated text instead of several parts.
+
+A pager such as PagerDuty would otherwise page the operator once for each part.
+"""
 
 _INVALID_URL_MESSAGE = "is not an apprise URL (https://github.com/caronc/apprise/wiki)"
 _FALLBACK_MESSAGE = "This receiver refused the whole message: `rotator status` shows what is new."
-"""Is sent instead, so that a message that is refused for what it says does not hold up the next ones."""
+"""Replaces a notification that is rejected for its content, so that later ones are not blocked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +44,7 @@ class _Delivery:
     """One attempt to reach one destination.
 
     Attributes:
-        is_probe: request the server's root page instead of sending the message.
+        is_probe: whether to request the server's root page instead of sending the notification.
         causes: collects why the attempt failed, without secrets.
     """
 
@@ -51,12 +54,16 @@ class _Delivery:
 
 
 _current_delivery: ContextVar[_Delivery | None] = ContextVar("delivery", default=None)
-"""The HTTP adapter and apprise's logger are shared by all threads, and find their delivery here."""
+"""This thread's delivery, for the HTTP adapter and log handler that all threads share."""
 
 
 @cache
 def _build_http_adapter_class() -> Any:
-    """Return an HTTP adapter that trusts the system's certificate authorities and records failures."""
+    """Return a requests adapter class that uses the system's trust store and records failures.
+
+    During a probe, the adapter sends a HEAD request for the server's root page instead of the
+    notification. The class is defined here so that requests is imported only when it is needed.
+    """
     import requests
 
     class Adapter(requests.adapters.HTTPAdapter):
@@ -64,7 +71,7 @@ def _build_http_adapter_class() -> Any:
             self, request: Any, verify: Any, cert: Any = None
         ) -> Any:
             host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
-            # Only without `verify=no` and REQUESTS_CA_BUNDLE.
+            # `verify` has another value if the URL has `verify=no` or REQUESTS_CA_BUNDLE is set.
             if verify is True and host["scheme"] == "https":
                 return host, {**pool, "ssl_context": create_tls_context(None)}
             return host, pool
@@ -73,26 +80,29 @@ def _build_http_adapter_class() -> Any:
             delivery = _current_delivery.get()
             if delivery is None:
                 return super().send(request, *args, **kwargs)
-            place = urlsplit(request.url)
-            where = place.hostname or ""  # the rest is often a password
+            url_parts = urlsplit(request.url)
+            hostname = url_parts.hostname or ""  # the rest of the URL is often a credential
             if delivery.is_probe:
-                request = requests.Request("HEAD", f"{place.scheme}://{place.netloc}/").prepare()
+                request = requests.Request(
+                    "HEAD", f"{url_parts.scheme}://{url_parts.netloc}/"
+                ).prepare()
             try:
-                answer = super().send(request, *args, **kwargs)
+                response = super().send(request, *args, **kwargs)
             except requests.RequestException as error:
                 seconds = kwargs.get("timeout") or 0
                 seconds = max(seconds) if isinstance(seconds, tuple) else seconds
-                first: BaseException = error  # urllib3 puts wrappers without a cause around it
-                while first.__context__ is not None:
-                    first = first.__context__
+                # Start from the innermost exception, because urllib3's wrappers hide the cause.
+                innermost: BaseException = error
+                while innermost.__context__ is not None:
+                    innermost = innermost.__context__
                 delivery.causes.append(
-                    describe_network_error(first, seconds, where).replace("\n", "; ")
+                    describe_network_error(innermost, seconds, hostname).replace("\n", "; ")
                 )
                 raise
-            if not answer.ok and not delivery.is_probe:
-                wrong = "; correct its URL in `notify.to`" if answer.status_code < 500 else ""
-                delivery.causes.append(f"{where} answers {answer.status_code}{wrong}")
-            return answer
+            if not response.ok and not delivery.is_probe:
+                advice = "; correct its URL in `notify.to`" if response.status_code < 500 else ""
+                delivery.causes.append(f"{hostname} answers {response.status_code}{advice}")
+            return response
 
     return Adapter
 
@@ -123,6 +133,7 @@ class _LibraryOverrides:
                 self._restore.close()
 
     def _install(self) -> None:
+        """Patch requests, urllib3 and socket, and register how to undo each patch."""
         import requests
         import urllib3.util.connection
 
@@ -142,12 +153,14 @@ class _FailureLogHandler(logging.Handler):
         delivery = _current_delivery.get()
         if delivery is None or delivery.is_probe:  # a probe's response says nothing about messages
             return
-        # Words such as "mailto" and "from" are no secrets.
-        hidden = unquote(re.sub(r"^\w+:|[?&][^=&]*=", " ", delivery.url.reveal())).lower()
-        said = record.getMessage()
-        if "://" not in said:
-            said = re.sub(r"\w{4,}", lambda it: MASK if it[0].lower() in hidden else it[0], said)
-            delivery.causes.append(sanitize_message(said))
+        # The scheme and parameter names, such as "mailto" and "from", are not secret.
+        url_text = unquote(re.sub(r"^\w+:|[?&][^=&]*=", " ", delivery.url.reveal())).lower()
+        message = record.getMessage()
+        if "://" not in message:
+            message = re.sub(
+                r"\w{4,}", lambda match: MASK if match[0].lower() in url_text else match[0], message
+            )
+            delivery.causes.append(sanitize_message(message))
 
 
 _LIBRARY_OVERRIDES = _LibraryOverrides()
@@ -171,78 +184,87 @@ def _delivery_scope(url: Secret, *, probe: bool = False) -> Iterator[list[str]]:
 
 
 def _load_destination(url: Secret) -> tuple[Any, list[str]]:
-    """Return apprise for one destination, or None and the causes if the URL is invalid."""
+    """Return an `Apprise` object for one destination (None for an invalid URL) and any warnings."""
     import apprise
 
     # apprise 1 would lose `_current_delivery` in its thread pool.
-    receiver = apprise.Apprise(asset=apprise.AppriseAsset(async_mode=False))
+    destination = apprise.Apprise(asset=apprise.AppriseAsset(async_mode=False))
     with _delivery_scope(url) as causes:
-        if not receiver.add(url.reveal()):
+        if not destination.add(url.reveal()):
             return None, causes
-    for service in receiver:
-        if service.overflow_mode == apprise.OverflowMode.UPSTREAM:  # Discord refuses it
-            modes, short = apprise.OverflowMode, service.body_maxlen <= _MAX_PAGER_BODY_CHARS
-            service.overflow_mode = modes.TRUNCATE if short else modes.SPLIT
-    return receiver, causes
+    for service in destination:
+        # By default an overlong text is sent unchanged, which Discord rejects.
+        if service.overflow_mode == apprise.OverflowMode.UPSTREAM:
+            modes, is_pager = apprise.OverflowMode, service.body_maxlen <= _MAX_PAGER_BODY_CHARS
+            service.overflow_mode = modes.TRUNCATE if is_pager else modes.SPLIT
+    return destination, causes
 
 
 class Notifier:
-    """Sends a message to every receiver."""
+    """Sends notifications to all configured destinations."""
 
     def __init__(self, read_destinations: Callable[[], Iterable[Secret]]) -> None:
-        """Remember how to read the receivers' URLs."""
+        """Take a function that returns the destinations' URLs, called for each notification."""
         self._read_destinations = read_destinations
 
     def send(self, title: str, text: str, *, is_last_attempt: bool = True) -> str:
-        """Send a message, and return which receivers did not take it, or "". This may take long.
+        """Send a notification to every destination. This can block for a long time.
 
-        With `last`, who refuses the message gets a short one instead.
+        With `is_last_attempt`, a destination that rejects the text is sent a short fallback text.
+
+        Returns:
+            A description of the destinations that failed, or "" if all accepted the notification.
 
         Raises:
-            Refused: apprise is missing, or the receivers cannot be read.
-            Transient: no receiver took it.
+            RejectedError: apprise is not installed, or the destinations' URLs cannot be read.
+            TransientError: every destination failed.
         """
-        missed, number = [], 0
+        failures, number = [], 0
         for number, url in enumerate(self._read_urls(), 1):
-            receiver, problems = _load_destination(url)
-            if receiver is None:
-                missed.append(
+            destination, problems = _load_destination(url)
+            if destination is None:
+                failures.append(
                     ": ".join((f"receiver {number} {_INVALID_URL_MESSAGE}", *problems[:1]))
                 )
                 continue
             with _delivery_scope(url) as causes:
                 delivered = any(
-                    receiver.notify(body=body, title=title, body_format="text")
+                    destination.notify(body=body, title=title, body_format="text")
                     for body in ((text, _FALLBACK_MESSAGE) if is_last_attempt else (text,))
                 )
             if not delivered:
                 failure = f"receiver {number} did not take the message"
-                missed.append(": ".join((failure, *(problems + causes)[:1])))
-        if missed and len(missed) == number:
+                failures.append(": ".join((failure, *(problems + causes)[:1])))
+        if failures and len(failures) == number:
             raise TransientError(
-                "notify", "send", f"{', '.join(missed)}\n`rotator notify test` tries again"
+                "notify", "send", f"{', '.join(failures)}\n`rotator notify test` tries again"
             )
-        return ", ".join(missed)
+        return ", ".join(failures)
 
     def probe_destinations(self) -> Iterator[str]:
-        """Yield which receivers surely get no message, and why. None is sent.
+        """Yield a message for each invalid or unreachable destination, without notifying any.
+
+        Only HTTP destinations are contacted, and passing the probe does not guarantee delivery.
 
         Raises:
-            Refused: as `send`.
+            RejectedError: as for `send`.
         """
         for number, url in enumerate(self._read_urls(), 1):
-            receiver, problems = _load_destination(url)
-            if receiver is None:
+            destination, problems = _load_destination(url)
+            if destination is None:
                 yield ": ".join((f"receiver {number} {_INVALID_URL_MESSAGE}", *problems[:1]))
-            elif all(hasattr(sys.modules[type(each).__module__], "requests") for each in receiver):
-                with _delivery_scope(
-                    url, probe=True
-                ) as causes:  # others, such as mail, would send it
-                    receiver.notify(body="-", body_format="text")
+            elif all(
+                hasattr(sys.modules[type(service).__module__], "requests")
+                for service in destination
+            ):
+                # Only HTTP requests can be intercepted. Email would really be sent.
+                with _delivery_scope(url, probe=True) as causes:
+                    destination.notify(body="-", body_format="text")
                 if causes:
                     yield f"receiver {number} cannot be reached: {causes[0]}"
 
     def _read_urls(self) -> tuple[Secret, ...]:
+        """Check that apprise is installed, and return the destinations' URLs."""
         try:
             import apprise  # noqa: F401 - only checks that it is installed
         except ImportError:

@@ -52,7 +52,7 @@ def connect(
 
     Raises:
         OSError: the name cannot be resolved, or no address accepts the connection.
-        ExceptionGroup: with `all_errors`, each failure to connect, as in `socket.create_connection`.
+        ExceptionGroup: with `all_errors`, every failure, as in `socket.create_connection`.
     """
     seconds = timeout if isinstance(timeout, int | float) else socket.getdefaulttimeout()
     deadline = socket_time() + (inf if seconds is None else seconds)
@@ -92,7 +92,7 @@ def connect(
 
 
 def _resolve_host(host: str, port: int, seconds: float | None) -> list[Any]:
-    """Resolve a host name within a timeout, which `getaddrinfo` itself does not offer."""
+    """Resolve a host name with a timeout, which `getaddrinfo` itself does not offer."""
     addresses: Future[list[Any]] = Future()
 
     def look_up() -> None:
@@ -106,7 +106,7 @@ def _resolve_host(host: str, port: int, seconds: float | None) -> list[Any]:
     if seconds is None or _is_ip_address(host):
         look_up()
     else:
-        # A lookup cannot be cancelled. As a daemon thread, an abandoned one does not delay the exit.
+        # A lookup cannot be cancelled. As a daemon thread, an abandoned one does not delay exit.
         try:
             threading.Thread(target=look_up, name="resolver", daemon=True).start()
         except RuntimeError:  # thread limit or shutdown: a lookup without a timeout beats none

@@ -10,7 +10,7 @@ from typing import Any
 
 
 def socket_time() -> float:
-    """Return the system's monotonic time. Socket timeouts use it, so an injected clock would not fit."""
+    """Return the system's monotonic time. Socket timeouts follow it, not an injected clock."""
     return time.monotonic()  # noqa: TID251 - see above
 
 

@@ -7,9 +7,9 @@ from email.utils import parsedate_to_datetime
 
 
 def parse_http_date(text: str | None) -> datetime | None:
-    """Return the instant in a header of HTTP, or None if there is none."""
+    """Parse the date in an HTTP header as UTC. Return None if it is missing or malformed."""
     try:
-        found = parsedate_to_datetime(text or "")
-        return found.replace(tzinfo=found.tzinfo or UTC).astimezone(UTC)
+        parsed = parsedate_to_datetime(text or "")
+        return parsed.replace(tzinfo=parsed.tzinfo or UTC).astimezone(UTC)
     except (ValueError, TypeError, IndexError, OverflowError):
         return None

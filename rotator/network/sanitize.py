@@ -6,19 +6,20 @@ from rotator.redaction import redact
 from rotator.secret import MASK
 
 MAX_MESSAGE_CHARS = 256
-"""Characters of a service's text that are kept."""
+"""The length to which a remote service's text is truncated."""
 
 _MAX_REDACTED_CHARS = 16 * MAX_MESSAGE_CHARS
-"""Characters that are searched for credentials, since masks are shorter than what they hide."""
+"""The length that is searched for credentials. It is longer because masking shortens the text."""
 
 
-def sanitize_message(text: str, *hidden: str) -> str:
-    """Return a service's message as one short line without credentials.
+def sanitize_message(text: str, *secrets: str) -> str:
+    """Return a remote service's message as one short, printable line without credentials.
 
-    What looks like a credential is masked, and so are the hidden texts, whatever they look like.
+    Anything that looks like a credential is masked, and so is each of `secrets`, whatever its
+    format.
     """
-    for secret in hidden:
+    for secret in secrets:
         text = text.replace(secret, MASK)
     text = redact(text[:_MAX_REDACTED_CHARS])
-    text = " ".join("".join(c if c.isprintable() else " " for c in text).split())
+    text = " ".join("".join(char if char.isprintable() else " " for char in text).split())
     return text if len(text) <= MAX_MESSAGE_CHARS else text[: MAX_MESSAGE_CHARS - 1] + "…"

@@ -8,20 +8,20 @@ from contextlib import suppress
 from pathlib import Path
 
 _HASHED_CERT_FILENAME = re.compile(r"[0-9a-f]{8}\.\d+")
-"""The name under which OpenSSL looks for a certificate in a directory."""
+"""The hashed file names under which OpenSSL looks up certificates in a directory."""
 
 
 def create_tls_context(authorities: Path | None) -> ssl.SSLContext:
-    """Return TLS rules that trust this machine's certificate authorities, or only the given ones.
+    """Return a TLS context that trusts the system's certificate authorities, or only those given.
 
-    Made by hand: the libraries' helpers would write the keys of every connection to the file
-    that ``SSLKEYLOGFILE`` names.
+    The context is built manually because the libraries' helpers would write the session keys of
+    every connection to the file named by ``SSLKEYLOGFILE``.
 
     Args:
-        authorities: PEM file, or directory of PEM files; None for this machine's.
+        authorities: a PEM file or a directory of PEM files; None for the system's trust store.
 
     Raises:
-        OSError: they cannot be read.
+        OSError: the certificates cannot be read.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if authorities is None:
@@ -29,7 +29,7 @@ def create_tls_context(authorities: Path | None) -> ssl.SSLContext:
     elif authorities.is_dir():
         context.load_verify_locations(capath=authorities)
         if not any(_HASHED_CERT_FILENAME.fullmatch(file.name) for file in authorities.iterdir()):
-            # As for VAULT_CAPATH, whose files can have any name.
+            # OpenSSL finds only hashed names. Like VAULT_CAPATH, accept files with any name.
             for file in filter(Path.is_file, authorities.rglob("*")):
                 with suppress(ssl.SSLError):  # not a certificate
                     context.load_verify_locations(cafile=file)

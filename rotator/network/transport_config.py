@@ -14,20 +14,20 @@ from rotator.network.urls import format_origin, is_http_url
 
 
 class TransportConfig:
-    """How a service is reached: whom to trust, and by which proxy.
+    """The proxy and TLS settings for one service.
 
     Attributes:
-        description: the service, and the proxy before it, for messages.
-        proxy_origin: URL of an HTTP proxy, without its password, or None.
-        proxy_headers: what only the proxy gets: the password.
-        proxy_url: the proxy's URL as it was given, with its password.
+        description: the service's origin, and its proxy if there is one, for messages.
+        proxy_origin: the URL of the HTTP proxy without credentials, or None.
+        proxy_headers: the headers that are sent only to the proxy, with its credentials.
+        proxy_url: the proxy's URL as configured, including credentials.
     """
 
     def __init__(self, service: str, address: str, ca_cert: Path | None, proxy: str | None) -> None:
-        """Check the settings; nothing is sent.
+        """Validate the settings, without connecting.
 
         Raises:
-            ConfigurationError: the authorities or the proxy cannot be used.
+            ConfigurationError: the CA certificates cannot be loaded, or the proxy URL is invalid.
         """
         self.description, self.proxy_origin, self.proxy_headers = (
             format_origin(address),
@@ -36,25 +36,28 @@ class TransportConfig:
         )
         self._ca_cert, self.proxy_url = ca_cert, proxy
         if proxy is not None:
-            if not is_http_url(proxy):  # the URL is not repeated: it may hold a password
-                told = "must be http://HOST:PORT or http://USER:PASSWORD@HOST:PORT"
-                raise ConfigurationError((f"{service}.proxy: {told}",))
+            if not is_http_url(proxy):  # do not quote the URL, which may contain a password
+                problem = "must be http://HOST:PORT or http://USER:PASSWORD@HOST:PORT"
+                raise ConfigurationError((f"{service}.proxy: {problem}",))
             self.proxy_origin = format_origin(proxy)
             self.description += f" through {self.proxy_origin}"
             if login := urlsplit(proxy).netloc.rpartition("@")[0]:
-                word = b64encode(unquote_to_bytes(login)).decode()
-                self.proxy_headers["Proxy-Authorization"] = f"Basic {word}"
-        told = ""
+                encoded_login = b64encode(unquote_to_bytes(login)).decode()
+                self.proxy_headers["Proxy-Authorization"] = f"Basic {encoded_login}"
+        problem = ""
         try:
-            if ca_cert is not None:  # this machine's take a while, so they are read when needed
+            # Load configured certificates now to report errors early. The system's trust store is
+            # slow to load, so it waits until first use.
+            if ca_cert is not None:
                 self.tls_context  # noqa: B018
         except ssl.SSLError:
-            told = "is not a usable PEM certificate"
+            problem = "is not a usable PEM certificate"
         except OSError as error:
-            told = error.strerror or "cannot be read"
-        if told:
-            raise ConfigurationError((f"{service}.ca_cert: {ca_cert}: {told}",))
+            problem = error.strerror or "cannot be read"
+        if problem:
+            raise ConfigurationError((f"{service}.ca_cert: {ca_cert}: {problem}",))
 
     @cached_property
     def tls_context(self) -> ssl.SSLContext:
+        """The TLS context that trusts the configured authorities. It is created on first use."""
         return create_tls_context(self._ca_cert)

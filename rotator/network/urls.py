@@ -8,6 +8,7 @@ from rotator.network.sanitize import sanitize_message
 
 
 def is_http_url(url: str) -> bool:
+    """Return whether a URL is HTTP or HTTPS, has a host, and has a valid port if any."""
     try:
         parts = urlsplit(url)
         return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
@@ -18,14 +19,14 @@ def is_http_url(url: str) -> bool:
 def parse_host_and_port(url: str) -> tuple[str, int]:
     """Return the host of an HTTP or HTTPS URL, and its port or the scheme's default port.
 
-    Without a port, `http.client` would take the last group of an IPv6 address for it.
+    Without an explicit port, `http.client` would mistake the last group of an IPv6 address for one.
     """
     parts = urlsplit(url)
     return parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
 
 
 def format_origin(url: str | None) -> str:
-    """Return scheme, host and port of an address, and never its user, path or query."""
+    """Return a URL's scheme, host and port for a message, without credentials, path or query."""
     try:
         parts = urlsplit(url or "")
     except ValueError:

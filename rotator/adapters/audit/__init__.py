@@ -1,4 +1,4 @@
-"""The audit trail: one JSON object per line, each naming the line before it by its SHA-256."""
+"""The audit trail: a hash chain of JSON lines, each containing the previous line's SHA-256."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ def decode_lines(file: BinaryIO) -> Iterator[bytes]:
 
 
 def describe_unsupported_format(head: bytes) -> str | None:
-    """Return the format and the remedy if `head` begins a file that rotator cannot unpack."""
+    """Return the format and the fix if `head` starts a file that rotator cannot decompress."""
     return next(
         (text for magic, text in _UNSUPPORTED_FORMATS.items() if head.startswith(magic)), None
     )

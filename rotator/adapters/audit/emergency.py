@@ -1,4 +1,4 @@
-"""The audit trail of a command that stops a key which must not work any more."""
+"""The audit trail of emergency commands, which must work even if the file is unwritable."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ _RETRY_DELAY_SECONDS = 0.2
 
 
 class EmergencyAuditTrail(FileAuditTrail):
-    """The file, and once nobody can wait for that any longer, a chain of its own on a stream.
+    """Writes to the audit file, and falls back to a stream once the wait budget is used up.
 
-    That chain goes on from the last line that was seen in the file. Ledgers remember only the file: what
-    they name must be found there.
+    The fallback is a new chain that continues from the last line seen in the file. `head` keeps
+    reporting the file's last line, because `audit verify --ledgers` must find every digest that a
+    ledger records in the file.
     """
 
     def __init__(
@@ -34,12 +35,12 @@ class EmergencyAuditTrail(FileAuditTrail):
         tell: Callable[[AuditUnavailableError], None],
         patience: WaitBudget,
     ) -> None:
-        """Try to open the file.
+        """Try to open the file. A failure is not raised.
 
         Args:
-            stream: takes the events that the file does not.
-            tell: is called once, before the first of them.
-            patience: for how long the file may fail.
+            stream: receives the events after the fallback.
+            tell: is called once with the file's error, before the first event goes to the stream.
+            patience: limits how long writing to the file is retried.
         """
         self._fallback_stream, self._on_fallback, self._wait_budget = stream, tell, patience
         self._fallback_lock = threading.Lock()
@@ -48,10 +49,10 @@ class EmergencyAuditTrail(FileAuditTrail):
             super().__init__(path, instance=instance, clock=clock)
 
     def append(self, event: Event) -> str:
-        """Write one event and return its digest.
+        """Write one event to the file, or else to the fallback stream, and return its digest.
 
         Raises:
-            AuditUnavailable: neither takes it, so the change must not happen.
+            AuditUnavailableError: the stream failed as well, so the change must not be made.
         """
         while self._fallback_trail is None:
             self._timeout_seconds = self._wait_budget.attempt_timeout(WRITE_TIMEOUT_SECONDS)
@@ -67,6 +68,7 @@ class EmergencyAuditTrail(FileAuditTrail):
         return self._fallback_trail.append(event)
 
     def _switch_to_fallback(self, error: AuditUnavailableError) -> None:
+        """Start the fallback chain, unless a concurrent thread has already done so."""
         with self._fallback_lock:
             if self._fallback_trail is None:
                 self._on_fallback(error)

@@ -1,4 +1,4 @@
-"""Separates the events of one input from its other lines, and accounts for those other lines."""
+"""Separates the events of one input from its other lines, and reports findings about the latter."""
 
 from __future__ import annotations
 
@@ -37,6 +37,8 @@ _DAMAGED_EVENT_HINT = "truncated, reformatted or in mixed encodings: verify the 
 
 
 class _EventExtractor(ABC):
+    """Base class that reads the events of one input, and collects findings about other lines."""
+
     def __init__(self, name: str) -> None:
         self.event_count = 0
         self._name = name
@@ -74,6 +76,7 @@ class _EventExtractor(ABC):
         ]
 
     def _track_first_line(self, lines: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the lines unchanged, and keep the first one to identify the file format."""
         for line in lines:
             self._first_line = self._first_line or line
             yield line
@@ -101,11 +104,13 @@ class AuditFileExtractor(_EventExtractor):
                 strays.clear()
             first_stray = number + 1
             yield number, line, record
+        # At the end of the file, a crash can leave a truncated event or blocks of zero bytes.
         torn = [strays.pop()] if strays and is_torn(raw) else []
         blank = list(takewhile(lambda line: not line.strip(b"\0"), reversed(strays)))
         self._report_non_events(range(first_stray, number + 1), blank + torn, sealed=False)
 
     def _diagnose_non_event(self, line: bytes) -> None:
+        """Record why the file may have no events, if this line looks like a log or is damaged."""
         if (
             not self.event_count
             and self._no_events_cause != _USE_RECORDING_HINT
@@ -137,18 +142,20 @@ class AuditFileExtractor(_EventExtractor):
 
     def _report_non_events(self, numbers: range, torn: list[bytes], *, sealed: bool) -> None:
         """Report consecutive non-event lines, of which the last ones are `torn`."""
-        if bad := numbers[: len(numbers) - len(torn)]:
+        if unexplained := numbers[: len(numbers) - len(torn)]:
             detail = "this is not an event"
-            if len(bad) > 1:
-                detail = f"lines {bad[0]} to {bad[-1]} are not events"
+            if len(unexplained) > 1:
+                detail = f"lines {unexplained[0]} to {unexplained[-1]} are not events"
             self._findings.append(
-                AuditFinding(self._name, bad[0], AuditFindingKind.TAMPERED, detail)
+                AuditFinding(self._name, unexplained[0], AuditFindingKind.TAMPERED, detail)
             )
         if torn:
-            more = {"length": len(b"\n".join(torn)), "sealed": sealed}
+            legacy_fields = {"length": len(b"\n".join(torn)), "sealed": sealed}
             detail = "a crash cut this line short"
             self._findings.append(
-                AuditFinding(self._name, numbers[-len(torn)], AuditFindingKind.TORN, detail, more)
+                AuditFinding(
+                    self._name, numbers[-len(torn)], AuditFindingKind.TORN, detail, legacy_fields
+                )
             )
 
 
@@ -182,14 +189,16 @@ class RecordingExtractor(_EventExtractor):
             if beginning and is_torn(fragment := beginning + rest):
                 if not raw.endswith(b"\n"):
                     self._mark_torn(index, len(fragment))
-                elif place := parse_fragment_position(fragment):
-                    incomplete[place] = index, len(fragment)
+                elif position := parse_fragment_position(fragment):
+                    incomplete[position] = index, len(fragment)
 
     def _report_unreadable(self, number: int, detail: str) -> int:
+        """Add an `unreadable` finding, and return its index for `_mark_torn`."""
         self._findings.append(AuditFinding(self._name, number, AuditFindingKind.UNREADABLE, detail))
         return len(self._findings) - 1
 
     def _mark_torn(self, index: int, length: int) -> None:
+        """Downgrade an `unreadable` finding to `torn`, which is only informational."""
         self._findings[index] = replace(
             self._findings[index],
             kind=AuditFindingKind.TORN,

@@ -1,4 +1,4 @@
-"""What the verification of an audit trail can find."""
+"""The findings that the verification of an audit trail reports."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 
 class AuditFindingKind(StrEnum):
-    """What was found. ``docs/audit.md`` explains each."""
+    """The kind of a finding. ``docs/audit.md`` explains each kind."""
 
     TAMPERED = "tampered"
     GAP = "gap"
@@ -25,15 +25,15 @@ class AuditFindingKind(StrEnum):
 INFORMATIONAL_KINDS = frozenset(
     {AuditFindingKind.TORN, AuditFindingKind.OPEN, AuditFindingKind.EARLIER}
 )
-"""What is worth knowing, but does not mean that something is wrong."""
+"""The kinds that are reported as notes and do not fail the verification."""
 
 
 @dataclass(frozen=True, slots=True)
 class AuditFinding:
-    """Something found in a line of a file. Line 0 is the file as a whole.
+    """A finding about one line of a file. Line 0 means the file as a whole.
 
     Attributes:
-        legacy_fields: what the JSON document of the first release said of it as well.
+        legacy_fields: additional fields for the JSON output in the first release's format.
     """
 
     file: str
@@ -43,7 +43,7 @@ class AuditFinding:
     legacy_fields: Mapping[str, Any] = field(default_factory=dict, compare=False)
 
     def __str__(self) -> str:
-        """Return the finding in one line."""
+        """Return the finding as ``FILE:LINE: KIND: DETAIL``."""
         return f"{self.file}:{self.line}: {self.kind}: {self.detail}"
 
     def to_json(self) -> dict[str, Any]:

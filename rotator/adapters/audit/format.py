@@ -1,6 +1,6 @@
-"""One line of the audit trail: how an event is written, and how a line is read back.
+"""The line format of the audit trail: encodes events and parses lines.
 
-A line is a JSON object in ASCII, with its keys in a fixed order and without spaces.
+A line is a JSON object in ASCII, with its keys in a fixed order and without whitespace.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from rotator.pipes import ATOMIC_WRITE_BYTES
 from rotator.redaction import redact, redact_bytes
 
 GENESIS_DIGEST = "0" * 64
-"""Stands for the line before the first one."""
+"""The `prev` of a line that has no predecessor."""
 
 MAX_LINE_BYTES = ATOMIC_WRITE_BYTES - 2
-"""The most bytes in a line. A pipe takes that many, and a newline on each side, in one piece."""
+"""The maximum line length. With a newline on each side, a line is still one atomic pipe write."""
 
 MAX_READ_LINE_BYTES = 64 * 1024
-"""Bytes of a line that are read. Those of the first release could be longer than `MAX_LINE_BYTES`."""
+"""The maximum length that is read. The first release's lines could exceed `MAX_LINE_BYTES`."""
 
 LEADING_FIELDS = (
     "ts", "chain", "seq", "prev", "event", "phase", "op", "instance", "target", "reason", "key_hash",
@@ -47,12 +47,12 @@ _LINE_END_PATTERN = re.compile(rb'(?:null|[^\\]")}\s*$')
 
 @dataclass(frozen=True, slots=True)
 class ChainPosition:
-    """How far a chain of lines has got.
+    """The end of a hash chain, from which the next line continues.
 
     Attributes:
         chain: the chain's random identifier.
-        seq: the number of its last line, 0 before the first.
-        head: the digest of that line. Before the first line: what that one names as `prev`.
+        seq: the sequence number of the last line, or 0 if the chain is empty.
+        head: the digest of the last line. In an empty chain, the `prev` that the first line gets.
     """
 
     chain: str
@@ -61,7 +61,7 @@ class ChainPosition:
 
 
 def new_chain(prev: str = GENESIS_DIGEST) -> ChainPosition:
-    """Return the place before the first line of a new chain."""
+    """Return the position of a new, empty chain whose first line will link to `prev`."""
     return ChainPosition(secrets.token_hex(8), 0, prev)
 
 
@@ -73,17 +73,17 @@ def hash_line(line: bytes) -> str:
 def encode_event(
     event: Event, after: ChainPosition, *, at: datetime, instance: str
 ) -> tuple[bytes, ChainPosition]:
-    """Return an event as the line after some place, without a newline, and the place after it.
+    """Encode an event as the line that follows `after`. Return the line and the new position.
 
-    Everything is escaped to ASCII, so that no text from outside can end the line or move a
-    terminal's cursor. What looks like a credential is masked, in each text and once more in the
-    whole.
+    The line has no newline. Everything is escaped to ASCII, so that untrusted text cannot end the
+    line or move a terminal's cursor. Credentials are masked in each text field, and again in the
+    whole line. While the line exceeds `MAX_LINE_BYTES`, its longest text is cut in half.
 
     Raises:
-        AuditUnavailable: a field holds what the trail cannot hold.
+        AuditUnavailableError: a field has a value that cannot be encoded.
     """
     seq = after.seq + 1
-    written = {
+    envelope = {
         "ts": at,
         "chain": after.chain,
         "seq": seq,
@@ -92,14 +92,14 @@ def encode_event(
         "instance": instance,
     }
     values = {
-        name: written[name] if name in written else getattr(event, name)
+        name: envelope[name] if name in envelope else getattr(event, name)
         for name in _FIELD_NAMES_BY_EVENT[type(event)]
     }
-    # What an enumeration or this function wrote is not a stranger's text.
+    # Enum values and the envelope are trusted, so only the other strings are redacted or truncated.
     texts = {
         name: redact(text)
         for name, text in values.items()
-        if type(text) is str and name not in written
+        if type(text) is str and name not in envelope
     }
     try:
         while len(line := redact_bytes(dump_canonical_json(values | texts))) > MAX_LINE_BYTES:
@@ -114,43 +114,46 @@ def encode_event(
 
 
 def field_names(event: type[Event]) -> tuple[str, ...]:
-    """Return the keys of an event's line in their order."""
+    """Return the JSON keys of an event type's line, in order."""
     common = {*LEADING_FIELDS, *TRAILING_FIELDS}
-    own = (field.name for field in fields(event) if field.name not in common)
-    return (*LEADING_FIELDS, *own, *TRAILING_FIELDS)
+    specific = (field.name for field in fields(event) if field.name not in common)
+    return (*LEADING_FIELDS, *specific, *TRAILING_FIELDS)
 
 
 _FIELD_NAMES_BY_EVENT = {event: field_names(event) for event in EVENT_TYPES}
 
 
 def dump_canonical_json(value: Any) -> bytes:
-    """Return a value in the one form that it has in the trail."""
+    """Encode a value as JSON in the exact form that the audit trail uses."""
     return _JSON_ENCODER.encode(value).encode()
 
 
 def parse_event(line: bytes) -> dict[str, Any] | None:
-    """Return a line as a record, or None if it is not a whole event.
+    """Parse a line, or return None if it is not a complete event.
 
-    Every event has a time and a place in a chain. The rest is for `schema` to judge.
+    Only the timestamp, the chain fields and the event name are checked. `schema` validates the
+    rest.
     """
     try:
         record: dict[str, Any] = json.loads(
             line.decode("ascii"), parse_constant=_reject_json_constant
         )
-        placed = datetime.fromisoformat(record["ts"]).tzinfo and type(record["seq"]) is int
+        has_time_and_seq = (
+            datetime.fromisoformat(record["ts"]).tzinfo and type(record["seq"]) is int
+        )
         texts = [record[name] for name in ("chain", "prev", "event")]
     except (ValueError, TypeError, KeyError, RecursionError):
         return None
-    return record if placed and all(isinstance(text, str) for text in texts) else None
+    return record if has_time_and_seq and all(isinstance(text, str) for text in texts) else None
 
 
 def open_audit_file(path: Path) -> BinaryIO:
-    """Open a file of a trail to read it. One that ends in ``.gz`` is unpacked."""
+    """Open an audit file for reading, and decompress it if its name ends in ``.gz``."""
     return cast("BinaryIO", gzip.open(path) if path.suffix == ".gz" else path.open("rb"))
 
 
 def iter_lines(file: BinaryIO | BufferedIOBase) -> Iterator[bytes]:
-    """Give the lines of a file with their newlines. Of one that is too long for an event, the beginning."""
+    """Yield a file's lines with their newlines, each truncated to `MAX_READ_LINE_BYTES`."""
     while line := file.readline(MAX_READ_LINE_BYTES):
         yield line
         while line and not line.endswith(b"\n"):
@@ -158,15 +161,15 @@ def iter_lines(file: BinaryIO | BufferedIOBase) -> Iterator[bytes]:
 
 
 def parse_position(line: bytes) -> ChainPosition | None:
-    """Return the place after a line, or None if it is not a whole event."""
+    """Return the chain position after a line, or None if the line is not a complete event."""
     record = parse_event(line)
     return ChainPosition(record["chain"], record["seq"], hash_line(line)) if record else None
 
 
 def is_possible_fragment(line: bytes) -> bool:
-    """Tell whether a crash can have left this of an event: its beginning, or zero bytes."""
-    left = line.rstrip(b"\0\n")
-    return left[: len(LINE_PREFIX)] == LINE_PREFIX[: len(left)]
+    """Return whether a crash could have left this text: the start of an event, or zero bytes."""
+    fragment = line.rstrip(b"\0\n")
+    return fragment[: len(LINE_PREFIX)] == LINE_PREFIX[: len(fragment)]
 
 
 def is_torn(line: bytes) -> bool:
@@ -176,7 +179,11 @@ def is_torn(line: bytes) -> bool:
 
 
 def format_audit_timestamp(value: object) -> str:
-    """Return an instant as the lines have it."""
+    """Format an aware datetime as the audit trail does: RFC 3339, UTC, with microseconds.
+
+    Raises:
+        TypeError: the value is anything else. The JSON encoder calls this for all unknown types.
+    """
     if not isinstance(value, datetime) or value.tzinfo is None:
         raise TypeError(f"{type(value).__name__} without a time zone or of no use here")
     return value.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
@@ -188,4 +195,5 @@ _JSON_ENCODER = json.JSONEncoder(
 
 
 def _reject_json_constant(constant: str) -> None:
+    """Reject ``NaN`` and ``Infinity``, which Python's parser accepts although they are not JSON."""
     raise ValueError(f"{constant} is not JSON")

@@ -1,4 +1,4 @@
-"""Turns lines of the audit trail into few sentences: one for each change, and who asked for it."""
+"""Summarizes audit events for `rotator history`: one sentence per change, with who requested it."""
 
 from __future__ import annotations
 
@@ -45,8 +45,10 @@ _KIND_BY_STEP = {
     "withdraw": HistoryEntryKind.WITHDRAWN,
     "limit": HistoryEntryKind.LIMIT,
 }
-"""What a step of a change means, by the end of its ``op``. The last one that succeeds tells, but a key
-that is served tells most."""
+"""The entry kind for each step, which is the part of an ``op`` after the slash.
+
+An operation gets the kind of its last successful step, except that `SERVED` is never overridden.
+"""
 
 _EXTERNAL_CHANGES = {
     Reason.PUT_BACK: (HistoryEntryKind.PUT_BACK, "an older key was written back into the secret"),
@@ -56,7 +58,7 @@ _EXTERNAL_CHANGES = {
     ),
     Reason.WITHDRAWN: (HistoryEntryKind.WITHDRAWN, "the key was removed from the secret"),
 }
-"""What others wrote. A value that is no key at all is shown as something that needs attention."""
+"""Entries for out-of-band changes to a secret. A foreign value is reported as a finding."""
 
 _ROUTINE_REASONS = {
     Reason.DRAINED,
@@ -64,7 +66,7 @@ _ROUTINE_REASONS = {
     Reason.DISABLED_BY_US,
     Reason.LIMIT_DIFFERS,
 }
-"""Reasons that nobody has to be told."""
+"""Reasons that are too ordinary to mention in a sentence."""
 
 _COMMAND_DESCRIPTIONS = {
     "rotate": "asked for a new key",
@@ -86,7 +88,7 @@ _FAILURE_DESCRIPTIONS = {
     "published": "a hook failed",
     "before_disable": "a hook failed",
 }
-"""What a failed step prevents, if that is not a new key."""
+"""The description of each failed step. Any other step is reported as a failed rotation."""
 
 _CONFLICT_MESSAGES = ("check-and-set", "another writer")
 _SUCCESS_RESULTS = {Result.DONE, Result.FOUND}
@@ -101,48 +103,52 @@ _STANDALONE_EVENTS = {
 
 
 REPORTED_LEDGER_CHANGES = (PromoteKey.audit_name, RecordSecretDrift.audit_name)
-"""Successful changes of ledgers that tell something."""
+"""The successful ledger changes that appear in the history. All others are bookkeeping."""
 
 
 def build_history_entries(records: Iterable[AuditRecord]) -> list[HistoryEntry]:
-    """Return what lines of the trail say, the oldest first. Lines of newer versions are passed over.
+    """Convert audit records to history entries, oldest first, ignoring unknown events.
 
-    `joined` makes the sentences of it.
+    The outcomes of one operation become one entry. Entries about served and old keys get their
+    sentences later, from `merge_related_entries`.
     """
-    changes: dict[str, _OperationSummary] = {}
-    found: list[HistoryEntry] = []
+    operations: dict[str, _OperationSummary] = {}
+    entries: list[HistoryEntry] = []
     daemons: set[str] = set()
     for record in records:
         if record.get("phase") != Phase.OUTCOME:
             continue
         if record["event"] in _PROCESS_EVENT_VERBS:
-            holder, did = _get_text_field(record, "holder"), _PROCESS_EVENT_VERBS[record["event"]]
+            holder, verb = _get_text_field(record, "holder"), _PROCESS_EVENT_VERBS[record["event"]]
+            # Only daemons are shown. A stop event has no mode, so it is matched by its holder.
             if record.get("mode") == "run" or holder in daemons:
                 daemons.add(holder)
                 at = datetime.fromisoformat(record["ts"])
-                found.append(
+                entries.append(
                     HistoryEntry(
-                        at=at, what=HistoryEntryKind.DAEMON, sentence=f"`rotator run` {did}"
+                        at=at, what=HistoryEntryKind.DAEMON, sentence=f"`rotator run` {verb}"
                     )
                 )
             continue
         if record["event"] in _STANDALONE_EVENTS:
-            found += [each] if (each := _build_standalone_entry(record)) is not None else []
+            entries += [entry] if (entry := _build_standalone_entry(record)) is not None else []
             continue
         op, _, step = _get_text_field(record, "op").partition("/")
         at = datetime.fromisoformat(record["ts"])
-        change = changes.setdefault(
+        operation = operations.setdefault(
             op, _OperationSummary(at, _get_text_field(record, "target") or None)
         )
-        change.add_outcome(record, step, at)
-    found += [each for change in changes.values() if (each := change.to_entry()) is not None]
-    found.sort(key=lambda each: each.at)
-    return found
+        operation.add_outcome(record, step, at)
+    entries += [
+        entry for operation in operations.values() if (entry := operation.to_entry()) is not None
+    ]
+    entries.sort(key=lambda entry: entry.at)
+    return entries
 
 
 @dataclass(slots=True)
 class _OperationSummary:
-    """All lines whose ``op`` begins alike."""
+    """Accumulates the outcomes of one operation: those whose ``op`` has the same claim id."""
 
     at: datetime
     target: str | None
@@ -154,8 +160,9 @@ class _OperationSummary:
     interrupted: bool = False
 
     def add_outcome(self, record: AuditRecord, step: str, at: datetime) -> None:
-        """Learn from one outcome."""
+        """Update the summary with the outcome of one step."""
         reason, result = _get_text_field(record, "reason"), record.get("result")
+        # A recovery's reason would hide why the operation was started.
         if reason != Reason.CLAIM_EXPIRED:
             self.reason = self.reason or reason
         if result in _SUCCESS_RESULTS:
@@ -176,6 +183,7 @@ class _OperationSummary:
             self.failure_message, self.at = f"{self._describe_failed_step(step)}: {cause}", at
 
     def _describe_failed_step(self, step: str) -> str:
+        """Return what the operation failed to do, given the step that failed."""
         if self.reason == Reason.ROLLED_BACK:
             return "the older key could not be put back"
         if self.reason == Reason.UNGUARDED:
@@ -183,20 +191,23 @@ class _OperationSummary:
         return _FAILURE_DESCRIPTIONS.get(step, "the key could not be replaced")
 
     def to_entry(self) -> HistoryEntry | None:
-        """Return what came of it. The sentence of a new key follows later."""
-        what, sentence = self.kind, self.sentence
-        if what is None and (self.failure_message or self.interrupted):
-            what = HistoryEntryKind.FAILED
+        """Return the operation's history entry, or None if there is nothing to report.
+
+        A failure is reported only if no reportable step succeeded.
+        """
+        kind, sentence = self.kind, self.sentence
+        if kind is None and (self.failure_message or self.interrupted):
+            kind = HistoryEntryKind.FAILED
             sentence = (
                 self.failure_message
                 or f"{self._describe_failed_step('')}: the process died or hung"
             )
-        if what is None:
+        if kind is None:
             return None
         return HistoryEntry(
             at=self.at,
             target=self.target,
-            what=what,
+            what=kind,
             sentence=sentence,
             key=self.key,
             reason=self.reason or None,
@@ -204,36 +215,42 @@ class _OperationSummary:
 
 
 def _is_expected_failure(record: AuditRecord, step: str) -> bool:
-    """Tell whether a failed step is no news: another process was first, or rotator itself held it back."""
+    """Return whether a failed step is routine and is left out of the history.
+
+    That applies to failed ledger writes other than a claim, to a claim that another process won,
+    and to a step that rotator itself blocked, whose error starts with a reason code.
+    """
     error = _get_text_field(record, "error")
     if record["event"] == LedgerChange.name:
-        return step != AcquireClaim.audit_name or any(each in error for each in _CONFLICT_MESSAGES)
+        return step != AcquireClaim.audit_name or any(
+            message in error for message in _CONFLICT_MESSAGES
+        )
     return error.partition(":")[0] in set(Reason)
 
 
 def _build_standalone_entry(record: AuditRecord) -> HistoryEntry | None:
-    """Return an event that tells all by itself."""
+    """Return the entry for an event outside any operation: a command, finding or spending alert."""
     name, by = record["event"], _get_text_field(record, "by")
-    what, sentence, detail = HistoryEntryKind.ATTENTION, "", _get_text_field(record, "detail")
+    kind, sentence, detail = HistoryEntryKind.ATTENTION, "", _get_text_field(record, "detail")
     if name == OperatorCommand.name:
-        what, command = HistoryEntryKind.COMMAND, _get_text_field(record, "command")
-        did = _COMMAND_DESCRIPTIONS.get(command, f"typed `rotator {command}`")
-        sentence = f"{by} {did}: {detail}" if detail else f"{by} {did}"
+        kind, command = HistoryEntryKind.COMMAND, _get_text_field(record, "command")
+        description = _COMMAND_DESCRIPTIONS.get(command, f"typed `rotator {command}`")
+        sentence = f"{by} {description}: {detail}" if detail else f"{by} {description}"
     elif name == TargetAttention.name:
         sentence = _describe_reason(_get_text_field(record, "reason")) or detail
     elif name == TargetSpending.name:
-        what = HistoryEntryKind.SPENDING
+        kind = HistoryEntryKind.SPENDING
         sentence = f"has spent {record.get('share')} % of its limit, {_format_event_limit(record)}"
     elif name == TargetByokSpending.name:
-        what = HistoryEntryKind.SPENDING
+        kind = HistoryEntryKind.SPENDING
         sentence = f"has exceeded its limit of {_format_event_limit(record)} through BYOK, which the limit does not count"
     else:
-        ended = not isinstance(left := record.get("credit"), int | float) or left <= 0
-        sentence = f"the account's credit {'has ended' if ended else 'ends soon'}"
+        is_exhausted = not isinstance(credit := record.get("credit"), int | float) or credit <= 0
+        sentence = f"the account's credit {'has ended' if is_exhausted else 'ends soon'}"
     return HistoryEntry(
         at=datetime.fromisoformat(record["ts"]),
         target=_get_text_field(record, "target") or None,
-        what=what,
+        what=kind,
         sentence=sentence,
         key=_get_text_field(record, "key_hash") or None,
         reason=_get_text_field(record, "reason") or None,
@@ -242,46 +259,55 @@ def _build_standalone_entry(record: AuditRecord) -> HistoryEntry | None:
 
 
 def merge_related_entries(
-    found: Iterable[HistoryEntry], ledgers: Mapping[str, Ledger]
+    entries: Iterable[HistoryEntry], ledgers: Mapping[str, Ledger]
 ) -> list[HistoryEntry]:
-    """Join what belongs together: who asked for a key, which key it replaced, what failed again.
+    """Combine related entries, and complete the sentences about served and old keys.
+
+    A request is merged into the rotation that fulfilled it, and a new key is paired with the key
+    that it replaced. Repeated failures and findings are collapsed into one entry with a count.
 
     Args:
-        found: what `tell` returned.
-        ledgers: by target, to name keys that the lines do not name, and when they were last used.
+        entries: the result of `build_history_entries`.
+        ledgers: each target's ledger, for what the audit trail lacks: replaced keys that it does
+            not name, and when old keys were last used.
     """
-    told: dict[int, HistoryEntry] = {}
-    served: dict[str | None, str | None] = {}
-    asked: dict[str | None, list[int]] = {}
-    again: dict[tuple[str | None, str], int] = {}
-    emptied: set[str | None] = set()
-    for number, entry in enumerate(found):
+    merged: dict[int, HistoryEntry] = {}
+    served_keys: dict[str | None, str | None] = {}
+    open_requests: dict[str | None, list[int]] = {}
+    first_occurrences: dict[tuple[str | None, str], int] = {}
+    withdrawn_targets: set[str | None] = set()
+    for index, entry in enumerate(entries):
         target, ledger = entry.target, ledgers.get(entry.target or "")
         if entry.what is HistoryEntryKind.SERVED:
             by = None
             if entry.reason not in SCHEDULED_REASONS:
-                for each in asked.pop(target, ()):
-                    by = told.pop(each).by
-            old = served.get(target) or (
+                for request_index in open_requests.pop(target, ()):
+                    by = merged.pop(request_index).by
+            old_key = served_keys.get(target) or (
                 find_key_replaced_near(ledger, entry.at) if ledger else None
             )
-            entry = replace(entry, by=by, old_key=old if old != entry.key else None)  # noqa: PLW2901
+            entry = replace(entry, by=by, old_key=old_key if old_key != entry.key else None)  # noqa: PLW2901
             entry = replace(entry, sentence=_describe_new_key(entry))  # noqa: PLW2901
-            served[target] = entry.key
-            emptied -= {target}
-            again = {place: each for place, each in again.items() if place[0] != target}
+            served_keys[target] = entry.key
+            withdrawn_targets -= {target}
+            # A new key ends the series, so a later failure gets its own entry.
+            first_occurrences = {
+                problem: first
+                for problem, first in first_occurrences.items()
+                if problem[0] != target
+            }
         elif entry.what in (
             HistoryEntryKind.PUT_BACK,
             HistoryEntryKind.CHANGED,
             HistoryEntryKind.WITHDRAWN,
         ):
-            served.pop(target, None)
-            if entry.reason == Reason.WITHDRAWN and target in emptied:
-                continue  # rotator sees what it did itself
-            emptied = (
-                emptied | {target}
+            served_keys.pop(target, None)
+            if entry.reason == Reason.WITHDRAWN and target in withdrawn_targets:
+                continue  # rotator merely observed its own withdrawal
+            withdrawn_targets = (
+                withdrawn_targets | {target}
                 if entry.what is HistoryEntryKind.WITHDRAWN
-                else emptied - {target}
+                else withdrawn_targets - {target}
             )
         elif entry.what in (
             HistoryEntryKind.DISABLED,
@@ -292,19 +318,24 @@ def merge_related_entries(
         elif entry.what is HistoryEntryKind.COMMAND and entry.sentence.startswith(
             f"{entry.by} asked for"
         ):
-            asked.setdefault(target, []).append(number)
+            open_requests.setdefault(target, []).append(index)
         elif entry.what in (HistoryEntryKind.FAILED, HistoryEntryKind.ATTENTION):
-            first = again.setdefault((target, entry.sentence.partition(":")[0]), number)
-            if first != number:
-                before = told[first]
-                more = {"times": before.times + 1, "until": entry.at, "sentence": entry.sentence}
-                told[first] = replace(before, **more)  # type: ignore[arg-type]
+            first = first_occurrences.setdefault((target, entry.sentence.partition(":")[0]), index)
+            if first != index:
+                earlier = merged[first]
+                updates = {
+                    "times": earlier.times + 1,
+                    "until": entry.at,
+                    "sentence": entry.sentence,
+                }
+                merged[first] = replace(earlier, **updates)  # type: ignore[arg-type]
                 continue
-        told[number] = entry
-    return list(told.values())
+        merged[index] = entry
+    return list(merged.values())
 
 
 def _describe_new_key(entry: HistoryEntry) -> str:
+    """Return the sentence for a newly served key: why, by whom, and which key it replaced."""
     keys, by = format_replacement(entry.old_key, entry.key), f" for {entry.by}" if entry.by else ""
     if entry.reason == Reason.FIRST_KEY:
         return f"first key: {format_short_hash(entry.key)}"
@@ -320,24 +351,32 @@ def _describe_new_key(entry: HistoryEntry) -> str:
 
 
 def _annotate_old_key_entry(entry: HistoryEntry, ledger: Ledger | None) -> HistoryEntry:
-    known = {each.hash: each for each in list_old_keys(ledger)} if ledger is not None else {}
-    old = known.get(entry.key or "")
-    why = "" if entry.reason in _ROUTINE_REASONS else f". {_describe_reason(entry.reason)}"
-    why = " after a leak" if entry.reason in EMERGENCY_REASONS else why
-    sentence = f"key {format_short_hash(entry.key)} {entry.what}{why}".rstrip(". ")
-    used = old.last_used_at if old is not None and entry.what is HistoryEntryKind.DISABLED else None
-    return replace(entry, sentence=sentence, last_used_at=used)
+    """Add the sentence to a disable, enable or delete entry, and the last use to a disable."""
+    old_keys = {key.hash: key for key in list_old_keys(ledger)} if ledger is not None else {}
+    old_key = old_keys.get(entry.key or "")
+    suffix = "" if entry.reason in _ROUTINE_REASONS else f". {_describe_reason(entry.reason)}"
+    suffix = " after a leak" if entry.reason in EMERGENCY_REASONS else suffix
+    sentence = f"key {format_short_hash(entry.key)} {entry.what}{suffix}".rstrip(". ")
+    last_used_at = (
+        old_key.last_used_at
+        if old_key is not None and entry.what is HistoryEntryKind.DISABLED
+        else None
+    )
+    return replace(entry, sentence=sentence, last_used_at=last_used_at)
 
 
 def _describe_reason(reason: str | None) -> str:
+    """Return the meaning of a reason code, or "" if this version does not know the code."""
     return Reason(reason).meaning if reason in set(Reason) else ""
 
 
 def _format_event_limit(record: AuditRecord) -> str:
+    """Format the limit in an audit record, or return "none" if it has no limit."""
     amount, reset = record.get("limit"), _get_text_field(record, "limit_reset")
     return format_limit(amount, reset or None) if isinstance(amount, int | float) else "none"
 
 
 def _get_text_field(record: AuditRecord, name: str) -> str:
+    """Return a string field of a record, or "" if it is missing or has another type."""
     value = record.get(name)
     return value if isinstance(value, str) else ""

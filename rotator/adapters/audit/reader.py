@@ -1,6 +1,6 @@
-"""Reads a trail back from some time on: its file, and those that it was renamed to.
+"""Reads the audit trail from a given time onwards, across the current file and rotated files.
 
-Only as much is read as can hold that time. A plain file is searched by its timestamps.
+Files that end before that time are skipped, and an uncompressed file is bisected by timestamp.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from rotator.adapters.audit.recording import resembles_event
 from rotator.core.encodings import detect_wide_encoding
 
 _LINEAR_SCAN_BYTES = 64 * 1024
-"""Bytes that are rather read than searched."""
+"""Bisection stops at a range of this size, which is cheaper to read than to search further."""
 
 _MAX_SNIFF_LINES = 100
-"""Lines in which a file of a trail must have an event."""
+"""A file counts as part of the audit trail if it has an event within this many lines."""
 
 _TIMESTAMP_SLICE = slice(7, 34)
-"""Where a line has its time. As texts, times are in their order."""
+"""The position of the timestamp in a line. Timestamps sort chronologically as text."""
 
 _LINE_ENDS = (b"}\n", b"}\r\n")
 _INTENT_MARKER = b'"phase":"intent"'
@@ -50,15 +50,15 @@ _VERIFY_HINT = "run `rotator audit verify` on it"
 
 @dataclass(frozen=True, slots=True)
 class AuditHistory:
-    """Lines of a trail from some time on.
+    """The files of an audit trail that cover the period from a given time onwards.
 
     Attributes:
-        since: that time, as lines have it.
-        files: those that can hold it, the oldest first.
-        oldest_event_at: the time of the oldest line that there is, or None.
-        is_complete: whether nothing was written before that.
-        unreadable_files: files that cannot be read, wholly or in part, with the cause and the remedy. It grows
-            while lines are read.
+        since: the start of the period, formatted as in the audit trail.
+        files: the files that may have events in the period, oldest first.
+        oldest_event_at: the time of the oldest event in any file, or None if there is none.
+        is_complete: whether the oldest event is the first that was ever written.
+        unreadable_files: the cause and fix for each file that is wholly or partly unreadable.
+            `read_outcomes` adds the files in which it finds problems.
     """
 
     since: bytes
@@ -74,33 +74,37 @@ class AuditHistory:
         max_bytes: float = inf,
         keys: Collection[str] = (),
     ) -> Iterator[dict[str, Any]]:
-        """Give the outcomes, the oldest first.
+        """Yield the outcome events of the period, oldest first.
 
         Args:
-            targets: only those of these targets, or all.
-            changes: which changes of ledgers to give if they succeeded. There are very many.
-            max_bytes: read at most so many bytes from the end, and no packed file.
-            keys: only those of keys with these hashes, or all.
+            targets: select the events of these targets.
+            changes: the successful ledger changes to include. The rest are left out, because they
+                are numerous. Failed ledger changes are always included.
+            max_bytes: read only this much from the end of the audit trail, and no compressed file.
+            keys: also select the events of the keys with these hashes. If both `targets` and `keys`
+                are empty, all events are selected.
         """
-        names = [b'"target":' + dump_canonical_json(each) for each in targets]
-        names += [b'"key_hash":' + dump_canonical_json(each) for each in keys]
-        wanted = [b'"change":' + dump_canonical_json(each) for each in changes]
+        selectors = [b'"target":' + dump_canonical_json(target) for target in targets]
+        selectors += [b'"key_hash":' + dump_canonical_json(key_hash) for key_hash in keys]
+        change_selectors = [b'"change":' + dump_canonical_json(change) for change in changes]
 
         def is_wanted(line: bytes) -> bool:
             if _INTENT_MARKER in line or line[_TIMESTAMP_SLICE] < self.since:
                 return False
-            if names and not any(name in line for name in names):
+            if selectors and not any(selector in line for selector in selectors):
                 return False
             bookkeeping = _LEDGER_CHANGE_MARKER in line and _SUCCESS_MARKER in line
-            return not bookkeeping or any(change in line for change in wanted)
+            return not bookkeeping or any(change in line for change in change_selectors)
 
-        for path, begin in self._select_file_ranges(max_bytes):
+        for path, offset in self._select_file_ranges(max_bytes):
             try:
                 with open_audit_file(path) as file:
                     if path.suffix != ".gz":
                         _seek_to_next_line(
                             file,
-                            max(begin, _bisect_by_timestamp(file, path.stat().st_size, self.since)),
+                            max(
+                                offset, _bisect_by_timestamp(file, path.stat().st_size, self.since)
+                            ),
                         )
                     for line in iter_lines(file):
                         # Parsing is slow, so lines that look intact are filtered as text first.
@@ -117,52 +121,61 @@ class AuditHistory:
             except (OSError, EOFError, zlib.error) as error:
                 self.unreadable_files[str(path)] = _describe_read_error(error)
 
-    def _select_file_ranges(self, most: float) -> list[tuple[Path, int]]:
-        """Return the files to read, and from where on."""
-        parts: list[tuple[Path, int]] = []
+    def _select_file_ranges(self, max_bytes: float) -> list[tuple[Path, int]]:
+        """Return the files and start offsets that cover the last `max_bytes`, oldest first."""
+        ranges: list[tuple[Path, int]] = []
         for path in reversed(self.files):
-            size = path.stat().st_size if most < inf else 0
-            if most <= 0 or (most < inf and path.suffix == ".gz"):
+            size = path.stat().st_size if max_bytes < inf else 0
+            if max_bytes <= 0 or (max_bytes < inf and path.suffix == ".gz"):
                 break
-            parts.append((path, int(max(0, size - most)) if size else 0))
-            most -= size
-        return parts[::-1]
+            ranges.append((path, int(max(0, size - max_bytes)) if size else 0))
+            max_bytes -= size
+        return ranges[::-1]
 
 
 def open_audit_history(path: Path, since: datetime) -> AuditHistory:
-    """Find the lines of a trail from some time on."""
-    unread: dict[str, str] = {}
-    found: dict[bytes, Path] = {}
+    """Find the audit file at `path` and its rotated files, and select those that cover `since`.
+
+    Files are ordered by their first event and not by name, so any log rotation scheme works.
+    """
+    unreadable: dict[str, str] = {}
+    files_by_first_line: dict[bytes, Path] = {}
     try:
-        names = (f"{path.name}.", f"{path.name}-")
-        beside = sorted(each for each in path.parent.iterdir() if each.name.startswith(names))
+        prefixes = (f"{path.name}.", f"{path.name}-")
+        rotated = sorted(
+            candidate for candidate in path.parent.iterdir() if candidate.name.startswith(prefixes)
+        )
     except OSError:
-        beside = []  # the file itself may be readable all the same
-    for each in (path, *beside):
+        rotated = []  # the current file may be readable anyway
+    for candidate in (path, *rotated):
         try:
-            with open_audit_file(each) as file:
+            with open_audit_file(candidate) as file:
                 head = list(islice(iter_lines(file), _MAX_SNIFF_LINES))
-        except FileNotFoundError:  # it was just renamed, or there is none
+        except FileNotFoundError:  # it was just rotated, or was never created
             continue
         except (OSError, EOFError, zlib.error) as error:
-            unread[str(each)] = _describe_read_error(error)
+            unreadable[str(candidate)] = _describe_read_error(error)
         else:
             if line := next((line for line in head if parse_event(line.rstrip(b"\n"))), None):
-                found.setdefault(line, each)  # a copy begins with the same line
-            elif cause := _explain_missing_events(b"".join(head), is_current=each == path):
-                unread[str(each)] = cause
-    lines, stamp = (
-        sorted(found, key=lambda line: line[_TIMESTAMP_SLICE]),
+                # This skips a copy of a file, which has the same first line.
+                files_by_first_line.setdefault(line, candidate)
+            elif cause := _explain_missing_events(b"".join(head), is_current=candidate == path):
+                unreadable[str(candidate)] = cause
+    first_lines, since_text = (
+        sorted(files_by_first_line, key=lambda line: line[_TIMESTAMP_SLICE]),
         format_audit_timestamp(since).encode(),
     )
-    first = parse_event(lines[0].rstrip(b"\n")) if lines else None
-    earlier = sum(line[_TIMESTAMP_SLICE] <= stamp for line in lines)
+    oldest_event = parse_event(first_lines[0].rstrip(b"\n")) if first_lines else None
+    # Of the files that start before the period, only the newest can extend into it.
+    started_before = sum(line[_TIMESTAMP_SLICE] <= since_text for line in first_lines)
     return AuditHistory(
-        since=stamp,
-        files=tuple(found[line] for line in lines[max(0, earlier - 1) :]),
-        oldest_event_at=datetime.fromisoformat(first["ts"]) if first else None,
-        is_complete=first is not None and first["prev"] == GENESIS_DIGEST,
-        unreadable_files=unread,
+        since=since_text,
+        files=tuple(
+            files_by_first_line[line] for line in first_lines[max(0, started_before - 1) :]
+        ),
+        oldest_event_at=datetime.fromisoformat(oldest_event["ts"]) if oldest_event else None,
+        is_complete=oldest_event is not None and oldest_event["prev"] == GENESIS_DIGEST,
+        unreadable_files=unreadable,
     )
 
 
@@ -183,20 +196,23 @@ def _explain_missing_events(head: bytes, *, is_current: bool) -> str | None:
 
 
 def find_rotated_file_head(path: Path) -> str:
-    """Return the digest of a trail's last line before its file was renamed; 64 zeros if there is none."""
+    """Return the digest of the last event in the newest non-empty file, or `GENESIS_DIGEST`.
+
+    After log rotation, a new chain links to this digest.
+    """
     head = GENESIS_DIGEST
     for newest in open_audit_history(path, datetime.max.replace(tzinfo=UTC)).files:
         with suppress(OSError, EOFError, zlib.error), open_audit_file(newest) as file:
             if newest.suffix != ".gz":
                 _seek_to_next_line(file, max(0, newest.stat().st_size - MAX_READ_LINE_BYTES))
             for line in iter_lines(file):
-                place = parse_position(line.rstrip(b"\n"))
-                head = place.head if place is not None else head
+                position = parse_position(line.rstrip(b"\n"))
+                head = position.head if position is not None else head
     return head
 
 
 def _bisect_by_timestamp(file: BinaryIO, size: int, since: bytes) -> int:
-    """Return a place shortly before the first line of some time."""
+    """Return an offset at or shortly before the first line with a timestamp from `since` on."""
     low, high = 0, size
     while high - low > _LINEAR_SCAN_BYTES:
         middle = (low + high) // 2
@@ -209,10 +225,10 @@ def _bisect_by_timestamp(file: BinaryIO, size: int, since: bytes) -> int:
     return low
 
 
-def _seek_to_next_line(file: BinaryIO, place: int) -> None:
-    """Go to the first line that begins after a place, or to the start."""
-    file.seek(place)
-    if place:
+def _seek_to_next_line(file: BinaryIO, offset: int) -> None:
+    """Seek to the first line that starts after `offset`, or to the start if `offset` is 0."""
+    file.seek(offset)
+    if offset:
         next(iter_lines(file), None)
 
 

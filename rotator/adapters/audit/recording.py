@@ -1,6 +1,6 @@
 """Extracts audit events from logs, in which a collector has prefixed or quoted each line.
 
-Events are found by their fixed beginning instead of by a list of log formats, so any prefix works.
+Events are found by their fixed beginning, not by a list of log formats, so any prefix works.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class LogLine:
     """One line of a log, split into events and other text.
 
     Attributes:
-        events: each event as rotator wrote it, and parsed.
+        events: each event's original text and its parsed fields.
         rest: the remaining text, such as a prefix or a log message.
     """
 

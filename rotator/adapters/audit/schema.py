@@ -1,4 +1,4 @@
-"""What a line of the audit trail can be: pydantic's models, derived from the types of the events."""
+"""Validates audit lines against pydantic models that are derived from the event types."""
 
 from __future__ import annotations
 
@@ -31,6 +31,7 @@ def event_models() -> dict[str, type[BaseModel]]:
 
 
 def _build_event_model(event: type[Event]) -> type[BaseModel]:
+    """Return a strict model that requires every field of an event's line and allows no others."""
     types = get_type_hints(event) | _ENVELOPE_TYPES | {"event": Literal[event.name]}
     if not event.is_step:
         types |= _OUTCOME_ONLY_TYPES
@@ -41,20 +42,24 @@ def _build_event_model(event: type[Event]) -> type[BaseModel]:
 
 
 def find_schema_violation(line: bytes, record: dict[str, Any]) -> str | None:
-    """Return why rotator cannot have written a line, or None. The record is what the line holds."""
+    """Return why rotator cannot have written a line, or None if the line is valid.
+
+    `record` is the parsed line. Besides the types, this checks that the result fits the phase, and
+    that the line is in canonical form.
+    """
     name = record["event"]
     model = event_models().get(name)
     if model is None:
         return f"there is no event {name[:60]!a}"
-    # A line may hold halves of surrogate pairs, which pydantic takes for an error.
+    # A valid line may contain lone surrogates, which pydantic would reject.
     text = json.dumps(record, ensure_ascii=False).encode(errors="replace")
     try:
         model.model_validate_json(text)
     except ValidationError as error:
-        first = error.errors()[0]
-        return f"{name}: {'.'.join(map(str, first['loc']))[:60]!a}: {first['msg']}"
-    intent = record["phase"] == Phase.INTENT
-    if intent != (record["result"] is None) or (intent and record["error"] is not None):
+        first_error = error.errors()[0]
+        return f"{name}: {'.'.join(map(str, first_error['loc']))[:60]!a}: {first_error['msg']}"
+    is_intent = record["phase"] == Phase.INTENT
+    if is_intent != (record["result"] is None) or (is_intent and record["error"] is not None):
         return f"{name}: an outcome has a result, and an intent has neither that nor an error"
     if dump_canonical_json(record) != line or list(record) != list(model.model_fields):
         return f"{name}: rotator writes the same in another form"

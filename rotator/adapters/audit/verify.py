@@ -1,4 +1,4 @@
-"""Verifies audit files. ``docs/audit.md`` says what a clean verdict proves."""
+"""Verifies audit files. ``docs/audit.md`` explains what a successful verification proves."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from rotator.adapters.audit.schema import find_schema_violation
 from rotator.events import EVENT_TYPES, Phase, Result, StepSettled
 
 MAX_OPEN_INTENT_AGE = timedelta(hours=1)
-"""How long before the end of the trail an intent may be without an outcome."""
+"""An intent without an outcome is a failure if the audit trail continues for longer than this."""
 
 _MAX_CLOCK_SKEW = timedelta(minutes=5)
-"""How far Vault's clock and the trail's may differ."""
+"""The tolerated difference between the store's clock and the audit trail's timestamps."""
 
 _PAIRED_EVENTS = {event.name for event in EVENT_TYPES if event.is_step} | {StepSettled.name}
 _RECOVERY_RESULTS = {Result.FOUND, Result.NOT_FOUND, Result.INTERRUPTED}
@@ -28,15 +28,15 @@ _RECOVERY_RESULTS = {Result.FOUND, Result.NOT_FOUND, Result.INTERRUPTED}
 
 @dataclass(slots=True)
 class ChainSegment:
-    """A chain as far as it is in one file.
+    """The part of a hash chain that is in one file.
 
     Attributes:
-        line: where in the file it begins.
-        seq: the number of that line.
-        prev: the digest that it names.
-        since: the time of its first line.
-        until: the time of its last line.
-        last: how far it got.
+        line: the line number in the file at which the segment starts.
+        seq: the sequence number of its first event.
+        prev: the digest to which its first event links.
+        since: the time of its first event.
+        until: the time of its last event.
+        last: the chain position after its last event.
     """
 
     file: str
@@ -50,12 +50,12 @@ class ChainSegment:
 
 @dataclass(frozen=True, slots=True)
 class VerificationReport:
-    """The verdict on one trail.
+    """The result of verifying one audit trail.
 
     Attributes:
-        lines: how many events there are.
-        chains: the chains, oldest first.
-        findings: what was found, in the order of files and lines.
+        lines: the number of events.
+        chains: the chain segments, oldest first.
+        findings: problems and notes, ordered by file and line.
     """
 
     lines: int
@@ -64,11 +64,13 @@ class VerificationReport:
 
     @property
     def problems(self) -> tuple[AuditFinding, ...]:
-        """What should not be."""
-        return tuple(each for each in self.findings if each.kind not in INFORMATIONAL_KINDS)
+        """The findings that fail the verification."""
+        return tuple(
+            finding for finding in self.findings if finding.kind not in INFORMATIONAL_KINDS
+        )
 
     def to_json(self) -> dict[str, Any]:
-        """Return the report as JSON values."""
+        """Return the report for ``--json``."""
         return {
             "ok": not self.problems,
             "lines": self.lines,
@@ -81,18 +83,22 @@ class VerificationReport:
                 }
                 for chain in self.chains
             ],
-            "problems": [each.to_json() for each in self.problems],
-            "notes": [each.to_json() for each in self.findings if each.kind in INFORMATIONAL_KINDS],
+            "problems": [finding.to_json() for finding in self.problems],
+            "notes": [
+                finding.to_json()
+                for finding in self.findings
+                if finding.kind in INFORMATIONAL_KINDS
+            ],
         }
 
 
 def read_lines(path: Path) -> Iterator[bytes]:
-    """Give the lines of a file with their newlines. A file that ends in ``.gz`` is unpacked.
+    """Yield the decoded lines of an audit file with their newlines, decompressing gzip.
 
     Raises:
-        OSError: it cannot be read.
-        EOFError: it is packed, and cut short.
-        zlib.error: it is packed, and was changed.
+        OSError: the file cannot be read.
+        EOFError: the file is compressed and truncated.
+        zlib.error: the file is compressed and corrupt.
     """
     with open_audit_file(path) as file:
         yield from decode_lines(file)
@@ -105,30 +111,33 @@ def verify_audit_trail(
     ledger_heads: Mapping[str, datetime] = MappingProxyType({}),
     recording: bool = False,
 ) -> VerificationReport:
-    """Verify the files of one trail, given in any order as names and lines.
+    """Verify an audit trail's hash chains, event schemas, and pairing of intents and outcomes.
 
     Args:
-        files: the name and the lines (bytes, with their newlines) of each.
-        expected_heads: digests that were written down elsewhere, such as in the ledgers. Each has
-            to be the digest of a line.
-        ledger_heads: digests that the ledgers hold or held, each with the time at which it was
-            written there. Those from before the first line belong to older files.
-        recording: whether these are recordings of standard output. They mix the chains of several
+        files: the name and the lines (with newlines) of each file, in any order.
+        expected_heads: digests that were recorded elsewhere. Each must be the digest of a line,
+            which proves that the audit trail was not truncated or rewritten up to that line.
+        ledger_heads: digests from the ledgers, each with the time at which it was stored. A digest
+            from before the first event may be absent, because it belongs to an older file.
+        recording: whether the files are logs of standard output, which mix the chains of several
             processes with lines that are not events.
     """
-    missing = {*expected_heads, *ledger_heads} - {GENESIS_DIGEST}
+    missing_heads = {*expected_heads, *ledger_heads} - {GENESIS_DIGEST}
     scans = []
     for name, lines in files:
         scan = _FileScan(name, recording=recording)
-        scan.read(lines, missing)
+        scan.read(lines, missing_heads)
         scans.append(scan)
     chains = sorted(
-        (each for scan in scans for each in scan.chains.values()), key=lambda each: each.since
+        (chain for scan in scans for chain in scan.chains.values()), key=lambda chain: chain.since
     )
     if chains:
-        goes_on = chains[0].prev != GENESIS_DIGEST
-        first = chains[0].since + (_MAX_CLOCK_SKEW if goes_on else timedelta())
-        missing -= {each for each, at in ledger_heads.items() if at < first} - set(expected_heads)
+        # Digests that the ledgers stored before the oldest event belong to files not given here.
+        continues_older_file = chains[0].prev != GENESIS_DIGEST
+        cutoff = chains[0].since + (_MAX_CLOCK_SKEW if continues_older_file else timedelta())
+        missing_heads -= {digest for digest, at in ledger_heads.items() if at < cutoff} - set(
+            expected_heads
+        )
     findings = [
         finding
         for scan in scans
@@ -137,22 +146,23 @@ def verify_audit_trail(
     if not recording:
         findings += _check_links_between_files(chains)
     findings += _check_intent_outcome_pairs(
-        scans, {each.kind for each in findings}, recording=recording
+        scans, {finding.kind for finding in findings}, recording=recording
     )
     newest = chains[-1].file if chains else ", ".join(scan.name for scan in scans)
     detail = "lines were cut off or changed, or a file is missing: no line has the digest"
     findings += [
-        AuditFinding(newest, 0, AuditFindingKind.CUT, f"{detail} {each[:64]!a}") for each in missing
+        AuditFinding(newest, 0, AuditFindingKind.CUT, f"{detail} {digest[:64]!a}")
+        for digest in missing_heads
     ]
     order = {scan.name: index for index, scan in enumerate(scans)}
-    findings.sort(key=lambda each: (order.get(each.file, 0), each.line))
+    findings.sort(key=lambda finding: (order.get(finding.file, 0), finding.line))
     return VerificationReport(
         sum(scan.extractor.event_count for scan in scans), tuple(chains), tuple(findings)
     )
 
 
 class _FileScan:
-    """What one file holds by itself."""
+    """The checks and intermediate results for a single file."""
 
     def __init__(self, name: str, *, recording: bool) -> None:
         self.name = name
@@ -164,70 +174,85 @@ class _FileScan:
         self.ops_with_intent: set[str] = set()
         """Every op that has an intent."""
         self.open_intents: dict[str, tuple[datetime, AuditFinding]] = {}
-        """By op, the intents that no outcome followed."""
+        """The intents without an outcome in this file, by op."""
         self.unmatched_outcomes: dict[str, AuditFinding | None] = {}
-        """By op, the outcomes that followed no intent. None if another process may have written it."""
+        """The outcomes without an intent in this file, by op.
 
-    def read(self, lines: Iterable[bytes], missing: set[str]) -> None:
-        """Read all lines, and take their digests off those that are missing."""
+        The value is None for a recovery's outcome, whose intent may be in another audit trail.
+        """
+
+    def read(self, lines: Iterable[bytes], missing_heads: set[str]) -> None:
+        """Check every event in the file, and remove each event's digest from `missing_heads`."""
         for number, line, record in self.extractor.events(lines):
             self.line = number
-            place = ChainPosition(record["chain"], record["seq"], hash_line(line))
-            missing.discard(place.head)
+            position = ChainPosition(record["chain"], record["seq"], hash_line(line))
+            missing_heads.discard(position.head)
             at = datetime.fromisoformat(record["ts"])
-            self._check_link(place, record["prev"], at)
-            if why := find_schema_violation(line, record):
-                self._add_finding(AuditFindingKind.INVALID, why)
+            self._check_link(position, record["prev"], at)
+            if violation := find_schema_violation(line, record):
+                self._add_finding(AuditFindingKind.INVALID, violation)
             elif record["event"] in _PAIRED_EVENTS:
                 self._match_intent_and_outcome(record, at)
 
     def _add_finding(self, kind: AuditFindingKind, detail: str) -> None:
         self.findings.append(AuditFinding(self.name, self.line, kind, detail))
 
-    def _check_link(self, place: ChainPosition, prev: str, at: datetime) -> None:
-        """Check that a line follows the one before it in its chain."""
-        chain = self.chains.get(place.chain)
+    def _check_link(self, position: ChainPosition, prev: str, at: datetime) -> None:
+        """Check that an event follows the previous event of its chain, and advance the chain.
+
+        In an audit file, chains must be consecutive. In a recording, they may be interleaved and
+        may start at any sequence number.
+        """
+        chain = self.chains.get(position.chain)
         current = next(reversed(self.chains.values()), None)
         if chain is None:
-            if self.recording and place.seq > 1:
+            if self.recording and position.seq > 1:
                 self._add_finding(
-                    AuditFindingKind.EARLIER, f"the chain begins with its line number {place.seq}"
+                    AuditFindingKind.EARLIER,
+                    f"the chain begins with its line number {position.seq}",
                 )
             elif self.recording and prev != GENESIS_DIGEST:
                 self._add_finding(AuditFindingKind.EARLIER, "the chain goes on from an audit file")
-            elif place.seq != 1:
+            elif position.seq != 1:
                 self._add_finding(
-                    AuditFindingKind.TAMPERED, f"lines are missing before number {place.seq}"
+                    AuditFindingKind.TAMPERED, f"lines are missing before number {position.seq}"
                 )
             elif current is not None and prev != current.last.head and not self.recording:
                 self._add_finding(
                     AuditFindingKind.TAMPERED, "another chain begins in the middle of the file"
                 )
-            self.chains[place.chain] = ChainSegment(
-                self.name, self.line, place.seq, prev, at, at, place
+            self.chains[position.chain] = ChainSegment(
+                self.name, self.line, position.seq, prev, at, at, position
             )
             return
         if chain is not current and not self.recording:
             self._add_finding(AuditFindingKind.TAMPERED, "a chain goes on after another began")
-        elif place.seq != chain.last.seq + 1:
-            what = "missing" if place.seq > chain.last.seq else "repeated or moved"
-            detail = f"lines are {what}: number {place.seq} follows number {chain.last.seq}"
+        elif position.seq != chain.last.seq + 1:
+            anomaly = "missing" if position.seq > chain.last.seq else "repeated or moved"
+            detail = f"lines are {anomaly}: number {position.seq} follows number {chain.last.seq}"
             self._add_finding(AuditFindingKind.TAMPERED, detail)
         elif prev != chain.last.head:
             self._add_finding(
                 AuditFindingKind.TAMPERED, "this line or the one before it was changed"
             )
-        chain.last, chain.until = place, at
+        chain.last, chain.until = position, at
 
     def _match_intent_and_outcome(self, record: dict[str, Any], at: datetime) -> None:
+        """Record an intent as open, or close the open intent that an outcome belongs to."""
         op = record["op"]
         if record["phase"] == Phase.INTENT:
             detail = f"{op[:80]!a} has an intent, but no outcome"
             self.ops_with_intent.add(op)
-            more = {name: record[name] for name in ("event", "op", "target", "key_hash")}
-            more["at"] = record["ts"]
+            legacy_fields = {name: record[name] for name in ("event", "op", "target", "key_hash")}
+            legacy_fields["at"] = record["ts"]
             self.open_intents.setdefault(
-                op, (at, AuditFinding(self.name, self.line, AuditFindingKind.OPEN, detail, more))
+                op,
+                (
+                    at,
+                    AuditFinding(
+                        self.name, self.line, AuditFindingKind.OPEN, detail, legacy_fields
+                    ),
+                ),
             )
         elif self.open_intents.pop(op, None) is None and op not in self.ops_with_intent:
             detail = f"{op[:80]!a} has an outcome before any intent"
@@ -236,25 +261,23 @@ class _FileScan:
 
 
 def _check_links_between_files(chains: list[ChainSegment]) -> Iterator[AuditFinding]:
-    """Check that each file goes on from another one."""
+    """Check that each chain segment continues exactly one other, without copies, forks or gaps."""
     heads = {chain.last.head for chain in chains}
-    names: dict[str, ChainSegment] = {}
-    followed: dict[str, ChainSegment] = {}
+    by_chain_id: dict[str, ChainSegment] = {}
+    by_prev: dict[str, ChainSegment] = {}
     for chain in chains:
-        twin = names.setdefault(chain.last.chain, chain)
-        rival = followed.setdefault(chain.prev, chain)
-        if twin is not chain:
+        first_with_id = by_chain_id.setdefault(chain.last.chain, chain)
+        first_with_prev = by_prev.setdefault(chain.prev, chain)
+        if first_with_id is not chain:
             kind, detail = (
                 AuditFindingKind.TAMPERED,
-                f"{twin.file} has the same chain: one of them is a copy",
+                f"{first_with_id.file} has the same chain: one of them is a copy",
             )
         elif chain.prev == GENESIS_DIGEST:
             continue
-        elif rival is not chain:
+        elif first_with_prev is not chain:
             kind = AuditFindingKind.TAMPERED
-            detail = (
-                f"{rival.file} goes on from the same line: one is forged, or did not see the other"
-            )
+            detail = f"{first_with_prev.file} goes on from the same line: one is forged, or did not see the other"
         elif chain.prev in heads:
             continue
         elif chain is chains[0]:
@@ -265,16 +288,25 @@ def _check_links_between_files(chains: list[ChainSegment]) -> Iterator[AuditFind
 
 
 def _check_intent_outcome_pairs(
-    scans: list[_FileScan], found: set[AuditFindingKind], *, recording: bool
+    scans: list[_FileScan], finding_kinds: set[AuditFindingKind], *, recording: bool
 ) -> Iterator[AuditFinding]:
-    """Check that each change has an intent and then an outcome, maybe in another file."""
+    """Match intents and outcomes across files, and yield a finding for each that stays unmatched.
+
+    An outcome without an intent is accepted if `finding_kinds` shows that older files are missing.
+    """
     for scan in scans:
         for op, finding in scan.unmatched_outcomes.items():
-            others = [each.open_intents.pop(op, None) for each in scans if each is not scan]
-            if finding is not None and not any(others) and AuditFindingKind.EARLIER not in found:
+            matched_intents = [
+                other.open_intents.pop(op, None) for other in scans if other is not scan
+            ]
+            if (
+                finding is not None
+                and not any(matched_intents)
+                and AuditFindingKind.EARLIER not in finding_kinds
+            ):
                 yield finding
-    end = max((each.until for scan in scans for each in scan.chains.values()), default=None)
-    for at, finding in (each for scan in scans for each in scan.open_intents.values()):
-        # Nobody can read a stream again, to settle what a process left open there.
-        late = end is not None and end - at > MAX_OPEN_INTENT_AGE and not recording
-        yield replace(finding, kind=AuditFindingKind.UNPAIRED) if late else finding
+    end = max((chain.until for scan in scans for chain in scan.chains.values()), default=None)
+    for at, finding in (intent for scan in scans for intent in scan.open_intents.values()):
+        # A stream cannot be read back, so no recovery ever closes an open intent in a recording.
+        is_overdue = end is not None and end - at > MAX_OPEN_INTENT_AGE and not recording
+        yield replace(finding, kind=AuditFindingKind.UNPAIRED) if is_overdue else finding

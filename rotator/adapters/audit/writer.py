@@ -1,4 +1,4 @@
-"""Writes the audit trail, to a file that processes share or to a stream."""
+"""Writes the audit trail, either to a file that processes share or to a stream."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from rotator.pipes import wait_until_writable
 from rotator.ports import Clock, UnsettledIntent
 
 WRITE_TIMEOUT_SECONDS = 10.0
-"""Seconds to wait for a lock or a reader before a change is refused."""
+"""How long to wait for a lock or for a stream's reader before the write fails."""
 
 _LOCK_POLL_SECONDS = 0.005
 _MAX_INTENT_SCAN_BYTES = 64 * 1024 * 1024
@@ -46,22 +46,23 @@ _log = logging.getLogger(__name__)
 
 
 def file_trail_name(path: Path) -> str:
-    """Return the name of this machine's trail in a file."""
+    """Return ``HOST:PATH``, the name under which ledgers refer to an audit file on this machine."""
     return f"{socket.gethostname()}:{path.absolute()}"
 
 
 def is_disk_full(file: int | Path) -> bool:
-    """Tell whether the disk that has a file has no room left for this account."""
+    """Return whether the file system that contains `file` has no space left for this user."""
     disk = os.statvfs(file)
+    # Only root may use the reserved blocks. Some virtual file systems report no blocks at all.
     return disk.f_blocks > 0 and not (disk.f_bavail if os.geteuid() else disk.f_bfree)
 
 
 class _BaseAuditTrail:
-    """What both kinds of trail have in common."""
+    """The chain position, thread lock and error reporting that file and stream trails share."""
 
     _name: str
     _last_failure = ""
-    """Why the last event could not be written, if so."""
+    """The cause of the last failure, or "" after a successful write."""
 
     def __init__(
         self, where: str, instance: str, clock: Clock, after: str = GENESIS_DIGEST
@@ -74,17 +75,18 @@ class _BaseAuditTrail:
         self._position = new_chain(after)
 
     def head(self) -> AuditHead:
-        """Return the trail's name, and the digest of the last line that this process saw in it.
+        """Return the audit trail's name, and the digest of the last line known to this process.
 
-        64 zeros if it saw none.
+        The digest is `GENESIS_DIGEST` if the process has not seen any line.
         """
         return AuditHead(self._name, self._position.head)
 
     @contextmanager
     def _hold_thread_lock(self) -> Iterator[float]:
-        """Wait for the other threads, and give the time until which this one may wait.
+        """Hold the lock that serializes this process's threads, and yield the write's deadline.
 
-        All threads wait together. One after the other, the last would wait many times as long.
+        The deadline starts before the wait for this lock. Otherwise each queued thread would get a
+        full timeout in turn, and the last one would wait many times as long.
         """
         deadline = self._clock.monotonic() + self._timeout_seconds
         if not self._mutex.acquire(timeout=self._timeout_seconds):
@@ -96,62 +98,65 @@ class _BaseAuditTrail:
         finally:
             self._mutex.release()
 
-    def _record_failure(self, why: str) -> AuditUnavailableError:
-        error = AuditUnavailableError(f"{self._location}: {why}")
-        error.already_logged, self._last_failure = why == self._last_failure, why
+    def _record_failure(self, cause: str) -> AuditUnavailableError:
+        """Return the error to raise, marked as already logged if it repeats the last failure."""
+        error = AuditUnavailableError(f"{self._location}: {cause}")
+        error.already_logged, self._last_failure = cause == self._last_failure, cause
         return error
 
 
 class FileAuditTrail(_BaseAuditTrail):
-    """Appends events to a file, and returns once they are on the disk.
+    """Appends events to a file, and returns only after they are synced to disk.
 
-    Processes may share the file. Each takes its lock and goes on from its last line. An append
-    is whole or it never was: what a failed write left is removed at once, what a crash left by
-    the next append. If the file was renamed, removed or emptied, the next append begins a new
-    chain that names the last line of the old one.
+    Processes may share the file: each takes an exclusive `flock` and continues the chain from the
+    last line. Appends are atomic, because a failed write is truncated immediately, and the remains
+    of a crash are truncated by the next append. If the file was renamed, removed or emptied, the
+    next append starts a new chain that links to the last line of the old chain.
 
-    Waiting for the disk takes longer than all else. So a thread that has its turn writes the
-    events of all threads that wait for theirs, and the disk is waited for once.
+    Writes use group commit, because `fsync` dominates their cost: the thread that holds the lock
+    writes the events of all waiting threads, and syncs once.
     """
 
     def __init__(self, path: str | os.PathLike[str], *, instance: str, clock: Clock) -> None:
         """Open the file, or create it with mode 0600.
 
         Raises:
-            AuditUnavailable: it cannot be opened, or is not a regular file.
+            AuditUnavailableError: the file cannot be opened, or is not a regular file.
         """
         self._path = Path(path).absolute()
         super().__init__(str(self._path), instance, clock)
         self._name = file_trail_name(self._path)
         self._fd: int | None = None
         self._known_file_state = (0, 0, 0)
-        """Inode, size and time of the file when we last knew its last line, which ends at that size."""
+        """The file's inode, size and mtime when `_position` last matched its final line."""
         self._pending_events: deque[tuple[Event, Future[str]]] = deque()
         self._open()
 
     def append(self, event: Event) -> str:
-        """Write one event to the disk and return its digest.
+        """Write one event durably, and return its digest.
 
         Raises:
-            AuditUnavailable: it could not be written, so the change must not happen.
+            AuditUnavailableError: the event was not written, so the change must not be made.
         """
-        head: Future[str] = Future()
-        self._pending_events.append((event, head))
+        digest: Future[str] = Future()
+        # Queue the event before waiting, so that the current lock holder can include it.
+        self._pending_events.append((event, digest))
         try:
             with self._hold_thread_lock() as deadline:
-                if not head.done():  # else the thread before this one has written it
+                if not digest.done():  # an earlier lock holder may have written it
                     with self._hold_file_lock(deadline) as fd:
                         self._write_pending_events(fd)
         except AuditUnavailableError:
-            head.cancel()
+            # The caller will not make the change, so no other thread should write its event later.
+            digest.cancel()
             raise
-        return head.result(0)
+        return digest.result(0)
 
     def check(self) -> None:
-        """Find out, without writing any, whether an event can be written now.
+        """Check that the file can be locked and its disk has space, without writing an event.
 
         Raises:
-            AuditUnavailable: it cannot.
+            AuditUnavailableError: the audit trail is not writable.
         """
         with self._hold_thread_lock() as deadline, self._hold_file_lock(deadline) as fd:
             if is_disk_full(fd):
@@ -160,11 +165,12 @@ class FileAuditTrail(_BaseAuditTrail):
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
         """Return the intents without an outcome in the file's last 64 MiB, oldest first.
 
-        Another process that shares the file may be working on some of them.
+        Some of them may belong to another process that shares the file and is still working.
 
         Raises:
-            AuditUnavailable: the file cannot be read.
+            AuditUnavailableError: the file cannot be read.
         """
+        # Under the lock, the size is at a line boundary. The scan itself must not block writers.
         with self._hold_thread_lock() as deadline, self._hold_file_lock(deadline) as fd:
             size = os.fstat(fd).st_size
             file = self._path.open("rb")
@@ -175,58 +181,70 @@ class FileAuditTrail(_BaseAuditTrail):
             raise self._record_failure(error.strerror or type(error).__name__) from None
 
     def close(self) -> None:
-        """Close the file, unless a thread still waits for it. A later append opens it again."""
+        """Close the file, unless another thread keeps the lock. A later append reopens it."""
         with suppress(AuditUnavailableError), self._hold_thread_lock():
             self._close()
 
-    # --- the file, while this thread has its turn ------------------------------------------------
+    # --- file access; the caller holds the thread lock -------------------------------------------
 
     def _write_pending_events(self, fd: int) -> None:
-        """Write the events of all waiting threads, and tell each its digest or what went wrong."""
-        size, last, lines = os.fstat(fd).st_size, self._position, b""
+        """Write all queued events with one `fsync`, and give each future its digest or error.
+
+        The caller holds both the thread lock and the file lock.
+        """
+        size, position, lines = os.fstat(fd).st_size, self._position, b""
         written: list[tuple[Future[str], str]] = []
         for _ in range(len(self._pending_events)):
-            event, head = self._pending_events.popleft()
-            if not head.set_running_or_notify_cancel():
-                continue
+            event, future = self._pending_events.popleft()
+            if not future.set_running_or_notify_cancel():
+                continue  # its thread timed out and has already reported the failure
             try:
-                line, last = encode_event(
-                    event, last, at=self._clock.now(), instance=self._instance
+                line, position = encode_event(
+                    event, position, at=self._clock.now(), instance=self._instance
                 )
             except AuditUnavailableError as error:
-                head.set_exception(error)
+                future.set_exception(error)
                 continue
             lines += line + b"\n"
-            written.append((head, last.head))
+            written.append((future, position.head))
         try:
             while lines:
                 lines = lines[os.write(fd, lines) :]
             os.fsync(fd)
         except OSError as error:
-            with suppress(OSError):  # if this fails too, the next append tries again
+            # Roll back the batch. If that fails too, the next append removes any partial line.
+            with suppress(OSError):
                 os.ftruncate(fd, size)
                 os.fsync(fd)
-            for head, _ in written:
-                head.set_exception(self._record_failure(error.strerror or type(error).__name__))
+            for future, _ in written:
+                future.set_exception(self._record_failure(error.strerror or type(error).__name__))
             return
-        self._position, self._last_failure = last, ""
+        # Advance the chain and release the callers only after the sync, so that no change is made
+        # on the basis of an intent that a power failure could lose.
+        self._position, self._last_failure = position, ""
         self._known_file_state = _file_state(fd)
-        for head, result in written:
-            head.set_result(result)
+        for future, digest in written:
+            future.set_result(digest)
 
     @contextmanager
     def _hold_file_lock(self, deadline: float) -> Iterator[int]:
-        """Lock the file that the path names now, and learn how it ends."""
+        """Lock the file that is currently at the path, and yield its descriptor.
+
+        If the file changed since this process last used it, the chain position is first reloaded
+        from its tail. After log rotation, the old file's tail is read before the new file is
+        opened, so that the new chain links to the old file's last line.
+        """
         while True:
             fd = self._open() if self._fd is None else self._fd
             try:
                 self._acquire_file_lock(fd, deadline)
-                # All writers look at this under the lock: nobody writes to a renamed file any more.
-                current = self._is_current_file(fd)
+                # Every writer checks this while it holds the lock. Once one writer has seen the
+                # rename, no other can append to the old file, whose last line is therefore final.
+                is_current = self._is_current_file(fd)
                 if _file_state(fd) != self._known_file_state:
                     self._recover_tail(fd)
                     self._known_file_state = _file_state(fd)
-                if current:
+                if is_current:
                     yield fd
                     return
             except OSError as error:
@@ -237,69 +255,83 @@ class FileAuditTrail(_BaseAuditTrail):
             self._close()
 
     def _acquire_file_lock(self, fd: int, deadline: float) -> None:
+        """Poll for the exclusive lock until the deadline, because `flock` has no timeout."""
         while True:
             try:
                 fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 return
             except BlockingIOError:
                 if self._clock.monotonic() >= deadline:
-                    why = f"another process has held its lock for {self._timeout_seconds:.0f} s"
-                    raise self._record_failure(why) from None
+                    cause = f"another process has held its lock for {self._timeout_seconds:.0f} s"
+                    raise self._record_failure(cause) from None
             self._clock.sleep(_LOCK_POLL_SECONDS)
 
     def _is_current_file(self, fd: int) -> bool:
+        """Return whether the path still refers to the open file, which log rotation changes."""
         try:
             return os.path.samestat(os.fstat(fd), self._path.stat())
         except FileNotFoundError:
             return False
 
     def _recover_tail(self, fd: int) -> None:
-        """Find the last event, and remove what a crash left after it.
+        """Load the chain position from the file's last event, and truncate any partial line.
 
-        Nothing was changed on the strength of that: its writer never learnt that it was saved. If
-        the last event that we knew is gone although its chain is still there, somebody has changed
-        the file. A new chain then names the event that is gone, and the verification shows that.
+        Truncating is safe because the crashed writer never got a confirmation, so it made no change
+        on the basis of that line.
+
+        If the file still has this process's chain but no longer its last known event, the file was
+        tampered with. A new chain is then started that links to the missing event, so that
+        verification reports it.
+
+        Raises:
+            AuditUnavailableError: the file does not end like an audit trail, so it is left
+                untouched.
         """
         size = os.fstat(fd).st_size
-        *lines, rest = os.pread(fd, MAX_READ_LINE_BYTES, max(0, size - MAX_READ_LINE_BYTES)).split(
-            b"\n"
-        )
-        last = None
-        while lines and (last := parse_position(lines[-1])) is None:
-            rest = lines.pop() + b"\n" + rest
-        if len(rest) > MAX_LINE_BYTES + 1 or (last is None and not is_possible_fragment(rest)):
+        *lines, fragment = os.pread(
+            fd, MAX_READ_LINE_BYTES, max(0, size - MAX_READ_LINE_BYTES)
+        ).split(b"\n")
+        last_position = None
+        while lines and (last_position := parse_position(lines[-1])) is None:
+            fragment = lines.pop() + b"\n" + fragment
+        if len(fragment) > MAX_LINE_BYTES + 1 or (
+            last_position is None and not is_possible_fragment(fragment)
+        ):
             raise self._record_failure("this is not an audit trail; move the file away")
-        if rest:
-            os.ftruncate(fd, size - len(rest))
+        if fragment:
+            os.ftruncate(fd, size - len(fragment))
             _log.warning(
                 "removed an unfinished line from the audit trail",
-                extra={"path": self._location, "line": rest},
+                extra={"path": self._location, "line": fragment},
             )
         if (
-            last is not None
-            and last.chain == self._position.chain
+            last_position is not None
+            and last_position.chain == self._position.chain
             and not self._is_last_event_intact(fd)
         ):
             _log.error("the audit trail was changed", extra={"path": self._location})
-            last = None
-        before = self._position.head
-        if last is None and before == GENESIS_DIGEST:  # this process has seen no line yet
-            before = find_rotated_file_head(self._path)
-        self._position = last or new_chain(before)
+            last_position = None
+        prev_digest = self._position.head
+        if last_position is None and prev_digest == GENESIS_DIGEST:
+            # This process has seen no line yet, so link to the last line of the rotated file.
+            prev_digest = find_rotated_file_head(self._path)
+        self._position = last_position or new_chain(prev_digest)
 
     def _is_last_event_intact(self, fd: int) -> bool:
-        """Tell whether the last event that we knew is where it was."""
+        """Return whether this process's last known event is unchanged and at the same offset."""
         _, end, _ = self._known_file_state
         begin = max(0, end - MAX_READ_LINE_BYTES)
         lines = os.pread(fd, end - begin, begin).split(b"\n")
         return len(lines) > 1 and lines[-1] == b"" and hash_line(lines[-2]) == self._position.head
 
     def _open(self) -> int:
+        """Open or create the file, sync its directory, and return the descriptor."""
+        # O_NONBLOCK and O_NOCTTY make it harmless to open a FIFO or a terminal by mistake.
         flags = os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOCTTY | os.O_NONBLOCK
         try:
             self._fd = fd = os.open(self._path, flags, 0o600)
             if stat.S_ISREG(os.fstat(fd).st_mode):
-                # Without this, a power cut could take a new file as a whole.
+                # Without syncing the directory, a power failure could lose a new file entirely.
                 directory = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
                 try:
                     self._chown_to_directory_owner(fd, os.fstat(directory))
@@ -313,16 +345,18 @@ class FileAuditTrail(_BaseAuditTrail):
         self._close()
         raise self._record_failure('not a regular file (for standard output set path = "-")')
 
-    def _chown_to_directory_owner(self, fd: int, folder: os.stat_result) -> None:
-        """Give a new file of root's to its folder's owner: else one `sudo rotator` stops the service.
+    def _chown_to_directory_owner(self, fd: int, directory: os.stat_result) -> None:
+        """Transfer a new, root-owned audit file to the owner of its directory.
 
-        Not what a link in that folder leads to: its owner would get any file that way.
+        Otherwise a single `sudo rotator` would create a file that the service cannot write.
+        Symbolic and hard links are excluded, because the directory's owner could use one to take
+        over any file.
         """
         file = os.fstat(fd)
-        is_here = file.st_nlink == 1 and os.path.samestat(file, self._path.lstat())
-        if file.st_uid == 0 != folder.st_uid and not file.st_size and is_here:
-            with suppress(PermissionError):  # root without the right; `check` tells
-                os.fchown(fd, folder.st_uid, folder.st_gid)
+        is_not_link = file.st_nlink == 1 and os.path.samestat(file, self._path.lstat())
+        if file.st_uid == 0 != directory.st_uid and not file.st_size and is_not_link:
+            with suppress(PermissionError):  # root without CAP_CHOWN; `check` reports it
+                os.fchown(fd, directory.st_uid, directory.st_gid)
 
     def _close(self) -> None:
         if self._fd is not None:
@@ -332,10 +366,10 @@ class FileAuditTrail(_BaseAuditTrail):
 
 
 class StreamAuditTrail(_BaseAuditTrail):
-    """Writes events to a stream such as standard output, as a chain of its own for each process.
+    """Writes events to a stream such as standard output, with a separate chain for each process.
 
-    Several processes may write to one pipe, since it takes each line in one piece. Whether a line
-    reaches a disk is up to the reader of the stream.
+    Several processes may share a pipe, because each line is one atomic write. Durability is up to
+    the stream's reader.
     """
 
     def __init__(
@@ -347,13 +381,14 @@ class StreamAuditTrail(_BaseAuditTrail):
         where: str = "on standard output",
         after: str = GENESIS_DIGEST,
     ) -> None:
-        """Take a binary stream such as ``sys.stdout.buffer``.
+        """Write to a binary stream such as ``sys.stdout.buffer``.
 
-        Its buffer is bypassed: it would write a refused line later.
+        The stream's buffer is bypassed, because it could emit a line later that was already
+        reported as failed.
 
         Args:
-            where: what messages call it.
-            after: the digest of the line from which the chain goes on.
+            where: how error messages refer to the stream.
+            after: the digest of the line from which the chain continues.
         """
         super().__init__(where, instance, clock, after)
         self._name = f"{socket.gethostname()}:stdout:{self._position.chain}"
@@ -362,67 +397,70 @@ class StreamAuditTrail(_BaseAuditTrail):
         self._last_line_torn = False
 
     def append(self, event: Event) -> str:
-        """Write one event and return its digest.
+        """Write one event, and return its digest.
 
         Raises:
-            AuditUnavailable: it could not be written, so the change must not happen.
+            AuditUnavailableError: the event was not written, so the change must not be made.
         """
         with self._hold_thread_lock() as deadline:
             now = self._clock.now()
-            line, place = encode_event(event, self._position, at=now, instance=self._instance)
+            line, position = encode_event(event, self._position, at=now, instance=self._instance)
             data = b"\n" * self._last_line_torn + line + b"\n"
             try:
-                room = wait_until_writable(self._stream, deadline - self._clock.monotonic())
-                count = self._stream.write(data) if room else 0
+                is_writable = wait_until_writable(self._stream, deadline - self._clock.monotonic())
+                count = self._stream.write(data) if is_writable else 0
             except (OSError, ValueError) as error:  # ValueError: the stream is closed
                 raise self._record_failure(getattr(error, "strerror", None) or str(error)) from None
             if not count:  # also None, from a stream that would block
                 raise self._record_failure("its reader takes nothing")
             self._last_line_torn = count < len(data)
+            # A line that lacks only its newline counts as written: the next write adds the newline.
             if count < len(data) - 1:
                 raise self._record_failure("only a part of a line could be written")
-            self._position, self._last_failure = place, ""
-            return place.head
+            self._position, self._last_failure = position, ""
+            return position.head
 
     def check(self) -> None:
-        """Find out whether the stream's reader takes an event now.
+        """Check that the stream is writable, without writing an event.
 
         Raises:
-            AuditUnavailable: it does not.
+            AuditUnavailableError: the stream stayed full until the timeout.
         """
         with self._hold_thread_lock() as deadline:
             if not wait_until_writable(self._stream, deadline - self._clock.monotonic()):
                 raise self._record_failure("its reader takes nothing")
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
-        """Return nothing: a stream cannot be read again."""
+        """Return no intents, because a stream cannot be read back."""
         return ()
 
 
 def _file_state(fd: int) -> tuple[int, int, int]:
+    """Return the inode, size and mtime, which reveal a write by another process."""
     file = os.fstat(fd)
     return file.st_ino, file.st_size, file.st_mtime_ns
 
 
 def _scan_unsettled_intents(file: BinaryIO, size: int) -> tuple[UnsettledIntent, ...]:
+    """Return the intents without an outcome in the last `_MAX_INTENT_SCAN_BYTES` up to `size`."""
     lines = iter_lines(file)
     if size > _MAX_INTENT_SCAN_BYTES:
         file.seek(size - _MAX_INTENT_SCAN_BYTES - 1)
         next(lines)
-    waiting: dict[str, dict[str, Any]] = {}
+    open_intents: dict[str, dict[str, Any]] = {}
     while file.tell() < size and (line := next(lines, b"")):
         record = parse_event(line.rstrip(b"\n")) or {}
         op = str(record.get("op"))
         if record.get("phase") == Phase.INTENT:
-            waiting.setdefault(op, record)
+            open_intents.setdefault(op, record)
         else:
-            waiting.pop(op, None)
+            open_intents.pop(op, None)
     return tuple(
         UnsettledIntent(
             op=op,
-            target=each.get("target"),
-            key_hash=each.get("key_hash"),
-            at=datetime.fromisoformat(each["ts"]),
+            target=intent.get("target"),
+            key_hash=intent.get("key_hash"),
+            at=datetime.fromisoformat(intent["ts"]),
         )
-        for op, each in waiting.items()
+        for op, intent in open_intents.items()
     )

@@ -1,15 +1,14 @@
-"""The ordinary logs, on standard error.
+"""Configures the operational log on standard error. The audit trail is separate.
 
-Every module logs through the standard library, with fixed words and the values beside them::
+Every module logs through the standard library, with a fixed message and the values as fields::
 
     _log = logging.getLogger(__name__)
     _log.info("published", extra={"target": target.name, "version": 4})
 
-`lines.log_context` adds fields to every line of a job, also to those of libraries.
+`format.log_context` adds fields to every line of a job, including the lines of libraries.
 
-A log line never stops the program and never contains a credential. Values are masked by the name
-of their field and by what they look like. A line that cannot be written within a second is dropped
-and counted.
+Logging never stops the program and never prints a credential. Values are masked by field name and
+by pattern. A line that cannot be written within a second is dropped and counted.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ __getattr__ = released_names(__name__)
 LogFormat = Literal["auto", "json", "console"]
 
 NOISY_LOGGERS = ("apscheduler", "hvac", "httpcore", "httpx", "requests", "tzlocal", "urllib3")
-"""Libraries whose lines below a warning are never of interest."""
+"""Libraries whose messages below the warning level are suppressed."""
 
 _WRITE_TIMEOUT_SECONDS = 1.0
 
@@ -38,32 +37,33 @@ _WRITE_TIMEOUT_SECONDS = 1.0
 def configure_logging(
     level: str = "info", format: LogFormat = "auto", stream: TextIO | None = None
 ) -> None:
-    """Send all logs of the process to one stream, by default to standard error.
+    """Send all logs of the process to one stream, by default standard error.
 
-    The format is ``json`` for one object per line, ``console`` for people, or ``auto`` for
-    ``console`` on a terminal. Colours need a terminal, and no variable ``NO_COLOR``.
+    The format is ``json`` (one object per line), ``console`` (human-readable), or ``auto``
+    (``console`` on a terminal, otherwise ``json``). Colors are used only on a terminal, and not if
+    ``NO_COLOR`` is set.
     """
     handler = _BestEffortHandler(sys.stderr if stream is None else stream, format)
     handler.addFilter(is_not_already_logged)
     logging.basicConfig(handlers=[handler], level=level.upper(), force=True)
     for name in NOISY_LOGGERS:
         logging.getLogger(name).setLevel(max(logging.root.level, logging.WARNING))
-    # It warns of each heartbeat that a slow one skips.
+    # The scheduler would warn about every heartbeat that it skips while a slow one is running.
     logging.getLogger("apscheduler.scheduler").setLevel(logging.ERROR)
     logging.captureWarnings(capture=True)
 
 
 def is_not_already_logged(record: logging.LogRecord) -> bool:
-    """Tell whether a line says more than that something failed for a cause that was told."""
-    given = record.args if isinstance(record.args, tuple) else ()
-    return not any(isinstance(each, RotatorError) and each.already_logged for each in given)
+    """Log filter: return False if an argument of the record is an error that was already logged."""
+    args = record.args if isinstance(record.args, tuple) else ()
+    return not any(isinstance(arg, RotatorError) and arg.already_logged for arg in args)
 
 
 class _BestEffortHandler(logging.Handler):
-    """Writes lines to a stream, and never raises.
+    """A log handler that never raises, and drops lines instead of blocking on a full pipe.
 
-    It bypasses the stream's buffer. The interpreter would flush that when it ends, and turn a
-    broken pipe into exit code 120.
+    It bypasses the stream's buffer, because the interpreter flushes that buffer at exit and would
+    turn a broken pipe into exit code 120.
     """
 
     def __init__(self, stream: TextIO, format: LogFormat) -> None:
@@ -76,17 +76,18 @@ class _BestEffortHandler(logging.Handler):
         self._raw_stream = getattr(buffer, "raw", buffer)
         self._dropped_lines = 0
         self._last_line_torn = False
-        """Whether the last line was cut short."""
+        """Whether the last line was only partly written, so that the next needs a newline first."""
 
     def emit(self, record: logging.LogRecord) -> None:
+        """Write a record, preceded by the number of dropped lines if there are any."""
         with suppress(Exception):  # there is nowhere left to report it
             line = self._render_line(record)
             if self._dropped_lines:
-                told = "%d log lines dropped: nothing was reading the log"
-                more = logging.LogRecord(
-                    __name__, logging.WARNING, __file__, 0, told, (self._dropped_lines,), None
+                message = "%d log lines dropped: nothing was reading the log"
+                drop_notice = logging.LogRecord(
+                    __name__, logging.WARNING, __file__, 0, message, (self._dropped_lines,), None
                 )
-                line = b"\n" * self._last_line_torn + self._render_line(more) + line
+                line = b"\n" * self._last_line_torn + self._render_line(drop_notice) + line
             self._dropped_lines = 0 if self._write(line) else self._dropped_lines + 1
 
     def format(self, record: logging.LogRecord) -> str:
@@ -99,25 +100,27 @@ class _BestEffortHandler(logging.Handler):
         return self._lazy_formatter.format(record)
 
     def _render_line(self, record: logging.LogRecord) -> bytes:
+        """Return a record as a redacted line, or a placeholder line if it cannot be formatted."""
         try:
             line = self.format(record)
         except Exception:  # noqa: BLE001 - a bad log call never stops the program
-            told = "a log line could not be rendered"
-            line = json.dumps({"level": "error", "logger": record.name, "event": told})
+            message = "a log line could not be rendered"
+            line = json.dumps({"level": "error", "logger": record.name, "event": message})
         return redact_bytes(line.encode("utf-8", "backslashreplace")) + b"\n"
 
-    def _write(self, rest: bytes) -> bool:
+    def _write(self, data: bytes) -> bool:
+        """Write data in chunks that cannot block, and return whether all of it was written."""
         if self._raw_stream is None:
-            self._stream.write(rest.decode())
+            self._stream.write(data.decode())
             return True
-        # After one line waited in vain, the next ones do not wait.
-        patience = 0.0 if self._dropped_lines else _WRITE_TIMEOUT_SECONDS
-        while rest:
-            if not wait_until_writable(self._raw_stream, patience):
+        # After a timeout, do not wait again, or a stuck reader would delay every log call.
+        timeout = 0.0 if self._dropped_lines else _WRITE_TIMEOUT_SECONDS
+        while data:
+            if not wait_until_writable(self._raw_stream, timeout):
                 return False
-            self._stream.flush()  # what others left in the buffer comes first
-            if not (count := self._raw_stream.write(rest[:ATOMIC_WRITE_BYTES])):
+            self._stream.flush()  # keep the order with output that other code has buffered
+            if not (count := self._raw_stream.write(data[:ATOMIC_WRITE_BYTES])):
                 return False
-            rest = rest[count:]
-            self._last_line_torn = bool(rest)
+            data = data[count:]
+            self._last_line_torn = bool(data)
         return True

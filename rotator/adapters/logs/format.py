@@ -1,4 +1,4 @@
-"""What a line of the logs looks like, by structlog."""
+"""Formats and redacts log records with structlog."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _MAX_VALUE_DEPTH = 6
 
 
 def create_formatter(*, as_json: bool, colours: bool) -> logging.Formatter:
-    """Return what turns a record into a line: a JSON object, or text for people."""
+    """Return a formatter that renders a record as a JSON object or as human-readable text."""
     if as_json:
         render: list[Any] = [_render_json]
     else:
@@ -42,41 +42,52 @@ def create_formatter(*, as_json: bool, colours: bool) -> logging.Formatter:
     )
 
 
-# --- from a record to fields ---------------------------------------------------------------------
+# --- structlog processors ------------------------------------------------------------------------
 
 _add_extra_fields = structlog.stdlib.ExtraAdder()
 
 
 def _collect_fields(logger: WrappedLogger, method: str, event: EventDict) -> EventDict:
-    """Put a record's own fields first. Nothing can replace them."""
+    """Merge a record's standard fields, the log context and `extra` into one dictionary.
+
+    The standard fields (timestamp, level, logger, event) come first and cannot be overridden.
+    """
     record: logging.LogRecord = event["_record"]
-    at = datetime.fromtimestamp(record.created, UTC)
-    own = {
-        "timestamp": at.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+    created_at = datetime.fromtimestamp(record.created, UTC)
+    standard = {
+        "timestamp": created_at.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
         "level": record.levelname.lower(),
         "logger": record.name,
         "event": event["event"],
     }
-    given = _add_extra_fields(logger, method, {"_record": record})
-    del given["_record"]
-    more = {"exc_info": event.get("exc_info"), "stack": event.get("stack_info")}
-    # The first `own` puts them in front, the last one keeps their values.
-    fields = own | structlog.contextvars.get_contextvars() | dict(given) | more | own
-    return {name: value for name, value in fields.items() if name not in more or value}
+    extra = _add_extra_fields(logger, method, {"_record": record})
+    del extra["_record"]
+    traceback_fields = {"exc_info": event.get("exc_info"), "stack": event.get("stack_info")}
+    # The first `standard` fixes the order of the keys, and the second restores their values.
+    fields = (
+        standard
+        | structlog.contextvars.get_contextvars()
+        | dict(extra)
+        | traceback_fields
+        | standard
+    )
+    return {name: value for name, value in fields.items() if name not in traceback_fields or value}
 
 
 def _redact_fields(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
+    """Mask credentials in the names and values of all fields."""
     return {_to_redacted_text(name): _redact_field(name, value) for name, value in event.items()}
 
 
 def _render_json(_: WrappedLogger, __: str, event: EventDict) -> str:
-    # Google Cloud reads this, and takes a line on standard error without it for an error.
+    """Render the fields as one JSON object, with an added `severity`."""
+    # Without this field, Google Cloud Logging treats every line on standard error as an error.
     event["severity"] = str(event["level"]).upper()
     return json.dumps(event, separators=(",", ":"))
 
 
 def _escape_for_console(_: WrappedLogger, __: str, event: EventDict) -> EventDict:
-    """Escape what the renderer prints as it is, so that no text can pass for a line of the log."""
+    """Escape the text that the console renderer prints verbatim, to prevent forged log lines."""
     for name in ("exception", "stack"):
         if name in event:
             lines = str(event[name]).split("\n")
@@ -85,18 +96,18 @@ def _escape_for_console(_: WrappedLogger, __: str, event: EventDict) -> EventDic
     return {escape_control_characters(name): value for name, value in event.items()}
 
 
-# --- what a value may look like ------------------------------------------------------------------
+# --- redaction of values -------------------------------------------------------------------------
 
 _SENSITIVE_FIELD_PATTERN = re.compile(
     r"(.*[_\W])?(authorization|cookie|key|token|secret|password|jwt)"
     r"|api_?key|keys|tokens|secrets|secret_?id|passwd|passphrase|plaintext|credentials?|headers",
     re.IGNORECASE,
 )
-"""Names of fields that may hold plaintext. ``key_hash`` and the like are not among them."""
+"""Names of fields that may contain plaintext. Names such as ``key_hash`` do not match."""
 
 
 def _redact_field(name: object, value: object, depth: int = 0) -> Any:
-    """Return a field's value as JSON can hold it, without credentials."""
+    """Return a field's value in JSON-serializable form, or a mask if its name is sensitive."""
     if (
         value is not None
         and not isinstance(value, bool)
@@ -107,6 +118,7 @@ def _redact_field(name: object, value: object, depth: int = 0) -> Any:
 
 
 def _to_json_value(value: object, depth: int) -> Any:
+    """Convert a value to JSON types with credentials masked. Deeper nesting is rendered as text."""
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, Enum):
@@ -127,7 +139,7 @@ def _to_json_value(value: object, depth: int) -> Any:
 
 
 def _to_redacted_text(value: object) -> str:
-    """Return a value as text of a limited length, without credentials."""
+    """Return a value as text of limited length, with credentials masked."""
     try:
         text = str(value) if isinstance(value, str | BaseException | date) else repr(value)
     except Exception:  # noqa: BLE001 - a library's __repr__ may raise anything

@@ -1,8 +1,8 @@
-"""OpenRouter's management API behind `rotator.ports.KeyIssuer`, over synchronous httpx.
+"""Implements `rotator.ports.KeyIssuer` for OpenRouter's management API, with synchronous httpx.
 
-`client` sends one call, `errors` and `keys` say what its answer means, `listing` puts pages
-together, and `issuer` holds the rules: what is sent once, what is repeated, and what is settled
-by a read.
+`client` sends one request, `errors` and `keys` interpret the response, and `listing` handles
+pagination. `issuer` decides which requests are sent once, retried, or confirmed by a read.
+`attachments` and `policies` manage guardrails and allowlists.
 """
 
 from __future__ import annotations

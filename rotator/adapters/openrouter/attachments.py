@@ -1,7 +1,8 @@
-"""Guardrails, own provider keys (BYOK) and log destinations: which keys they are for.
+"""Reads and changes which keys are attached to guardrails, BYOK provider keys and log destinations.
 
-The latter two have lists without a version. So a list is written, and read again until nothing had to change.
-It is never emptied: that would mean all keys.
+Provider keys and log destinations have allowlists, which the API replaces as a whole and without
+check-and-set. An allowlist is therefore written and re-read until it needs no further change. It is
+never emptied, because an empty allowlist allows all keys.
 """
 
 from __future__ import annotations
@@ -22,15 +23,15 @@ from rotator.ports import Clock
 
 T = TypeVar("T")
 _AttachmentRow = tuple[Attachment, list[str], Mapping[str, Any]]
-"""What a row of a listing stands for, the keys attached to it, and the row itself."""
+"""A row of a listing: the attachment, the hashes of its keys, and the raw JSON object."""
 
 _ALLOWLIST_FULL_MESSAGE = f"its list has {MAX_ALLOWLIST_KEYS} keys, which is all it takes\nremove some, or open it to all keys"
 _KEY_NOT_VISIBLE_MESSAGE = "the key is not known there yet"
 _ID_PATTERN = re.compile(r"[\w-]{1,64}")
-"""What may become a part of a path."""
+"""Ids that are safe to use as a segment of a URL path."""
 
 _PAGE_OVERLAP_ROWS = 10
-"""Rows that two pages share, since one that is removed meanwhile moves the others up."""
+"""Rows that two pages share, because a concurrent deletion moves later rows up."""
 
 LISTING_PATHS = {
     AttachmentKind.GUARDRAIL: "/guardrails/assignments/keys",
@@ -44,13 +45,16 @@ _ALLOWLIST_FIELDS = {
 
 
 class RequestSender(Protocol):
-    """Sends a call that may be repeated, and returns what `read` makes of its answer."""
+    """Sends an idempotent request with retries, and returns the parsed response.
+
+    If `parse` returns None, the matching `ServiceError` is raised.
+    """
 
     def __call__(
         self,
         operation: str,
         path: str,
-        read: Callable[[RequestResult], T | None],
+        parse: Callable[[RequestResult], T | None],
         query: Mapping[str, str] = ...,
         seconds: float = ...,
         *,
@@ -60,66 +64,79 @@ class RequestSender(Protocol):
 
 
 class AttachmentsApi:
-    """Reads and changes what keys are attached to; threads may share one."""
+    """The guardrail and allowlist endpoints. Threads may share an instance."""
 
     def __init__(
-        self, ask: RequestSender, get: Callable[[str, float], IssuedKey | None], clock: Clock
+        self,
+        request: RequestSender,
+        get_key: Callable[[str, float], IssuedKey | None],
+        clock: Clock,
     ) -> None:
-        """Take what sends a call, and what returns a key within some seconds, or None if it is deleted."""
-        self._request = ask
-        self._get_key = get
+        """Take a request function, and a key lookup that returns None for a deleted key."""
+        self._request = request
+        self._get_key = get_key
         self._clock = clock
         self._allowlist_lock = Lock()
         self._uses_key_name: dict[str, bool] = {}
 
     def destinations_using_key_names(self) -> list[str]:
-        """Return the ids of the log destinations listed so far that depend on the names of keys."""
-        return sorted(identity for identity, uses in self._uses_key_name.copy().items() if uses)
+        """Return the ids of the log destinations listed so far that depend on key names."""
+        return sorted(
+            destination_id
+            for destination_id, uses_name in self._uses_key_name.copy().items()
+            if uses_name
+        )
 
     def read(
         self, kind: AttachmentKind, workspace: str | None, seconds: float, *, glance: bool = False
     ) -> dict[str, frozenset[Attachment]]:
-        """Return what keys are attached to; see the port.
+        """Return the attachments of one kind by key hash; see `KeyIssuer.attached`.
 
-        A page may be short before the end, since deleted keys are left out of it.
+        Paging follows the total count. A short page does not mark the end, because deleted keys are
+        omitted from it.
         """
         operation = f"read which keys have a {kind.replace('_', ' ')}"
-        left, found = (
+        time_left, attachments = (
             start_countdown(self._clock, operation, seconds),
             dict[str, frozenset[Attachment]](),
         )
         scope = {"workspace_id": workspace} if workspace and kind.is_allowlist else {}
-        offset, count = 0, 1
-        while offset < count:
+        offset, total = 0, 1
+        while offset < total:
             query = {"limit": str(PAGE_SIZE), "offset": str(offset), **scope}
-            rows, count = self._request(
-                operation, LISTING_PATHS[kind], partial(_parse_attachment_page, kind), query, left()
+            rows, total = self._request(
+                operation,
+                LISTING_PATHS[kind],
+                partial(_parse_attachment_page, kind),
+                query,
+                time_left(),
             )
-            for place, keys, row in rows:
+            for attachment, key_hashes, row in rows:
                 if kind is AttachmentKind.LOG_DESTINATION:
-                    self._uses_key_name[place.id] = uses_key_name(row)
-                for key in keys:
-                    found[key] = found.get(key, frozenset()) | {place}
+                    self._uses_key_name[attachment.id] = uses_key_name(row)
+                for key_hash in key_hashes:
+                    attachments[key_hash] = attachments.get(key_hash, frozenset()) | {attachment}
             if glance:
                 break
-            offset += PAGE_SIZE if count <= offset + PAGE_SIZE else PAGE_SIZE - _PAGE_OVERLAP_ROWS
-        return found
+            offset += PAGE_SIZE if total <= offset + PAGE_SIZE else PAGE_SIZE - _PAGE_OVERLAP_ROWS
+        return attachments
 
     def attach(self, key_hash: str, place: Attachment, seconds: float) -> None:
-        """Attach a key; see the port. OpenRouter passes over keys that it does not know yet."""
+        """Attach a key to a guardrail or an allowlist; see `KeyIssuer.attach`."""
         if place.kind.is_allowlist:
             self._update_allowlist(place, lambda listed: listed | {key_hash}, seconds)
             return
         operation, path = f"give a key the {place}", f"/guardrails/{place.id}/assignments/keys"
         body = {"key_hashes": [key_hash]}
-        done = self._request(
+        response = self._request(
             operation, path, _parse_success_body, seconds=seconds, method="POST", body=body
         )
-        if done.get("assigned_count") != 1:
+        # OpenRouter silently skips a key that it does not know yet.
+        if response.get("assigned_count") != 1:
             raise TransientError(SERVICE, operation, _KEY_NOT_VISIBLE_MESSAGE)
 
     def detach(self, key_hash: str, place: Attachment, new: str | None, seconds: float) -> None:
-        """Take a key out of a guardrail, or off a list; see the port."""
+        """Remove a key from a guardrail or an allowlist; see `KeyIssuer.detach`."""
         if not place.kind.is_allowlist:
             operation, body = f"take a key out of the {place}", {"key_hashes": [key_hash]}
             path = f"/guardrails/{place.id}/assignments/keys/remove"
@@ -127,108 +144,130 @@ class AttachmentsApi:
                 operation, path, _parse_success_body, seconds=seconds, method="POST", body=body
             )
             return
-        rest = frozenset({new} if new is not None else ())
+        replacement = frozenset({new} if new is not None else ())
 
-        def replaced(listed: frozenset[str]) -> frozenset[str]:
-            return (listed - {key_hash}) | rest if key_hash in listed else listed
+        def replace_key(listed: frozenset[str]) -> frozenset[str]:
+            return (listed - {key_hash}) | replacement if key_hash in listed else listed
 
-        self._update_allowlist(place, replaced, seconds)
+        self._update_allowlist(place, replace_key, seconds)
 
     def _update_allowlist(
-        self, place: Attachment, change: Callable[[frozenset[str]], frozenset[str]], seconds: float
+        self,
+        attachment: Attachment,
+        update: Callable[[frozenset[str]], frozenset[str]],
+        seconds: float,
     ) -> None:
-        """Write a list until nothing has to change. Deleted keys leave it if they are in the way."""
-        operation = f"change the keys of the {place}"
-        left, gone = start_countdown(self._clock, operation, seconds), frozenset[str]()
-        path, field = f"{LISTING_PATHS[place.kind]}/{place.id}", _ALLOWLIST_FIELDS[place.kind]
+        """Read an allowlist, apply `update` and write it back, until no change is needed.
+
+        OpenRouter rejects an allowlist that contains deleted keys, so after a 400 those are looked
+        up and dropped.
+
+        Raises:
+            TransientError: the timeout passed, or the key to add is not visible yet.
+            TooLargeError: the allowlist is full.
+        """
+        operation = f"change the keys of the {attachment}"
+        time_left, deleted_keys = start_countdown(self._clock, operation, seconds), frozenset[str]()
+        path, field = (
+            f"{LISTING_PATHS[attachment.kind]}/{attachment.id}",
+            _ALLOWLIST_FIELDS[attachment.kind],
+        )
+        # The API has no check-and-set, so concurrent updates would overwrite each other. The lock
+        # prevents that within this process, and the re-read repairs an overwrite that it sees.
         if not self._allowlist_lock.acquire(timeout=seconds):
             raise TransientError(SERVICE, operation, "another worker changes a list")
         try:
             while True:
                 listed = self._request(
-                    operation, path, partial(_parse_allowlist, field), seconds=left()
+                    operation, path, partial(_parse_allowlist, field), seconds=time_left()
                 )
-                wanted = change(listed)
-                if not listed or not wanted or wanted == listed:
-                    return  # it is for all keys, or would be
-                wanted -= gone
-                if not wanted or wanted == listed:
+                desired = update(listed)
+                if not listed or not desired or desired == listed:
+                    return  # done, or the allowlist allows all keys, or would if it were emptied
+                desired -= deleted_keys
+                if not desired or desired == listed:
                     raise TransientError(SERVICE, operation, _KEY_NOT_VISIBLE_MESSAGE)
                 try:
-                    body = {field: sorted(wanted)}
+                    body = {field: sorted(desired)}
                     self._request(
                         operation,
                         path,
                         _parse_success_body,
-                        seconds=left(),
+                        seconds=time_left(),
                         method="PATCH",
                         body=body,
                     )
                 except RejectedError as error:
-                    refused = error.status == 400
-                    found = {
-                        each for each in wanted if refused and self._get_key(each, left()) is None
+                    is_bad_request = error.status == 400
+                    newly_deleted = {
+                        key_hash
+                        for key_hash in desired
+                        if is_bad_request and self._get_key(key_hash, time_left()) is None
                     }
-                    if not found and refused and len(wanted) > MAX_ALLOWLIST_KEYS:
+                    if not newly_deleted and is_bad_request and len(desired) > MAX_ALLOWLIST_KEYS:
                         raise TooLargeError(
                             SERVICE, operation, _ALLOWLIST_FULL_MESSAGE, status=400
                         ) from None
-                    if not found:
+                    if not newly_deleted:
                         raise
-                    gone |= found
+                    deleted_keys |= newly_deleted
         finally:
             self._allowlist_lock.release()
 
 
 def start_countdown(clock: Clock, operation: str, seconds: float) -> Callable[[], float]:
-    """Return a function that returns the remaining seconds, and raises `TransientError` after the last."""
-    ends = clock.monotonic() + seconds
+    """Return a function that returns the seconds left, and raises `TransientError` on timeout."""
+    deadline = clock.monotonic() + seconds
 
-    def left() -> float:
-        if (rest := ends - clock.monotonic()) <= 0:
+    def time_left() -> float:
+        if (remaining := deadline - clock.monotonic()) <= 0:
             raise TransientError(SERVICE, operation, "it takes too long")
-        return rest
+        return remaining
 
-    return left
+    return time_left
 
 
-def _parse_success_body(answer: RequestResult) -> Mapping[str, Any] | None:
-    return answer.success_body
+def _parse_success_body(result: RequestResult) -> Mapping[str, Any] | None:
+    return result.success_body
 
 
 def _parse_attachment_page(
-    kind: AttachmentKind, answer: RequestResult
+    kind: AttachmentKind, result: RequestResult
 ) -> tuple[list[_AttachmentRow], int] | None:
-    """Return the rows of a page, and how many there are in all, or None if that is malformed."""
-    body = answer.success_body or {}
-    found: list[_AttachmentRow] = []
-    rows, count = body.get("data"), body.get("total_count")
-    if not isinstance(rows, list) or type(count) is not int:
+    """Return a page's rows and the total count, or None if the response is malformed."""
+    body = result.success_body or {}
+    parsed_rows: list[_AttachmentRow] = []
+    rows, total = body.get("data"), body.get("total_count")
+    if not isinstance(rows, list) or type(total) is not int:
         return None
     for row in rows:
         entry = row if isinstance(row, dict) else {}
         if kind.is_allowlist:
-            identity, keys = entry.get("id"), _get_allowlist_field(entry, _ALLOWLIST_FIELDS[kind])
+            attachment_id, keys = (
+                entry.get("id"),
+                _get_allowlist_field(entry, _ALLOWLIST_FIELDS[kind]),
+            )
         else:
-            identity, keys = entry.get("guardrail_id"), [entry.get("key_hash")]
-        if not is_valid_id(identity) or not is_text_list(keys):
+            attachment_id, keys = entry.get("guardrail_id"), [entry.get("key_hash")]
+        if not is_valid_id(attachment_id) or not is_text_list(keys):
             return None
-        found.append((Attachment(kind, identity), keys, entry))
-    return found, count
+        parsed_rows.append((Attachment(kind, attachment_id), keys, entry))
+    return parsed_rows, total
 
 
-def _parse_allowlist(field: str, answer: RequestResult) -> frozenset[str] | None:
-    """Return the keys on a list, none if it is for all keys, or None if that is malformed."""
-    row = (answer.success_body or {}).get("data")
+def _parse_allowlist(field: str, result: RequestResult) -> frozenset[str] | None:
+    """Return an allowlist's key hashes (empty if it allows all keys), or None if malformed."""
+    row = (result.success_body or {}).get("data")
     keys = _get_allowlist_field(row, field) if isinstance(row, dict) else None
     return frozenset(keys) if is_text_list(keys) else None
 
 
-def is_text_list(keys: object) -> TypeGuard[list[str]]:
-    return isinstance(keys, list) and all(isinstance(each, str) for each in keys)
+def is_text_list(value: object) -> TypeGuard[list[str]]:
+    return isinstance(value, list) and all(isinstance(item, str) for item in value)
 
 
 def is_valid_id(text: object) -> TypeGuard[str]:
+    """Return whether a value is an id that is safe to use in a URL path."""
     return isinstance(text, str) and _ID_PATTERN.fullmatch(text) is not None
 
 

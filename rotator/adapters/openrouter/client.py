@@ -1,7 +1,7 @@
-"""One HTTP call to OpenRouter, which becomes a value whatever happens to it.
+"""Sends one HTTP request to OpenRouter, and returns a value instead of raising on failure.
 
-httpx's exceptions hold the request with its Authorization header, so none leaves this module.
-Nor does a frame that holds a secret raise an error, so tracebacks are clean as well.
+httpx's exceptions contain the request with its Authorization header, so none leaves this module. No
+error is raised from a frame that holds a secret either, which keeps tracebacks clean.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from rotator.network.transport_config import TransportConfig
 from rotator.secret import Secret
 
 MAX_RESPONSE_BYTES = 1024 * 1024
-"""Bytes that are read of an answer; a page of 100 keys has about 100 KiB."""
+"""The maximum size of a response body. A page of 100 keys has about 100 KiB."""
 
 KEEPALIVE_SECONDS = 3.0
-"""Seconds for which an idle connection is used again.
+"""How long an idle connection may be reused.
 
-Servers close them later than that. A create that met a connection just closed by the server
-would be of unknown outcome.
+This is shorter than servers' idle timeouts, because creating a key on a connection that the server
+has just closed would have an unknown outcome.
 """
 
 _NOT_SENT_ERRORS = (
@@ -49,19 +49,25 @@ _NOT_SENT_ERRORS = (
     httpcore.ProxyError,
     httpcore.UnsupportedProtocol,
 )
-"""What the libraries raise before the first byte of a call is sent. All else may come after it."""
+"""Exceptions that occur before any byte of a request is sent. Any other may occur afterwards."""
 
 
 class OpenRouterClient:
-    """Sends each call once and follows no redirect; threads share its connections."""
+    """Sends each request once, without following redirects. Threads share its connection pool."""
 
     def __init__(
-        self, base_url: str, way: TransportConfig, transport: httpx.BaseTransport | None
+        self,
+        base_url: str,
+        transport_config: TransportConfig,
+        transport: httpx.BaseTransport | None,
     ) -> None:
         _silence_library_logs()
-        self._base_url, self._endpoint_description = base_url.rstrip("/"), way.description
+        self._base_url, self._endpoint_description = (
+            base_url.rstrip("/"),
+            transport_config.description,
+        )
         self._client = httpx.Client(
-            transport=transport or _DeadlineTransport(way),
+            transport=transport or _DeadlineTransport(transport_config),
             trust_env=False,
             cookies=CookieJar(DefaultCookiePolicy(allowed_domains=())),
             headers={
@@ -72,7 +78,7 @@ class OpenRouterClient:
         )
 
     def close(self) -> None:
-        """Close the connections; a later call is a `NoResponse`."""
+        """Close the connections. A later `send` returns `NoResponse`."""
         self._client.close()
 
     def send(
@@ -85,9 +91,12 @@ class OpenRouterClient:
         query: Mapping[str, str] | None = None,
         body: Mapping[str, Any] | None = None,
     ) -> RequestResult:
-        """Send a call once and return what came back within the given time; never raises."""
-        _current_request.deadline, _current_request.connecting = time.monotonic() + seconds, False  # noqa: TID251 - as sockets do
-        status, headers, text, whole = 0, httpx.Headers(), bytearray(), False
+        """Send a request once, and return the response or `NoResponse`. This never raises.
+
+        `seconds` limits the whole request, from connecting to the last byte of the response.
+        """
+        _current_request.deadline, _current_request.connecting = time.monotonic() + seconds, False  # noqa: TID251 - the sockets' clock
+        status, headers, content, is_fully_read = 0, httpx.Headers(), bytearray(), False
         try:
             with self._client.stream(
                 method,
@@ -98,27 +107,33 @@ class OpenRouterClient:
                 timeout=seconds,
             ) as response:
                 status, headers = response.status_code, response.headers
-                # What is compressed, though nobody asked for that, may unpack to any size.
-                readable = headers.get("content-encoding", "identity") == "identity"
-                for chunk in response.iter_bytes() if readable else ():
-                    text += chunk
-                    if len(text) > MAX_RESPONSE_BYTES:
+                # Compression was not requested, and such a body could expand to any size.
+                is_uncompressed = headers.get("content-encoding", "identity") == "identity"
+                for chunk in response.iter_bytes() if is_uncompressed else ():
+                    content += chunk
+                    if len(content) > MAX_RESPONSE_BYTES:
                         break
                 else:
-                    whole = True
-        except Exception as error:  # noqa: BLE001 - whatever it is, the call may have been sent
+                    is_fully_read = True
+        except Exception as error:  # noqa: BLE001 - after any error, the request may have been sent
             if not status:
-                sent = not (_current_request.connecting or isinstance(error, _NOT_SENT_ERRORS))
+                maybe_sent = not (
+                    _current_request.connecting or isinstance(error, _NOT_SENT_ERRORS)
+                )
                 return NoResponse(
                     describe_network_error(
                         error, seconds, self._endpoint_description, "openrouter"
                     ),
-                    sent,
+                    maybe_sent,
                 )
-        value = _parse_json_leniently(text)
-        # A body that only the end of the connection delimits looks the same when it is cut.
-        ends = status in {204, 304} or "content-length" in headers or "transfer-encoding" in headers
-        return OpenRouterResponse(status, headers, value, whole and (ends or value is not None))
+        value = _parse_json_leniently(content)
+        # Without framing, only valid JSON distinguishes a complete body from a truncated one.
+        has_framing = (
+            status in {204, 304} or "content-length" in headers or "transfer-encoding" in headers
+        )
+        return OpenRouterResponse(
+            status, headers, value, is_fully_read and (has_framing or value is not None)
+        )
 
 
 def _silence_library_logs() -> None:
@@ -132,7 +147,7 @@ def _silence_library_logs() -> None:
 
 
 def _parse_json_leniently(text: bytes | bytearray) -> Any:
-    """Return a JSON value, or None. Bad bytes and endless numbers do not cost the rest of it."""
+    """Parse JSON, tolerating invalid UTF-8 and huge integers. Return None if it is malformed."""
     try:
         return json.loads(text.decode("utf-8-sig", "replace"), parse_int=_parse_json_integer)
     except (ValueError, RecursionError):
@@ -140,22 +155,28 @@ def _parse_json_leniently(text: bytes | bytearray) -> Any:
 
 
 def _parse_json_integer(digits: str) -> int | float:
-    """Read a JSON integer; Python refuses thousands of digits, which are infinite here."""
+    """Parse a JSON integer. A huge one becomes infinity, where `int` could raise an error."""
     return int(digits) if len(digits) < 400 else float(digits)
 
 
 class _DeadlineTransport(httpx.BaseTransport):
-    """Sends requests through `_DeadlineBackend`, for which httpx's own transport has no parameter."""
+    """Sends requests through `_DeadlineBackend`, which httpx's own transport cannot use."""
 
-    def __init__(self, way: TransportConfig) -> None:
+    def __init__(self, transport_config: TransportConfig) -> None:
         proxy = None
-        if way.proxy_origin is not None:
-            # A proxy that is itself reached by TLS is verified as OpenRouter is.
-            tls = way.tls_context if way.proxy_origin.startswith("https://") else None
-            url = _to_httpcore_url(httpx.URL(way.proxy_origin))
-            proxy = httpcore.Proxy(url, headers=[*way.proxy_headers.items()], ssl_context=tls)
+        if transport_config.proxy_origin is not None:
+            # An HTTPS proxy is verified against the same authorities as OpenRouter.
+            tls = (
+                transport_config.tls_context
+                if transport_config.proxy_origin.startswith("https://")
+                else None
+            )
+            url = _to_httpcore_url(httpx.URL(transport_config.proxy_origin))
+            proxy = httpcore.Proxy(
+                url, headers=[*transport_config.proxy_headers.items()], ssl_context=tls
+            )
         self._pool = httpcore.ConnectionPool(
-            ssl_context=way.tls_context,
+            ssl_context=transport_config.tls_context,
             proxy=proxy,
             max_connections=None,
             keepalive_expiry=KEEPALIVE_SECONDS,
@@ -195,28 +216,34 @@ def _to_httpcore_url(url: httpx.URL) -> httpcore.URL:
     return httpcore.URL(scheme=url.scheme, host=url.raw_host, port=url.port, target=url.raw_path)
 
 
-# --- one time-out for the whole call -------------------------------------------------------------
-# httpx's time-outs start again with every byte that arrives, so they limit no call.
+# --- one deadline for the whole request ----------------------------------------------------------
+# httpx's timeouts restart with every byte that arrives, so they do not limit a slow response.
 
 
 class _RequestState(threading.local):
-    """A thread's call: when it must be over, and whether its connection is still being made."""
+    """The state of this thread's current request.
+
+    Attributes:
+        deadline: the monotonic time by which the request must finish.
+        connecting: whether a new connection is still being set up, so that nothing was sent yet.
+    """
 
     deadline: float = 0.0
     connecting: bool = False
 
     def remaining_seconds(self) -> float:
-        left = self.deadline - time.monotonic()  # noqa: TID251 - as sockets do
-        if left <= 0:
+        """Return the time until the deadline, or raise `TimeoutError` if it has passed."""
+        remaining = self.deadline - time.monotonic()  # noqa: TID251 - the sockets' clock
+        if remaining <= 0:
             raise TimeoutError
-        return left
+        return remaining
 
 
 _current_request = _RequestState()
 
 
 class _DeadlineStream(httpcore.NetworkStream):
-    """A connection that gives each read and write only what is left of the call's time."""
+    """A connection that limits each read and write to the time left until the deadline."""
 
     def __init__(self, stream: httpcore.NetworkStream) -> None:
         self._stream = stream
@@ -225,10 +252,11 @@ class _DeadlineStream(httpcore.NetworkStream):
         return self._stream.read(max_bytes, _current_request.remaining_seconds())
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:  # noqa: ARG002
-        left = _current_request.remaining_seconds()
-        if buffer and not buffer.startswith(b"CONNECT "):  # which only a proxy gets
+        remaining = _current_request.remaining_seconds()
+        # CONNECT goes only to the proxy. After any other write, OpenRouter may have the request.
+        if buffer and not buffer.startswith(b"CONNECT "):
             _current_request.connecting = False
-        self._stream.write(buffer, left)
+        self._stream.write(buffer, remaining)
 
     def close(self) -> None:
         self._stream.close()

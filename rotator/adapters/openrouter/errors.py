@@ -1,4 +1,4 @@
-"""What an answer of OpenRouter means, as one of `rotator.errors`."""
+"""Classifies the result of a request to OpenRouter, and converts failures to `rotator.errors`."""
 
 from __future__ import annotations
 
@@ -25,26 +25,26 @@ from rotator.secret import MASK, Secret
 
 SERVICE = "openrouter"
 MAX_RETRY_AFTER_SECONDS = timedelta(hours=25).total_seconds()
-"""The longest delay that is believed: a daily quota ends within a day."""
+"""The longest retry delay that is honored. A daily quota resets within a day."""
 
 _MAX_PROXY_RETRY_AFTER_SECONDS = 300.0
-"""The same if the answer is not in OpenRouter's own format, so that a proxy may have written it."""
+"""The longest retry delay for a response that is not in OpenRouter's format, such as a proxy's."""
 
 _CHECK_BASE_URL_HINT = "correct openrouter.base_url, if that is another server or a proxy"
 
 _DAILY_QUOTA_PATTERN = re.compile(r"(?i)\brpd\b|\bper[ _-]?day\b|\bdaily\b")
 _POSSIBLE_KEY_PATTERN = re.compile(r"[A-Za-z0-9_+/=-]{24,}", re.ASCII)
-"""What may be a key of whatever kind."""
+"""Any text that could be a key, whatever its format."""
 
 
 @dataclass(frozen=True, slots=True)
 class OpenRouterResponse:
-    """An answer whose status line and headers arrived; its body may be cut.
+    """A response whose status line and headers arrived. Its body may be truncated.
 
     Attributes:
-        headers: by any spelling of their names.
-        body: the JSON value of the body, or None if it is none.
-        is_complete: whether all of the body arrived.
+        headers: the headers, with case-insensitive names.
+        body: the parsed JSON body, or None if the body is not JSON.
+        is_complete: whether the whole body arrived.
     """
 
     status: int
@@ -54,31 +54,31 @@ class OpenRouterResponse:
 
     @property
     def success_body(self) -> Mapping[str, Any] | None:
-        """The JSON object of a whole 2xx answer, or None for anything else."""
-        good = self.is_complete and 200 <= self.status < 300 and isinstance(self.body, dict)
-        return self.body if good else None
+        """The JSON object of a complete 2xx response, or None for any other response."""
+        is_success = self.is_complete and 200 <= self.status < 300 and isinstance(self.body, dict)
+        return self.body if is_success else None
 
     @property
     def error(self) -> Mapping[str, Any] | None:
-        """The error object, if OpenRouter itself wrote this answer, not a proxy in between.
+        """The error object if OpenRouter itself wrote this response, or None, as for a proxy's.
 
-        ``{"error": {"code": int, "message": str, "metadata": object}}``, the code being the
-        status (OpenRouter's API reference).
+        OpenRouter's API reference specifies ``{"error": {"code": int, "message": str, "metadata":
+        object}}``, where the code equals the HTTP status.
         """
         error = self.body.get("error") if self.is_complete and isinstance(self.body, dict) else None
         if not isinstance(error, dict) or type(error.get("code")) is not int:
             return None
-        same = error["code"] == self.status and isinstance(error.get("message"), str)
-        return error if same else None
+        is_documented = error["code"] == self.status and isinstance(error.get("message"), str)
+        return error if is_documented else None
 
 
 @dataclass(frozen=True, slots=True)
 class NoResponse:
-    """Not even a status line arrived.
+    """The result of a request for which not even a status line arrived.
 
     Attributes:
-        cause: the cause in one line, without any secret.
-        maybe_sent: whether the call, or a part of it, may have been sent.
+        cause: the cause, without secrets, and the next step on a second line.
+        maybe_sent: whether any part of the request may have been sent.
     """
 
     cause: str
@@ -92,20 +92,20 @@ RequestResult = OpenRouterResponse | NoResponse
 
 
 def is_header_safe(secret: Secret) -> bool:
-    """Return whether a plaintext can be in an Authorization header at all."""
+    """Return whether a secret can be sent in an Authorization header."""
     value = secret.reveal()
     return bool(value) and value.isascii() and value.isprintable() and " " not in value
 
 
 @dataclass(frozen=True, slots=True)
 class RequestContext:
-    """What an error is told about a call.
+    """The details of a request that `to_service_error` needs.
 
     Attributes:
-        operation: what was asked, in a few words.
-        now: the wall clock's time (aware, UTC), for delays that are given as instants.
-        credential: what was sent as such, to be masked if an answer repeats it.
-        creates_key: whether an answer may quote a new key.
+        operation: a short name of the request, for the message.
+        now: the current time, to convert a retry date into a delay.
+        credential: the credential that was sent, which is masked if the response echoes it.
+        creates_key: whether the response may contain a new key, which must be masked.
         uses_management_key: whether the credential is the management key.
     """
 
@@ -116,112 +116,115 @@ class RequestContext:
     uses_management_key: bool = True
 
 
-def is_known_no_op(exchange: RequestResult) -> bool:
-    """Return whether a call certainly had no effect: it was never sent, or refused by a whole 4xx.
+def is_known_no_op(result: RequestResult) -> bool:
+    """Return whether a request certainly had no effect: it was not sent, or got a complete 4xx.
 
-    Not by 408: that says that the request did not arrive in time, which is seldom known.
+    408 is excluded. It claims that the request did not arrive in time, which an intermediary can
+    rarely know.
     """
-    if isinstance(exchange, NoResponse):
-        return not exchange.maybe_sent
-    return exchange.is_complete and 400 <= exchange.status < 500 and exchange.status != 408
+    if isinstance(result, NoResponse):
+        return not result.maybe_sent
+    return result.is_complete and 400 <= result.status < 500 and result.status != 408
 
 
-def may_take_effect_later(exchange: RequestResult) -> bool:
-    """Return whether a call may still change something.
+def may_take_effect_later(result: RequestResult) -> bool:
+    """Return whether a failed request may still be running, and so may take effect later.
 
-    OpenRouter's own 500, 501 and 503 say that it gave up. Behind 502, 504 and the pages of a
-    proxy the call may still be under way.
+    A 500, 501 or 503 from OpenRouter itself means that it gave up. After a 502, a 504 or a proxy's
+    error page, the request may still be in progress.
     """
-    gave_up = exchange.status in {500, 501, 503} and exchange.error is not None
-    return not is_known_no_op(exchange) and not gave_up
+    gave_up = result.status in {500, 501, 503} and result.error is not None
+    return not is_known_no_op(result) and not gave_up
 
 
-def is_retryable(exchange: RequestResult, now: datetime) -> bool:
-    """Return whether a quick retry may help: after connection errors and 5xx, and nothing else.
+def is_retryable(result: RequestResult, now: datetime) -> bool:
+    """Return whether a quick retry may help: after no response, a truncated one, or a 5xx.
 
-    If the answer asks for a longer delay, that is for the caller to wait.
+    A 429, or a 5xx that asks for a delay of more than a second, is left to the caller's backoff.
     """
-    if isinstance(exchange, NoResponse):
+    if isinstance(result, NoResponse):
         return True
-    if exchange.status >= 500:
-        return (parse_retry_delay(exchange, now) or 0.0) <= 1.0
-    return not exchange.is_complete and exchange.status != 429
+    if result.status >= 500:
+        return (parse_retry_delay(result, now) or 0.0) <= 1.0
+    return not result.is_complete and result.status != 429
 
 
 def to_service_error(
-    exchange: RequestResult, context: RequestContext, *, outcome_unknown: bool = False
+    result: RequestResult, context: RequestContext, *, outcome_unknown: bool = False
 ) -> ServiceError:
-    """Return the error for a call that did not succeed.
+    """Return the `ServiceError` that describes a failed request.
 
     Args:
-        outcome_unknown: whether it may have changed something, or may still do so.
+        outcome_unknown: whether the request may have changed something, or may still do so.
     """
-    operation, status = context.operation, exchange.status
-    detail = (
-        exchange.cause
-        if isinstance(exchange, NoResponse)
-        else _describe_response(exchange, context)
-    )
+    operation, status = context.operation, result.status
+    detail = result.cause if isinstance(result, NoResponse) else _describe_response(result, context)
     if outcome_unknown:
         return OutcomeUnknownError(SERVICE, operation, detail, status=status)
-    if isinstance(exchange, NoResponse):
+    if isinstance(result, NoResponse):
         return TransientError(SERVICE, operation, detail)
-    if status == 401 and exchange.is_complete:
-        if exchange.error is not None:
+    if status == 401 and result.is_complete:
+        if result.error is not None:
             return management_key_error(operation, detail, status)
-        return UnauthorizedError(SERVICE, operation, detail, status=status)  # a proxy's password
-    if status == 403 and exchange.error is not None and context.uses_management_key:
+        return UnauthorizedError(SERVICE, operation, detail, status=status)  # from a proxy
+    if status == 403 and result.error is not None and context.uses_management_key:
         detail += f"\nlet the management key do that at {MANAGEMENT_KEYS_URL}, or use another one"
-    if is_known_no_op(exchange) and _is_definite_rejection(exchange):
+    if is_known_no_op(result) and _is_definite_rejection(result):
         return RejectedError(SERVICE, operation, detail, status=status)
     return TransientError(
         SERVICE,
         operation,
         detail,
         status=status,
-        retry_after=parse_retry_delay(exchange, context.now),
+        retry_after=parse_retry_delay(result, context.now),
         pauses_writes=status == 429,
     )
 
 
-def _is_definite_rejection(answer: OpenRouterResponse) -> bool:
-    """Check whether a 4xx is OpenRouter's decision, so that the same request would fail again.
+def _is_definite_rejection(response: OpenRouterResponse) -> bool:
+    """Return whether a 4xx is OpenRouter's decision, so that the same request would fail again.
 
-    A firewall's page is no decision, a proxy's 403 proves no missing permission, and its 404 no absence.
+    A firewall's error page is not such a decision. In particular, a proxy's 403 does not prove that
+    a permission is missing, and its 404 does not prove that a key is gone.
     """
-    if answer.status in {409, 425, 429}:
+    if response.status in {409, 425, 429}:
         return False
-    if answer.status in {403, 404}:
-        return answer.error is not None
-    return isinstance(answer.body, dict)
+    if response.status in {403, 404}:
+        return response.error is not None
+    return isinstance(response.body, dict)
 
 
-def management_key_error(operation: str, why: str, status: int | None = None) -> UnauthorizedError:
-    """Return the error for a management key that cannot be used."""
-    told = f"the management key is refused: {why}"
-    to_do = f"create another at {MANAGEMENT_KEYS_URL}, and put it in place of this one"
-    return UnauthorizedError(SERVICE, operation, f"{told}\n{to_do}", status=status)
+def management_key_error(
+    operation: str, cause: str, status: int | None = None
+) -> UnauthorizedError:
+    """Return the error for an unusable management key, with advice on replacing it."""
+    detail = f"the management key is refused: {cause}"
+    advice = f"create another at {MANAGEMENT_KEYS_URL}, and put it in place of this one"
+    return UnauthorizedError(SERVICE, operation, f"{detail}\n{advice}", status=status)
 
 
-def _describe_response(answer: OpenRouterResponse, context: RequestContext) -> str:
-    """Describe an answer in one line, from fields that the API documents and no others."""
-    status, credential = f"HTTP {answer.status}", context.credential.reveal()
-    if not answer.is_complete:
+def _describe_response(response: OpenRouterResponse, context: RequestContext) -> str:
+    """Describe a failed response using only documented fields. Advice follows on a second line."""
+    status, credential = f"HTTP {response.status}", context.credential.reveal()
+    if not response.is_complete:
         return f"{status}, and the answer was cut short"
-    if 300 <= answer.status < 400:
-        where = sanitize_message(_strip_query(answer.headers.get("location", "")), credential)
-        return f"{status}, a redirect to {where!r}, which is not followed\n{_CHECK_BASE_URL_HINT}"
-    if answer.error is not None:
-        message = answer.error["message"]
+    if 300 <= response.status < 400:
+        location = sanitize_message(_strip_query(response.headers.get("location", "")), credential)
+        return (
+            f"{status}, a redirect to {location!r}, which is not followed\n{_CHECK_BASE_URL_HINT}"
+        )
+    if response.error is not None:
+        message = response.error["message"]
         if context.creates_key:
             message = _POSSIBLE_KEY_PATTERN.sub(MASK, message)
         return f"{status}: {sanitize_message(message, credential)}"
-    if answer.status < 300:
+    if response.status < 300:
         return f"{status}, but the answer is not of the documented shape"
     return f"{status}, but not from OpenRouter itself\n{_CHECK_BASE_URL_HINT}"
 
 
 def _strip_query(location: str) -> str:
+    """Return a redirect's URL without credentials, port and query."""
     try:
         parts = urlsplit(location)
         host = parts.hostname or ""
@@ -230,32 +233,34 @@ def _strip_query(location: str) -> str:
         return "an unreadable address"
 
 
-def parse_retry_delay(answer: OpenRouterResponse, now: datetime) -> float | None:
-    """Return the seconds to wait that an answer asks for, or None if it does not say.
+def parse_retry_delay(response: OpenRouterResponse, now: datetime) -> float | None:
+    """Return the retry delay in seconds that a response asks for, or None if it has none.
 
-    In this order: ``Retry-After`` in seconds or as a date; for a daily quota the next 00:00 UTC,
-    when OpenRouter's daily counters start again; ``X-RateLimit-Reset`` in milliseconds or
-    seconds since 1970.
+    The sources, in order of precedence, are ``Retry-After`` as seconds or a date; for a daily
+    quota, the next 00:00 UTC, when OpenRouter's daily counters reset; and ``X-RateLimit-Reset``.
+    The delay is capped, in case the response is wrong.
     """
-    if answer.status not in {408, 425, 429} and answer.status < 500:
+    if response.status not in {408, 425, 429} and response.status < 500:
         return None
-    delay = _parse_retry_after_header(answer.headers.get("retry-after", ""), now)
-    if delay is None and answer.status == 429:
-        if _is_daily_quota_error(answer.error or {}):
+    delay = _parse_retry_after_header(response.headers.get("retry-after", ""), now)
+    if delay is None and response.status == 429:
+        if _is_daily_quota_error(response.error or {}):
             midnight = now.astimezone(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
             delay = (midnight + timedelta(days=1) - now).total_seconds()
         else:
-            reset = _parse_finite_float(answer.headers.get("x-ratelimit-reset", ""))
+            reset = _parse_finite_float(response.headers.get("x-ratelimit-reset", ""))
             if reset is not None:
-                at = reset / 1000 if reset > 1e11 else reset
-                delay = at - now.timestamp() if at > 1e9 else at
-    longest = (
-        MAX_RETRY_AFTER_SECONDS if answer.error is not None else _MAX_PROXY_RETRY_AFTER_SECONDS
+                # The magnitude shows the unit: Unix time in milliseconds or seconds, or a delay.
+                reset_seconds = reset / 1000 if reset > 1e11 else reset
+                delay = reset_seconds - now.timestamp() if reset_seconds > 1e9 else reset_seconds
+    max_delay = (
+        MAX_RETRY_AFTER_SECONDS if response.error is not None else _MAX_PROXY_RETRY_AFTER_SECONDS
     )
-    return None if delay is None else min(max(delay, 0.0), longest)
+    return None if delay is None else min(max(delay, 0.0), max_delay)
 
 
 def _parse_retry_after_header(text: str, now: datetime) -> float | None:
+    """Return the seconds in a ``Retry-After`` value, which is a number or an HTTP date."""
     at = parse_http_date(text)
     return _parse_finite_float(text) if at is None else (at - now).total_seconds()
 
@@ -269,6 +274,7 @@ def _parse_finite_float(text: str) -> float | None:
 
 
 def _is_daily_quota_error(error: Mapping[str, Any]) -> bool:
+    """Return whether a 429's message or metadata mentions a daily limit."""
     try:
         return (
             _DAILY_QUOTA_PATTERN.search(json.dumps([error.get("message"), error.get("metadata")]))

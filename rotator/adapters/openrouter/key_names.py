@@ -10,7 +10,7 @@ _PREFIX_SAFE_OPERATORS = ("starts_with", "contains", "not_contains")
 
 
 def uses_key_name(destination: Mapping[str, Any]) -> bool:
-    """Check whether a destination filters by key name, or has the name in its S3 path."""
+    """Return whether an enabled destination filters by key name, or has the name in its S3 path."""
     if destination.get("enabled") is False:
         return False
     config, filters = (
@@ -26,6 +26,7 @@ def uses_key_name(destination: Mapping[str, Any]) -> bool:
 
 
 def _depends_on_name(rule: Mapping[str, Any]) -> bool:
+    """Return whether a filter rule could stop matching when a rotation changes the key's name."""
     operator, value = rule.get("operator"), str(rule.get("value"))
     if rule.get("field") != "api_key_name" or operator in ("exists", "not_exists"):
         return False

@@ -1,10 +1,12 @@
-"""Reading the pages of a listing so that no key is missed.
+"""Pages through the key listing without missing a key, despite concurrent changes.
 
-OpenRouter pages by offset, 100 entries a page, newest first; a page with fewer is the last. If a
-key is made meanwhile, the rest moves down and an entry comes twice, which does no harm. If one is
-deleted, the rest moves up, and an entry falls between two pages. So each page must begin with a key
-that is known. If it does not, reading goes on half a page further back. Starting over would never
-end in an account of thousands of keys where one is deleted every few seconds.
+OpenRouter pages by offset, with 100 keys per page, newest first; a shorter page is the last. A key
+created during the listing shifts the others down, so that one appears twice, which is harmless. A
+deletion shifts them up, so that a key could fall between two pages.
+
+Pages therefore overlap by one entry, and each page must start with a key that was already read. If
+it does not, reading resumes half a page earlier. Restarting from the first page might never finish
+in an account with thousands of keys and a deletion every few seconds.
 """
 
 from __future__ import annotations
@@ -14,30 +16,31 @@ from collections.abc import Callable
 from rotator.core.keys.model import IssuedKey
 
 PAGE_SIZE = 100
-"""Entries of a page that is not the last."""
+"""The number of entries in every page but the last."""
 MAX_PAGES = 1000
-"""Pages of one workspace that are read at most."""
+"""The maximum number of page requests for one listing."""
 
 KeyPage = tuple[IssuedKey, ...]
 
 
-def collect_key_pages(page_at: Callable[[int], KeyPage]) -> dict[str, IssuedKey] | str:
-    """Return every key of one workspace by its hash, or why they could not be told.
+def collect_key_pages(fetch_page: Callable[[int], KeyPage]) -> dict[str, IssuedKey] | str:
+    """Return every key of a workspace by hash, or an error message if the listing never ends.
 
     Args:
-        page_at: fetches the page that begins at an offset; what it raises passes through.
+        fetch_page: fetches the page at an offset. Its exceptions propagate.
     """
-    found: dict[str, IssuedKey] = {}
+    keys: dict[str, IssuedKey] = {}
     offset = 0
     for _ in range(MAX_PAGES):
-        page = page_at(offset)
-        if offset and (not page or page[0].hash not in found):
+        page = fetch_page(offset)
+        if offset and (not page or page[0].hash not in keys):
             offset = max(0, offset - PAGE_SIZE // 2)
             continue
-        if offset and page[0].hash == next(iter(found)):
+        # The server ignores the offset if a later page starts with the very first key.
+        if offset and page[0].hash == next(iter(keys)):
             return "the pages of the listing repeat themselves"
-        found.update((key.hash, key) for key in page)
+        keys.update((key.hash, key) for key in page)
         if len(page) < PAGE_SIZE:
-            return found
+            return keys
         offset += len(page) - 1
     return f"the listing does not end within {MAX_PAGES} pages"

@@ -34,7 +34,7 @@ _PAGE_OVERLAP_ROWS = 10
 
 @dataclass(frozen=True, slots=True)
 class _AssignmentState:
-    """A key's assignment state for one policy type. A change must quote it."""
+    """A key's assignments for one policy type. A write must quote them, as a check-and-set."""
 
     policy_ids: list[str]
     default_ids: list[str]
@@ -52,23 +52,26 @@ class PoliciesApi:
     """The guardrail policy endpoints. Threads may share an instance."""
 
     def __init__(
-        self, ask: RequestSender, get: Callable[[str, float], IssuedKey | None], clock: Clock
+        self,
+        request: RequestSender,
+        get_key: Callable[[str, float], IssuedKey | None],
+        clock: Clock,
     ) -> None:
-        """Take a function that sends a request, and one that returns a key or None if it is deleted."""
-        self._request = ask
-        self._get_key = get
+        """Take a request function, and a key lookup that returns None for a deleted key."""
+        self._request = request
+        self._get_key = get_key
         self._clock = clock
 
     def list_policies(self, workspace: str | None, seconds: float) -> tuple[PolicySummary, ...]:
-        """Return the policies of a workspace; see the port."""
-        left = start_countdown(self._clock, "list guardrail policies", seconds)
+        """Return the policies of a workspace; see `KeyIssuer.list_policies`."""
+        time_left = start_countdown(self._clock, "list guardrail policies", seconds)
         summaries: list[PolicySummary] = []
         for kind in _ROUTES:
             try:
-                summaries += self._list_policies_of_kind(kind, workspace, left)
+                summaries += self._list_policies_of_kind(kind, workspace, time_left)
             except RejectedError as error:
                 if kind is AttachmentKind.RATE_LIMIT_POLICY:
-                    continue  # a private beta, which most organizations are refused
+                    continue  # a private beta that most organizations cannot access
                 if error.status != 404:
                     raise
                 if kind is AttachmentKind.BUDGET_POLICY:
@@ -76,7 +79,7 @@ class PoliciesApi:
         return tuple(dict.fromkeys(summaries))
 
     def _list_policies_of_kind(
-        self, kind: AttachmentKind, workspace: str | None, left: Callable[[], float]
+        self, kind: AttachmentKind, workspace: str | None, time_left: Callable[[], float]
     ) -> list[PolicySummary]:
         operation, path = f"list {_ROUTES[kind]} policies", f"{_POLICIES_PATH}/{_ROUTES[kind]}"
         summaries: list[PolicySummary] = []
@@ -84,7 +87,7 @@ class PoliciesApi:
         while True:
             query = {"limit": str(PAGE_SIZE), "offset": str(offset), **_workspace_params(workspace)}
             page, total = self._request(
-                operation, path, partial(_parse_policy_page, kind), query, left()
+                operation, path, partial(_parse_policy_page, kind), query, time_left()
             )
             summaries += page
             if total <= offset + PAGE_SIZE:
@@ -94,16 +97,16 @@ class PoliciesApi:
     def get_assignment(
         self, key_hash: str, kind: AttachmentKind, workspace: str | None, seconds: float
     ) -> PolicyAssignment:
-        """Return a key's assignment for one policy type; see the port."""
+        """Return a key's assignment for one policy type; see `KeyIssuer.policy_assignment`."""
         operation = f"read the {kind.replace('_', ' ')} of a key"
-        left = start_countdown(self._clock, operation, seconds)
+        time_left = start_countdown(self._clock, operation, seconds)
         try:
-            state = self._fetch_assignment_state(operation, key_hash, kind, workspace, left())
+            state = self._fetch_assignment_state(operation, key_hash, kind, workspace, time_left())
         except RejectedError as error:
             if error.status == 403:
                 raise
             # 400 is the response for a deleted key, but also for one that was just created.
-            if error.status == 404 or self._get_key(key_hash, left()) is None:
+            if error.status == 404 or self._get_key(key_hash, time_left()) is None:
                 return PolicyAssignment()
             raise TransientError(SERVICE, operation, error.detail, status=error.status) from None
         policies = frozenset(Attachment(kind, policy_id) for policy_id in state.policy_ids)
@@ -112,10 +115,15 @@ class PoliciesApi:
     def assign(
         self, key_hash: str, policy: Attachment, workspace: str | None, seconds: float
     ) -> None:
-        """Assign a policy to a key; see the port. After a 409 the caller retries, which reads again."""
+        """Assign a policy to a key; see `KeyIssuer.assign_policy`.
+
+        A concurrent change causes a 409 (`TransientError`). The caller's retry re-reads the state.
+        """
         operation = f"assign the {policy} to a key"
-        left = start_countdown(self._clock, operation, seconds)
-        state = self._fetch_assignment_state(operation, key_hash, policy.kind, workspace, left())
+        time_left = start_countdown(self._clock, operation, seconds)
+        state = self._fetch_assignment_state(
+            operation, key_hash, policy.kind, workspace, time_left()
+        )
         if policy.id in state.policy_ids:
             return
         body = {
@@ -127,11 +135,13 @@ class PoliciesApi:
         }
         path = _assignment_path(key_hash)
         response = self._request(
-            operation, path, _parse_success_body, seconds=left(), method="PUT", body=body
+            operation, path, _parse_success_body, seconds=time_left(), method="PUT", body=body
         )
         if response.get("data") is True:
             return
-        state = self._fetch_assignment_state(operation, key_hash, policy.kind, workspace, left())
+        state = self._fetch_assignment_state(
+            operation, key_hash, policy.kind, workspace, time_left()
+        )
         if policy.id not in state.policy_ids:
             raise TransientError(SERVICE, operation, "OpenRouter did not confirm the assignment")
 
@@ -150,6 +160,7 @@ class PoliciesApi:
 
 
 def _assignment_path(key_hash: str) -> str:
+    """Return the API path of a key's policy assignments. Reject a hash that is not URL-safe."""
     if not is_valid_id(key_hash):
         raise RejectedError(
             SERVICE, "read the policies of a key", "not sent: not the hash of a key"
@@ -165,15 +176,15 @@ def _workspace_params(workspace: str | None) -> dict[str, str]:
     return {"workspace_id": workspace} if workspace else {}
 
 
-def _parse_success_body(exchange: RequestResult) -> Mapping[str, Any] | None:
-    return exchange.success_body
+def _parse_success_body(result: RequestResult) -> Mapping[str, Any] | None:
+    return result.success_body
 
 
 def _parse_policy_page(
-    kind: AttachmentKind, exchange: RequestResult
+    kind: AttachmentKind, result: RequestResult
 ) -> tuple[list[PolicySummary], int] | None:
     """Return a page of policies and the total count, or None if the response is malformed."""
-    body = exchange.success_body or {}
+    body = result.success_body or {}
     rows, total = body.get("data"), body.get("total_count")
     if not isinstance(rows, list) or type(total) is not int:
         return None
@@ -184,15 +195,15 @@ def _parse_policy_page(
         # Without a count, assume that keys have the policy.
         affects_keys = row.get("api_key_count") != 0 or bool(row.get("is_workspace_default"))
         migrated_from = row.get("legacy_guardrail_ids")
-        in_sync = row.get("is_legacy_mapped") is True  # in doubt, the policy is copied
+        in_sync = row.get("is_legacy_mapped") is True  # if in doubt, copy the policy
         mirrors = frozenset(migrated_from if in_sync and is_text_list(migrated_from) else ())
         summaries.append(PolicySummary(Attachment(kind, row["id"]), affects_keys, mirrors))
     return summaries, total
 
 
-def _parse_assignment_state(exchange: RequestResult) -> _AssignmentState | None:
+def _parse_assignment_state(result: RequestResult) -> _AssignmentState | None:
     """Return the assignment state in a response, or None if it is malformed."""
-    data = (exchange.success_body or {}).get("data")
+    data = (result.success_body or {}).get("data")
     if not isinstance(data, dict):
         return None
     assigned, defaults = data.get("policy_ids"), data.get("workspace_default_policy_ids")

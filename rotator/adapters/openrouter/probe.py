@@ -1,4 +1,4 @@
-"""OpenRouter's uninterpreted responses, for `rotator selftest`."""
+"""Sends single requests for `rotator selftest`, and returns OpenRouter's raw responses."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from rotator.ports import Clock
 from rotator.secret import MASK, Secret
 
 _IDENTIFIER_PATTERN = re.compile(r"[A-Za-z0-9_+/=-]{24,}", re.ASCII)
-"""What may be a key, or the id of a user or a workspace. Reports are meant to be published."""
+"""Text that may be a key, user id or workspace id. It is masked so that reports can be shared."""
 
 _RATE_LIMIT_HEADERS = (
     "retry-after",
@@ -30,7 +30,7 @@ _RATE_LIMIT_HEADERS = (
 
 
 class OpenRouterProbe:
-    """Implements `rotator.engine.selftest.probe.Probe`, whose methods have the documentation."""
+    """Implements `rotator.engine.selftest.probe.Probe`, which documents the methods."""
 
     def __init__(
         self,
@@ -39,21 +39,23 @@ class OpenRouterProbe:
         workspace: str | None,
         clock: Clock,
     ) -> None:
-        """Connect nothing yet.
+        """Validate the settings, without connecting.
 
         Args:
             workspace: where keys are listed and created; None for the default workspace.
 
         Raises:
-            ConfigurationError: the certificates or the proxy cannot be used.
-            Unauthorised: the management key cannot be sent in a header.
+            ConfigurationError: the CA certificates cannot be loaded, or the proxy URL is invalid.
+            UnauthorizedError: the management key cannot be sent in a header.
         """
         if not errors.is_header_safe(management_key):
             raise errors.management_key_error(
                 "read the management key", "it has characters that no key has"
             )
-        way = TransportConfig(SERVICE, settings.base_url, settings.ca_cert, settings.proxy())
-        self._client = OpenRouterClient(settings.base_url, way, None)
+        transport_config = TransportConfig(
+            SERVICE, settings.base_url, settings.ca_cert, settings.proxy()
+        )
+        self._client = OpenRouterClient(settings.base_url, transport_config, None)
         self._timeout = settings.timeout.total_seconds()
         self._management_key = management_key
         self._workspace = workspace
@@ -98,37 +100,41 @@ class OpenRouterProbe:
         query: Mapping[str, str] | None = None,
         body: JsonObject | None = None,
     ) -> ProbeResponse:
+        """Send one request without retries, by default with the management key.
+
+        A new key's plaintext is moved from the body into a `Secret`, so that it cannot be printed.
+        """
         credential = credential or self._management_key
-        answer = self._client.send(method, path, credential, self._timeout, query=query, body=body)
-        had_no_effect = errors.is_known_no_op(answer)
-        if isinstance(answer, NoResponse):
-            return ProbeResponse(None, answer.cause, had_no_effect=had_no_effect)
-        if not answer.is_complete:
-            return ProbeResponse(None, f"HTTP {answer.status}, but the response was cut short")
-        fields = answer.body if isinstance(answer.body, dict) else None
+        result = self._client.send(method, path, credential, self._timeout, query=query, body=body)
+        had_no_effect = errors.is_known_no_op(result)
+        if isinstance(result, NoResponse):
+            return ProbeResponse(None, result.cause, had_no_effect=had_no_effect)
+        if not result.is_complete:
+            return ProbeResponse(None, f"HTTP {result.status}, but the response was cut short")
+        fields = result.body if isinstance(result.body, dict) else None
         plaintext = fields.pop("key", None) if fields is not None else None
         return ProbeResponse(
-            answer.status,
-            _summarize_response(answer, credential),
+            result.status,
+            _summarize_response(result, credential),
             fields,
-            documented_error=answer.error is not None,
+            documented_error=result.error is not None,
             had_no_effect=had_no_effect,
-            retry_after=errors.parse_retry_delay(answer, self._clock.now()),
+            retry_after=errors.parse_retry_delay(result, self._clock.now()),
             rate_limit_headers={
-                name: _mask_identifiers(answer.headers[name], credential)
+                name: _mask_identifiers(result.headers[name], credential)
                 for name in _RATE_LIMIT_HEADERS
-                if name in answer.headers
+                if name in result.headers
             },
             secret=Secret(plaintext) if isinstance(plaintext, str) else None,
         )
 
 
-def _summarize_response(answer: OpenRouterResponse, credential: Secret) -> str:
-    if answer.error is not None:
-        return f"HTTP {answer.status}: {_mask_identifiers(answer.error['message'], credential)}"
-    if answer.success_body is not None:
-        return f"HTTP {answer.status}"
-    return f"HTTP {answer.status} in an undocumented format"
+def _summarize_response(response: OpenRouterResponse, credential: Secret) -> str:
+    if response.error is not None:
+        return f"HTTP {response.status}: {_mask_identifiers(response.error['message'], credential)}"
+    if response.success_body is not None:
+        return f"HTTP {response.status}"
+    return f"HTTP {response.status} in an undocumented format"
 
 
 def _mask_identifiers(text: str, credential: Secret) -> str:

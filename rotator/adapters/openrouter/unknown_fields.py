@@ -1,6 +1,6 @@
-"""Fields of a key that this version does not know, reduced to which of them look like settings.
+"""Finds the fields of a key object that this version does not know and that look like settings.
 
-Only names are kept, because an unknown value may be confidential.
+Only names and Boolean values are kept, because any other unknown value may be confidential.
 """
 
 from __future__ import annotations
@@ -55,6 +55,7 @@ def find_unknown_settings(entry: Mapping[str, Any]) -> frozenset[UnknownSetting]
 
 
 def _may_be_setting(name: str) -> bool:
+    """Return whether a field's name suggests a setting, as opposed to a counter or timestamp."""
     if not _FIELD_NAME_PATTERN.fullmatch(name):
         return False
     return (
@@ -64,9 +65,10 @@ def _may_be_setting(name: str) -> bool:
 
 
 def _has_value(value: Any, levels: int) -> bool:
-    """Check for anything but null, an empty value or a timestamp.
+    """Return whether a value is, or contains, anything but null, an empty value or a timestamp.
 
-    Zero is a value: a counter that starts at zero on the new key is not missing there.
+    Zero counts as a value, so that a counter that starts at zero on a new key is not reported as
+    missing there.
     """
     if isinstance(value, dict) and levels:
         return any(_has_value(inner, levels - 1) for inner in value.values())

@@ -1,7 +1,7 @@
-"""HashiCorp Vault (or OpenBao) through hvac: the secrets that consumers read, and our ledger.
+"""Stores applications' secrets and rotator's state in HashiCorp Vault or OpenBao, through hvac.
 
-`connection` sends one call, `login` and `token` provide its token, `client` puts both together,
-`consistency` retries stale reads, `kv` is the two ports, and `search` finds secrets.
+`connection` sends one request, `login` and `token` provide the token, and `client` combines them.
+`kv` implements the two store ports, `consistency` retries stale reads, and `search` finds secrets.
 """
 
 from __future__ import annotations

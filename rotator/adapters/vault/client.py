@@ -1,4 +1,4 @@
-"""One Vault, as all threads share it: calls with our token, mounts, and what `rotator check` asks."""
+"""The shared Vault client: authenticated requests, mount lookup and health queries."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from rotator.ports import Clock
 from rotator.wait_budget import WaitBudget
 
 ASSUMED_MOUNT_TTL_SECONDS = 300.0
-"""Seconds for which the first part of a path counts as its mount because Vault would not say."""
+"""How long a path's first segment is assumed to be its mount after Vault did not name one."""
 
 _CHECK_ROLE_HINT = (
     "the token comes from rotator's own login: check that the role in vault.auth grants the policy "
@@ -38,28 +38,28 @@ _CHECK_ROLE_HINT = (
 
 @dataclass(frozen=True, slots=True)
 class MountedPath:
-    """A secret's path, cut where its mount ends. The mount may have slashes inside."""
+    """A secret's path, split into the mount (which may contain slashes) and the rest."""
 
     mount: str
     rest: str
 
     @property
     def data(self) -> str:
-        """The API path of its values, as a policy names it."""
+        """The API path of the secret's values, as it is written in a policy."""
         return f"{self.mount}/data/{self.rest}"
 
     @property
     def metadata(self) -> str:
-        """The API path of its metadata, as a policy names it."""
+        """The API path of the secret's metadata, as it is written in a policy."""
         return f"{self.mount}/metadata/{self.rest}"
 
 
 @dataclass(frozen=True, slots=True)
 class VaultHealth:
-    """What a server says of itself without being asked for a token.
+    """A server's status from the unauthenticated health endpoint.
 
     Attributes:
-        skipped_node: whether the same address first led to a sealed or uninitialised node.
+        skipped_node: whether the same address first led to a sealed or uninitialized node.
     """
 
     sealed: bool
@@ -70,15 +70,15 @@ class VaultHealth:
 
 @dataclass(frozen=True, slots=True)
 class VaultTokenInfo:
-    """What Vault says of our own token.
+    """The properties of rotator's own token.
 
     Attributes:
-        policies: their names.
-        ttl: how long it lives, None for ever.
-        uses: how many more calls Vault takes with it, None for any number.
-        role: the AppRole that it is of, or None.
-        secret_id_ends: when the secret id ends that it was made with, None for never or unknown.
-        has_parent: whether it ends with the token that made it.
+        policies: the names of its token and identity policies.
+        ttl: its remaining lifetime, or None if it does not expire.
+        uses: its remaining uses, or None if they are unlimited.
+        role: the AppRole that issued it, or None.
+        secret_id_ends: when the AppRole secret ID expires; None if never, or if unknown.
+        has_parent: whether it is a child token, which is revoked together with its parent.
     """
 
     policies: frozenset[str]
@@ -90,7 +90,7 @@ class VaultTokenInfo:
 
 
 class VaultClient:
-    """The connections, the token and the known mounts of one Vault. Threads may share it."""
+    """The connections, token and known mounts of one Vault. Threads may share an instance."""
 
     def __init__(
         self,
@@ -101,17 +101,15 @@ class VaultClient:
         threads: int = 16,
         patience: WaitBudget | None = None,
     ) -> None:
-        """Prepare; nothing is sent before the first call.
+        """Validate the settings. Nothing is sent, not even a login, before the first call.
 
         Args:
-            settings: where Vault is.
-            login: how to get a token.
-            clock: for the life of the token.
-            threads: how many connections are kept open.
-            patience: how long calls may wait in all for answers that do not come.
+            login: how to obtain a token.
+            threads: the size of the connection pool.
+            patience: limits the total time spent on unanswered requests and on replication lag.
 
         Raises:
-            ConfigurationError: an unusable address, certificate or key.
+            ConfigurationError: a certificate, its key or the proxy URL is unusable.
         """
         patience = patience or WaitBudget()
         self._connection = VaultConnection(settings, threads, clock, patience)
@@ -120,23 +118,24 @@ class VaultClient:
         self._login = login
         self._clock = clock
         self._namespace = f"{(settings.namespace or '').strip('/')}/"
-        self._mounts: dict[str, float] = {}  # and until when each is believed to be one
+        self._mounts: dict[str, float] = {}  # each mount, and when its cache entry expires
 
     def close(self) -> None:
+        """Revoke the tokens from rotator's own logins, and close the connections."""
         self._token_manager.revoke_own_tokens()
         self._connection.close()
 
     def stay_logged_in(self) -> None:
-        """Renew the token if that is due, so that one that no call uses does not end.
+        """Log in or renew the token if that is due, so that an idle token does not expire.
 
         Raises:
-            Unauthorised: there is none.
-            Transient: there is none now.
+            UnauthorizedError: the login was rejected.
+            TransientError: Vault is unavailable.
         """
         self._token_manager.get_token()
 
     def attempts(self) -> Iterator[int]:
-        """Count the attempts of a write that unavailable nodes reject."""
+        """Yield attempt numbers for retrying a write on other nodes, within one timeout."""
         return self._connection.attempts()
 
     def call(
@@ -148,78 +147,87 @@ class VaultClient:
         changes: bool = False,
         absent: bool = False,
     ) -> VaultResponse:
-        """Send one call with our token, and return Vault's answer.
+        """Send a request with rotator's token, and return Vault's response.
 
-        A 403 is a definite no, so after one the call is repeated once if there is another
-        token. Otherwise only reads are repeated, as `Connection.send` describes.
+        A 403 means that the request had no effect, so even a write is retried after one: with the
+        same token once it has replicated, if it is new, and then once with a replacement token.
+        Otherwise only reads are retried, as `VaultConnection.send` describes.
 
         Args:
-            operation: what is asked, in a few words, for messages.
-            needs: the right that it takes, such as ``read on secret/data/x``.
-            changes: as for `Connection.send`.
-            absent: as for `Connection.send`.
+            operation: a short name of the request, for messages.
+            needs: the capability that the request needs, such as ``read on secret/data/x``.
+            changes: whether the request is a write.
+            absent: whether to return a 404 for a missing or deleted secret instead of raising.
 
         Raises:
-            Unauthorised: Vault refuses our token or our login.
-            Refused: a definite no; also if the token is valid and its policies do not allow this.
-            Transient, OutcomeUnknown: as `Connection.send`.
+            UnauthorizedError: Vault rejects the token or the login.
+            RejectedError: Vault rejects the request, for example because a valid token lacks the
+                capability.
+            TransientError, OutcomeUnknownError: as for `VaultConnection.send`.
         """
 
-        def send(held: CachedToken) -> VaultResponse | None:
+        def send(cached_token: CachedToken) -> VaultResponse | None:
             try:
-                answer = self._connection.send(
-                    operation, call, held.grant.token, changes=changes, absent=absent
+                response = self._connection.send(
+                    operation, call, cached_token.grant.token, changes=changes, absent=absent
                 )
             except UnauthorizedError:
                 return None  # an invalid token and a missing capability look the same
-            held.accepted.set()
-            return answer
+            cached_token.accepted.set()
+            return response
 
-        held = self._token_manager.get_token()
-        for last in (False, True):
-            is_new = not held.accepted.is_set() and not isinstance(self._login, TokenLogin)
-            answer = send(held)
-            if answer is None and is_new and self._await_replication(operation, held):
-                answer = send(held)
-            if answer is not None:
-                return answer
-            another = None if last else self._token_manager.replace_rejected(held)
-            if another is None:
+        cached_token = self._token_manager.get_token()
+        for is_last_attempt in (False, True):
+            is_new = not cached_token.accepted.is_set() and not isinstance(self._login, TokenLogin)
+            response = send(cached_token)
+            if response is None and is_new and self._await_replication(operation, cached_token):
+                response = send(cached_token)
+            if response is not None:
+                return response
+            replacement = (
+                None if is_last_attempt else self._token_manager.replace_rejected(cached_token)
+            )
+            if replacement is None:
                 break
-            held = another
-        raise self._diagnose_permission_denied(operation, held, needs)
+            cached_token = replacement
+        raise self._diagnose_permission_denied(operation, cached_token, needs)
 
-    def _await_replication(self, operation: str, held: CachedToken) -> bool:
-        """Wait until the node knows a token from our own login, and return whether it does.
+    def _await_replication(self, operation: str, cached_token: CachedToken) -> bool:
+        """Wait until Vault accepts a newly issued token, and return whether it does.
 
         A lagging standby rejects a token that the active node has just issued.
         """
-        if held.grant.max_uses:
-            return False  # each lookup would spend one of them
+        if cached_token.grant.max_uses:
+            return False  # each lookup would consume one of the token's uses
         retries = self.consistency.retries()
         try:
-            while not (valid := self._is_token_valid(operation, held)) and next(retries, False):
+            while not (valid := self._is_token_valid(operation, cached_token)) and next(
+                retries, False
+            ):
                 pass
         except ServiceError:
             return False
-        held.accepted.set()
+        cached_token.accepted.set()  # even if it is invalid, so that later calls do not wait again
         return valid
 
-    def _is_token_valid(self, operation: str, held: CachedToken) -> bool:
+    def _is_token_valid(self, operation: str, cached_token: CachedToken) -> bool:
+        """Return whether Vault accepts the token for a lookup of itself."""
         try:
             self._connection.send(
-                operation, lambda via: auth_methods.Token(via).lookup_self(), held.grant.token
+                operation,
+                lambda adapter: auth_methods.Token(adapter).lookup_self(),
+                cached_token.grant.token,
             )
         except UnauthorizedError:
             return False
         return True
 
     def _diagnose_permission_denied(
-        self, operation: str, held: CachedToken, needs: str
+        self, operation: str, cached_token: CachedToken, needs: str
     ) -> UnauthorizedError | RejectedError | TransientError:
-        """Ask what a 403 means: the token is dead, or it lacks a right."""
+        """Return the error for a 403, after checking if the token or its policy is at fault."""
         try:
-            valid = self._is_token_valid(operation, held)
+            valid = self._is_token_valid(operation, cached_token)
         except ServiceError:
             detail = "permission denied, and Vault cannot say now whether the token is valid"
             return TransientError(SERVICE, operation, detail, status=403)
@@ -230,56 +238,71 @@ class VaultClient:
         return UnauthorizedError(SERVICE, operation, detail, status=403)
 
     def locate(self, path: str) -> MountedPath:
-        """Return where a path's mount ends; Vault is asked once for each mount.
+        """Split a path at its mount, which is looked up in Vault once and then cached.
 
-        If Vault does not say (an old server, a policy), the first part is taken for the mount.
+        If Vault does not name the mount, because of its version or the policy, the path's first
+        segment is assumed to be the mount for `ASSUMED_MOUNT_TTL_SECONDS`.
 
         Raises:
-            Refused: the path is not usable, or its mount is not a KV engine of version 2.
-            Transient, Unauthorised: as for every call.
+            RejectedError: the path is invalid, or its mount is not a KV version 2 engine.
+            TransientError, UnauthorizedError: as for `call`.
         """
-        known = self.known(path)
-        if known is not None:
-            return known
-        found = self._fetch_mount(path)
-        mount = found or path.partition("/")[0]
+        cached = self.known(path)
+        if cached is not None:
+            return cached
+        reported_mount = self._fetch_mount(path)
+        mount = reported_mount or path.partition("/")[0]
         self.learn(
-            mount, math.inf if found else self._clock.monotonic() + ASSUMED_MOUNT_TTL_SECONDS
+            mount,
+            math.inf if reported_mount else self._clock.monotonic() + ASSUMED_MOUNT_TTL_SECONDS,
         )
         return MountedPath(mount, path[len(mount) + 1 :])
 
     def known(self, path: str) -> MountedPath | None:
-        """Return where a path's mount ends if that is known, without asking Vault.
+        """Split a path at its longest cached mount, or return None. This does not call Vault.
 
         Raises:
-            Refused: the path is not usable.
+            RejectedError: the path is invalid.
         """
         validate_secret_path(path)
         now = self._clock.monotonic()
-        found = [m for m, until in self._mounts.items() if path.startswith(m + "/") and now < until]
-        if not found:
+        candidates = [
+            name
+            for name, until in self._mounts.items()
+            if path.startswith(name + "/") and now < until
+        ]
+        if not candidates:
             return None
-        mount = max(found, key=len)
+        mount = max(candidates, key=len)
         return MountedPath(mount, path[len(mount) + 1 :])
 
     def learn(self, mount: str, until: float = math.inf) -> None:
-        """Remember a mount of a KV engine of version 2."""
-        self._mounts = {**self._mounts, mount: until}  # other threads may be reading the old one
+        """Cache a KV version 2 mount until the monotonic time `until`."""
+        # Copy on write, because other threads may be iterating over the current dictionary.
+        self._mounts = {**self._mounts, mount: until}
 
     def _fetch_mount(self, path: str) -> str | None:
+        """Ask Vault for a path's mount. Return None if Vault does not name it.
+
+        Raises:
+            RejectedError: the mount is not a KV version 2 engine.
+        """
         operation = "find mount"
         url = format_url("/v1/sys/internal/ui/mounts/{path}", path=path)
         try:
-            answer = self.call(operation, lambda via: via.get(url), needs=f"any right on {path}")
-        except RejectedError as refused:
-            if refused.status not in {403, 404}:
+            response = self.call(
+                operation, lambda adapter: adapter.get(url), needs=f"any right on {path}"
+            )
+        except RejectedError as error:
+            if error.status not in {403, 404}:
                 raise
             return None
-        name, kind, options = (answer.data.get(key) for key in ("path", "type", "options"))
+        name, kind, options = (response.data.get(key) for key in ("path", "type", "options"))
         if not isinstance(name, str):
             return None
         mount = name.strip("/")
-        if not path.startswith(mount + "/"):  # in a namespace below ours, it has all their names
+        # For a path in a child namespace, Vault prefixes the mount with the full namespace path.
+        if not path.startswith(mount + "/"):
             mount = mount.removeprefix(self._namespace)
         if not path.startswith(mount + "/"):
             raise TransientError(
@@ -295,40 +318,42 @@ class VaultClient:
         return mount
 
     def check(self) -> VaultHealth:
-        """Ask for the server's health; needs no token.
+        """Return the server's health, preferring an unsealed node. This needs no token.
 
         Raises:
-            Transient: no answer, or one that is not Vault's; also if it is not initialised.
-            Refused: redirected.
+            TransientError: there is no response, the response is not from Vault, or Vault is not
+                initialized.
+            RejectedError: the request was redirected.
         """
         operation = "check health"
         skipped = False
         for _ in self._connection.attempts():
-            said = self._fetch_health(operation)
-            if said.get("sealed") is not True and said.get("initialized") is not False:
+            health = self._fetch_health(operation)
+            if health.get("sealed") is not True and health.get("initialized") is not False:
                 break
             self._connection.reconnect()
             skipped = True
-        if said.get("initialized") is not True:
-            # `vault operator init` on a new node of an existing cluster would create a second cluster.
+        if health.get("initialized") is not True:
+            # `vault operator init` on a new node of an existing cluster would start a second one.
             detail = (
                 "it is not initialised\nif this node belongs to an existing cluster, join it with "
                 "`vault operator raft join`; run `vault operator init` only for a new, empty Vault"
             )
-            if "initialized" not in said:
+            if "initialized" not in health:
                 detail = f"the answer is not Vault's\n{CHECK_ADDRESS_HINT}"
             raise TransientError(SERVICE, operation, detail)
         return VaultHealth(
-            sealed=said.get("sealed") is True,
-            standby=said.get("standby") is True,
-            version=sanitize_message(str(said.get("version"))),
-            skipped_node=skipped and said.get("sealed") is not True,
+            sealed=health.get("sealed") is True,
+            standby=health.get("standby") is True,
+            version=sanitize_message(str(health.get("version"))),
+            skipped_node=skipped and health.get("sealed") is not True,
         )
 
     def _fetch_health(self, operation: str) -> Mapping[str, Any]:
+        """Read ``sys/health``, requesting status 200 so that no state is treated as an error."""
         return self._connection.send(
             operation,
-            lambda via: SystemBackend(via).read_health_status(
+            lambda adapter: SystemBackend(adapter).read_health_status(
                 method="GET",
                 standby_code=200,
                 performance_standby_code=200,
@@ -340,27 +365,27 @@ class VaultClient:
         ).document
 
     def token(self) -> VaultTokenInfo:
-        """Ask what Vault knows of our own token.
+        """Look up the properties of rotator's own token.
 
         Raises:
-            Unauthorised: it is refused.
-            Transient: as for every read.
+            UnauthorizedError: Vault rejects the token.
+            TransientError: Vault is unavailable.
         """
         data = self.call(
             "look up own token",
-            lambda via: auth_methods.Token(via).lookup_self(),
+            lambda adapter: auth_methods.Token(adapter).lookup_self(),
             needs="read on auth/token/lookup-self",
         ).data
         ttl = parse_ttl(data.get("ttl"))
         uses, meta = data.get("num_uses"), data.get("meta")
         role = meta.get("role_name") if isinstance(meta, dict) else None
         role = role if isinstance(role, str) else None
-        names = [
+        policies = [
             *_as_string_list(data.get("policies")),
             *_as_string_list(data.get("identity_policies")),
         ]
         return VaultTokenInfo(
-            policies=frozenset(names),
+            policies=frozenset(policies),
             ttl=timedelta(seconds=ttl) if ttl is not None else None,
             uses=uses if isinstance(uses, int) and uses > 0 else None,
             role=role,
@@ -369,80 +394,81 @@ class VaultClient:
         )
 
     def _fetch_secret_id_expiry(self, role: str) -> datetime | None:
-        """Ask for it, if the policy allows that."""
+        """Return when the AppRole secret ID expires; None if never, or if the lookup fails."""
         login = self._login
         if not isinstance(login, AppRoleLogin) or login.unwrapper is not None:
             return None
         try:
             data = self.call(
                 "look up own secret id",
-                lambda via: auth_methods.AppRole(via).read_secret_id(
+                lambda adapter: auth_methods.AppRole(adapter).read_secret_id(
                     role, login.secret_id().reveal(), mount_point=login.mount
                 ),
                 needs=f"update on auth/{login.mount}/role/{role}/secret-id/lookup",
             ).data
-            ends = datetime.fromisoformat(str(data.get("expiration_time")))
+            expires_at = datetime.fromisoformat(str(data.get("expiration_time")))
         except (ServiceError, ValueError):
             return None
-        return ends if ends.year > 1 else None  # Vault writes never as the year 1
+        return expires_at if expires_at.year > 1 else None  # Vault writes "never" as year 1
 
     def capabilities(self, paths: Iterable[str]) -> dict[str, frozenset[str]] | None:
-        """Ask which rights our token has.
+        """Look up the capabilities of rotator's token on the given paths.
 
         Args:
-            paths: API paths as a policy names them (`MountedPath.data`, `MountedPath.metadata`).
+            paths: API paths as written in a policy (`MountedPath.data`, `MountedPath.metadata`).
 
         Returns:
-            The capabilities of each path (``read``, ``update``, …; ``root`` means all, ``deny``
-            none); or None if the token may not even ask.
+            The capabilities for each path, such as ``read`` or ``update``, where ``root`` means all
+                and ``deny`` none. None if the token may not look up its own capabilities.
 
         Raises:
-            Transient, Unauthorised: as for every read.
+            TransientError, UnauthorizedError: as for `call`.
         """
-        wanted = list(paths)
+        path_list = list(paths)
         try:
             data = self.call(
                 "look up own rights",
-                lambda via: SystemBackend(via).get_capabilities(wanted),
+                lambda adapter: SystemBackend(adapter).get_capabilities(path_list),
                 needs="update on sys/capabilities-self",
             ).data
-        except RejectedError as refused:
-            if refused.status == 403:
+        except RejectedError as error:
+            if error.status == 403:
                 return None
             raise
-        return {path: frozenset(_as_string_list(data.get(path))) for path in wanted}
+        return {path: frozenset(_as_string_list(data.get(path))) for path in path_list}
 
 
 def _as_string_list(value: object) -> list[str]:
+    """Return the non-empty strings in a JSON list, or an empty list for any other value."""
     return (
-        [each for each in value if each and isinstance(each, str)]
+        [item for item in value if item and isinstance(item, str)]
         if isinstance(value, list)
         else []
     )
 
 
 def validate_secret_path(path: str) -> None:
-    """Refuse a path that could mean another place.
+    """Reject a path that is malformed or could address something other than the intended secret.
 
-    ``..`` matters most: it is not escaped on the way, so ``secret/a/../../sys/seal`` would reach
-    another endpoint.
+    The main risk is ``..``, which is not escaped in the URL: ``secret/a/../../sys/seal`` would
+    reach another endpoint.
 
     Raises:
-        Refused: the path is not ``mount/path``, or a part is empty, ``.`` or ``..``, begins or
-            ends with a space, or holds a character that cannot be printed.
+        RejectedError: the path is not ``mount/path``, or a segment is empty, is ``.`` or ``..``,
+            begins or ends with a space, or contains an unprintable character.
     """
     parts = path.split("/")
-    why = ""
+    problem = ""
     if len(parts) < 2:
-        why = "it must be MOUNT/PATH"
+        problem = "it must be MOUNT/PATH"
     elif not all(parts):
-        why = "a part of it is empty (a slash too many)"
+        problem = "a part of it is empty (a slash too many)"
     elif not {".", ".."}.isdisjoint(parts):
-        why = "a part of it is '.' or '..'"
+        problem = "a part of it is '.' or '..'"
     elif not path.isprintable():
-        why = "it holds a character that cannot be printed"
+        problem = "it holds a character that cannot be printed"
     elif any(part != part.strip() for part in parts):
-        why = "a part of it begins or ends with a space"
-    if why:
-        # The path is not repeated: what is wrong with it may be what a terminal should not get.
-        raise RejectedError(SERVICE, "find secret", f"the path is not usable: {why}")
+        problem = "a part of it begins or ends with a space"
+    if problem:
+        # Do not quote the path, which may contain control characters.
+        raise RejectedError(SERVICE, "find secret", f"the path is not usable: {problem}")

@@ -1,8 +1,8 @@
-"""The connections to Vault. hvac makes the calls, and urllib3 sends them.
+"""The HTTP connections to Vault. hvac builds the requests, and urllib3 sends them.
 
-hvac would send them by requests, which takes twice the time, sends the token along to wherever a
-server redirects, starts its time-out again with every byte that arrives, and raises exceptions that
-hold the token and the body of the request.
+hvac's default transport, requests, is not used. It takes twice as long, forwards the token when it
+follows a redirect, restarts its timeout with every byte that arrives, and raises exceptions that
+contain the token and the request body.
 """
 
 from __future__ import annotations
@@ -43,36 +43,38 @@ from rotator.secret import Secret
 from rotator.wait_budget import WaitBudget
 
 MAX_RESPONSE_BYTES = 4 * 1024 * 1024
-"""Bytes. With Raft's default limit a KV secret has at most 1 MiB, and more as JSON."""
+"""The maximum response size. By default Raft limits a KV secret to 1 MiB, which grows as JSON."""
 
 MAX_ATTEMPTS = 5
-"""Connections on which a request is tried while the nodes behind them cannot serve it."""
+"""The number of connections on which a request is tried while it reaches unavailable nodes."""
 
 _MAX_AVOIDED_NODES = 16
 
 VaultCall = Callable[[RawAdapter], RawVaultResponse]
-"""One call, given what sends it: ``lambda vault: KvV2(vault).read_secret_version(…)``."""
+"""Makes one request through an hvac adapter: ``lambda adapter: KvV2(adapter).read_…(…)``."""
 
 
 @dataclass(frozen=True, slots=True)
 class VaultSettings:
-    """How to reach one Vault server or cluster.
+    """The connection settings for one Vault server or cluster.
 
-    No variable (``VAULT_*``, ``HTTP_PROXY``) and no file in the home directory has a say.
+    The adapter ignores environment variables (``VAULT_*``, ``HTTP_PROXY``) and files in the home
+    directory.
 
     Attributes:
-        address: base URL (``https://vault.example.com:8200``), with a path if a proxy adds one. The
-            configuration has checked it.
-        namespace: Vault Enterprise or OpenBao namespace, sent with every call.
-        ca_cert: PEM file, or directory of PEM files, of the only authorities to trust;
-            None for those that this machine trusts.
-        client_cert: PEM file of the certificate for mutual TLS.
-        client_key: PEM file of its key, unencrypted; None if it is in `client_cert`.
+        address: the validated base URL, such as ``https://vault.example.com:8200``. It includes a
+            path if a reverse proxy needs one.
+        namespace: the Vault Enterprise or OpenBao namespace to send with each request.
+        ca_cert: a PEM file, or a directory of them, with the only certificate authorities to trust;
+            None for the system's trust store.
+        client_cert: the PEM file of the client certificate for mutual TLS.
+        client_key: the PEM file of its unencrypted key, or None if the key is in `client_cert`.
         tls_server_name: the name to send as SNI and to expect in the server's certificate; None for
             the host of `address`.
-        proxy: returns the URL of an HTTP proxy, or None. Called before each call, so that a new
-            password is used at once. It passes on encrypted bytes, so `address` must be https.
-        timeout: how long one call may take, from connecting to the last byte of the answer.
+        proxy: returns the URL of an HTTP proxy, or None. It is called before each request, so that
+            a new password takes effect immediately. The proxy only tunnels TLS, so `address` must
+            be HTTPS.
+        timeout: the limit for one request, from connecting to the last byte of the response.
     """
 
     address: str
@@ -86,20 +88,20 @@ class VaultSettings:
 
 
 class VaultConnection:
-    """The connections to one Vault, kept open and shared by all threads."""
+    """A pool of persistent connections to one Vault, shared by all threads."""
 
     def __init__(
-        self, settings: VaultSettings, threads: int, clock: Clock, patience: WaitBudget
+        self, settings: VaultSettings, pool_size: int, clock: Clock, wait_budget: WaitBudget
     ) -> None:
-        """Connect nothing yet.
+        """Validate the settings, without connecting.
 
         Raises:
-            ConfigurationError: an unusable address, certificate or key.
+            ConfigurationError: a certificate, its key or the proxy URL is unusable.
         """
         self._settings = settings
-        self._pool_size = threads
+        self._pool_size = pool_size
         self._clock = clock
-        self._wait_budget = patience
+        self._wait_budget = wait_budget
         self._avoided_nodes: tuple[str, ...] = ()
         self._cluster_down = False
         self._timeout = settings.timeout.total_seconds()
@@ -110,13 +112,14 @@ class VaultConnection:
         self._session.close()
 
     def shorten_timeout(self) -> None:
-        """Wait only a second for each further answer."""
+        """Limit all further requests to one second, so that they do not delay a shutdown."""
         self._timeout = min(self._timeout, 1.0)
 
     def reconnect(self) -> None:
-        """Discard the connection of this thread's last request, so that the next can reach another node.
+        """Discard the connection of this thread's last request, so the next may reach another node.
 
-        A load balancer such as a Kubernetes Service picks a node for each connection, not for each request.
+        A load balancer such as a Kubernetes Service picks a node per connection, not per request.
+        If DNS returns several addresses, the discarded node's address is tried last from now on.
         """
         if (connection := _current_request.connection) is not None:
             connection.discarded = True
@@ -124,7 +127,7 @@ class VaultConnection:
             self._avoided_nodes = (*others, connection.node_address)[-_MAX_AVOIDED_NODES:]
 
     def attempts(self) -> Iterator[int]:
-        """Count the attempts of a request that unavailable nodes reject. Together they get one timeout."""
+        """Yield up to `MAX_ATTEMPTS` attempt numbers for trying other nodes, within a timeout."""
         deadline = self._clock.monotonic() + self._wait_budget.attempt_timeout(self._timeout)
         for attempt in range(MAX_ATTEMPTS):
             yield attempt
@@ -143,36 +146,39 @@ class VaultConnection:
     ) -> VaultResponse:
         """Send a request and return its response.
 
-        If the node is unavailable, a read is repeated on a new connection. A write is sent only once.
+        If the node is unavailable, a read is retried on a new connection. A write is sent only
+        once.
 
         Args:
-            operation: what is asked, in a few words, for messages.
-            token: sent with it; None for calls that need none.
-            changes: whether the call may have had its effect though its answer was lost.
-            absent: whether to return Vault's 404 for a secret that does not exist or is deleted.
+            operation: a short name of the request, for messages.
+            token: the Vault token, or None for an unauthenticated request.
+            changes: whether the request is a write, which may take effect even if its response is
+                lost.
+            absent: whether to return a 404 for a missing or deleted secret instead of raising.
             root_namespace: whether the endpoint exists only in the root namespace.
 
         Raises:
-            Unauthorised: Vault refuses the token, or its policies do not allow the call.
-            CheckAndSetConflict, Refused, Transient: nothing happened.
-            OutcomeUnknown: `changes`, and whether it happened is not known.
+            UnauthorizedError: the token is invalid, or its policies do not allow the request.
+            CheckAndSetConflictError, RejectedError, TransientError: the request had no effect.
+            OutcomeUnknownError: the request is a write, and may have taken effect.
         """
         namespace = None if root_namespace else self._settings.namespace
         for _ in self.attempts():
-            answer = self._send_once(
+            result = self._send_once(
                 operation, call, token, namespace, changes=changes, absent=absent
             )
-            failed = answer if isinstance(answer, ServiceError) else None
-            unavailable = failed is not None and is_node_unavailable(failed)
-            if unavailable or (failed is not None and (failed.status or 500) >= 500):
+            error = result if isinstance(result, ServiceError) else None
+            unavailable = error is not None and is_node_unavailable(error)
+            if unavailable or (error is not None and (error.status or 500) >= 500):
                 self.reconnect()
             if not unavailable or changes or self._cluster_down:
                 break
-        # While no node works, each request makes one attempt, so that an outage does not multiply the load.
+        # While no node works, each request makes one attempt, so that an outage does not multiply
+        # the load. A write tries only one node, so it cannot show that the whole cluster is down.
         self._cluster_down = unavailable and (self._cluster_down or not changes)
-        if isinstance(answer, ServiceError):
-            raise answer
-        return answer
+        if isinstance(result, ServiceError):
+            raise result
+        return result
 
     def _send_once(
         self,
@@ -184,45 +190,51 @@ class VaultConnection:
         changes: bool,
         absent: bool,
     ) -> VaultResponse | ServiceError:
-        """Raise nothing, so that no traceback leads to the request."""
-        vault = RawAdapter(
+        """Make one attempt, and return its response or its error.
+
+        The error is returned and not raised, so that no traceback leads to the request and its
+        token.
+        """
+        adapter = RawAdapter(
             urlsplit(self._settings.address).path,
             token=token.reveal() if token else None,
             session=self._get_session(),
             namespace=namespace,
         )
         _current_request.sent, _current_request.connection = False, None
-        preference = DEPRIORITIZED_ADDRESSES.set(self._avoided_nodes)
+        context_token = DEPRIORITIZED_ADDRESSES.set(self._avoided_nodes)
         _current_request.seconds = self._wait_budget.attempt_timeout(self._timeout)
         try:
             with self._wait_budget.charge_wait(only_on_error=True):
-                reply = call(vault)
+                raw = call(adapter)
         except (OSError, ValueError, HTTPException, HTTPError, VaultError) as error:
-            told = describe_network_error(
+            detail = describe_network_error(
                 error, _current_request.seconds, self._transport_config.description, SERVICE
             )
+            # A write that failed before anything was sent certainly had no effect.
             return ambiguous_response_error(
-                operation, told, changes=changes and _current_request.sent
+                operation, detail, changes=changes and _current_request.sent
             )
         finally:
-            DEPRIORITIZED_ADDRESSES.reset(preference)
+            DEPRIORITIZED_ADDRESSES.reset(context_token)
         return interpret_response(
-            operation, reply, self._transport_config.description, changes=changes, absent=absent
+            operation, raw, self._transport_config.description, changes=changes, absent=absent
         )
 
     def _get_session(self) -> _HvacSession:
-        """Return the connections, made anew if a certificate, key or password was written anew.
+        """Return the session, recreating it if a TLS file or the proxy URL has changed.
 
-        A new certificate beside the old key is left alone until the new key is there as well.
+        While the new settings are invalid, the old session is kept. This happens when a certificate
+        has been replaced but its key has not been yet.
         """
-        files = self._stat_tls_files()
+        signatures = self._stat_tls_files()
         with suppress(ConfigurationError):
             if (
-                files != self._tls_file_signatures
+                signatures != self._tls_file_signatures
                 or self._settings.proxy() != self._transport_config.proxy_url
             ):
                 self._session = self._open_session()
-                self._tls_file_signatures = files
+                self._tls_file_signatures = signatures
         return self._session
 
     def _stat_tls_files(self) -> list[tuple[int, int, int] | None]:
@@ -230,12 +242,13 @@ class VaultConnection:
         return [_file_signature(file) for file in files if file is not None]
 
     def _open_session(self) -> _HvacSession:
+        """Load the TLS and proxy settings, and return a session with a new connection pool."""
         self._transport_config, parts = (
             _build_transport_config(self._settings),
             urlsplit(self._settings.address),
         )
         host, port = parse_host_and_port(self._settings.address)
-        name = self._settings.tls_server_name
+        server_name = self._settings.tls_server_name
         pool: urllib3.HTTPConnectionPool = _HttpPool(host, port, maxsize=self._pool_size)
         if self._transport_config.proxy_origin is not None:
             proxy = urllib3.ProxyManager(
@@ -246,20 +259,20 @@ class VaultConnection:
                 proxy_ssl_context=self._transport_config.tls_context,
             )
             proxy.pool_classes_by_scheme = {"https": _HttpsPool}
-            pool = proxy.connection_from_host(host, port, "https", {"server_hostname": name})
+            pool = proxy.connection_from_host(host, port, "https", {"server_hostname": server_name})
         elif parts.scheme == "https":
             pool = _HttpsPool(
                 host,
                 port,
                 maxsize=self._pool_size,
                 ssl_context=self._transport_config.tls_context,
-                server_hostname=name,
+                server_hostname=server_name,
             )
         return _HvacSession(pool)
 
 
 class _HvacSession:
-    """What hvac takes for a session of requests."""
+    """The subset of `requests.Session` that hvac uses, implemented on a urllib3 pool."""
 
     verify = cert = proxies = None
 
@@ -275,7 +288,7 @@ class _HvacSession:
         json: Any = None,
         **_: Any,
     ) -> RawVaultResponse:
-        """Send a call once, and read its answer up to a limit."""
+        """Send a request once, without redirects, and read the response up to the size limit."""
         response = self._pool.request(
             method.upper(),
             f"/{url.lstrip('/')}?{urlencode(params or {})}".rstrip("?"),
@@ -288,32 +301,40 @@ class _HvacSession:
         )
         with closing(response):
             body = response.read(MAX_RESPONSE_BYTES + 1, decode_content=False)
-        limit = MAX_RESPONSE_BYTES if len(body) > MAX_RESPONSE_BYTES else None
-        sent = headers.get("X-Vault-Token"), json
-        return RawVaultResponse(response.status, response.headers, body, sent, limit)
+        truncated_at = MAX_RESPONSE_BYTES if len(body) > MAX_RESPONSE_BYTES else None
+        request_secrets = headers.get("X-Vault-Token"), json
+        return RawVaultResponse(
+            response.status, response.headers, body, request_secrets, truncated_at
+        )
 
     def close(self) -> None:
         self._pool.close()
 
 
 def _build_transport_config(settings: VaultSettings) -> TransportConfig:
+    """Load the CA certificates, proxy and client certificate, reporting all problems together."""
     problems: list[str] = []
-    way = TransportConfig(SERVICE, settings.address, None, None)
+    # A fallback, so that the client certificate is checked even if the other settings are invalid.
+    transport_config = TransportConfig(SERVICE, settings.address, None, None)
     try:
-        way = TransportConfig(SERVICE, settings.address, settings.ca_cert, settings.proxy())
+        transport_config = TransportConfig(
+            SERVICE, settings.address, settings.ca_cert, settings.proxy()
+        )
     except ConfigurationError as error:
         problems += error.problems
     if settings.client_cert is not None:
         try:
-            # With an empty password an encrypted key is an error, not a question on the terminal.
-            way.tls_context.load_cert_chain(settings.client_cert, settings.client_key, password="")
+            # With an empty password, an encrypted key fails instead of prompting on the terminal.
+            transport_config.tls_context.load_cert_chain(
+                settings.client_cert, settings.client_key, password=""
+            )
         except (OSError, ValueError) as error:
             problems.append(
                 f"vault.client_cert: {settings.client_cert}: {_describe_certificate_error(error)}"
             )
     if problems:
         raise ConfigurationError(tuple(problems))
-    return way
+    return transport_config
 
 
 def _describe_certificate_error(error: Exception) -> str:
@@ -323,15 +344,16 @@ def _describe_certificate_error(error: Exception) -> str:
 
 
 def _file_signature(file: Path) -> tuple[int, int, int] | None:
+    """Return the inode, mtime and size to detect a replaced file, or None if it is missing."""
     try:
-        found = file.stat()
+        file_stat = file.stat()
     except OSError:
         return None
-    return found.st_ino, found.st_mtime_ns, found.st_size
+    return file_stat.st_ino, file_stat.st_mtime_ns, file_stat.st_size
 
 
 class _RequestState(threading.local):
-    """A thread's call: whether any of it may have reached Vault, and on which connection."""
+    """Whether this thread's current request may have reached Vault, and on which connection."""
 
     sent: bool = False
     connection: _TrackedHttpConnection | None = None
@@ -341,6 +363,8 @@ _current_request = _RequestState()
 
 
 class _TrackedHttpConnection(urllib3.connection.HTTPConnection):
+    """A connection that records its use in `_current_request`, and that can be discarded."""
+
     response_class = DeadlineResponse
     discarded = False
     node_address = ""
@@ -370,6 +394,7 @@ class _TrackedHttpConnection(urllib3.connection.HTTPConnection):
             self.node_address = self.sock.getpeername()[0]
 
     def request(self, *args: Any, **kwargs: Any) -> None:
+        """Connect before marking the request as sent, so that a failed connect is "not sent"."""
         if self.is_closed:
             self.connect()
         _current_request.sent, _current_request.connection = True, self

@@ -1,7 +1,7 @@
-"""What an answer of Vault means: a document, or one of `rotator.errors`.
+"""Interprets Vault's HTTP responses, and converts failures to `rotator.errors`.
 
-Statuses are those of Vault's documentation ("HTTP Status Codes",
-https://developer.hashicorp.com/vault/api-docs#http-status-codes), messages those of Vault 1.21.
+The status codes follow https://developer.hashicorp.com/vault/api-docs#http-status-codes, and the
+messages that are matched are those of Vault 1.21.
 """
 
 from __future__ import annotations
@@ -31,16 +31,17 @@ SERVICE = "vault"
 
 _CAS_MISMATCH_MESSAGE = "check-and-set parameter did not match the current version"
 _RETRYABLE_STATUSES = {412, 429, 472, 473, 474, 501}
-"""Not caught up, too many calls, standby, not initialised: said before anything is done.
+"""Statuses that Vault returns before it does anything: lagging, throttled, standby, uninitialized.
 
-A 503 (sealed, no active node) is not: it may come from a standby that had passed the call on.
+503 (sealed, or no active node) is excluded, because it may come from a standby that had already
+forwarded the request.
 """
 
 _NODE_UNAVAILABLE_STATUSES = frozenset({307, 412, 472, 473, 474, 501, 503})
-"""This node cannot serve the request, but another node of the cluster may.
+"""Statuses meaning that this node cannot serve the request, but another node may.
 
-It redirects to the active node, is behind it, is a standby or a secondary, is not initialised, is sealed,
-or has lost the active node.
+The node redirects to the active node, lags behind it, has lost it, is a standby or a secondary, is
+not initialized, or is sealed.
 """
 
 _NOT_VAULT_MESSAGE = "something that is not Vault's JSON"
@@ -48,13 +49,13 @@ _NOT_VAULT_MESSAGE = "something that is not Vault's JSON"
 _NO_ACTIVE_NODE_PATTERN = re.compile(
     "node not active|no active Vault|node is not the leader|standby mode"
 )
-"""A standby reports some of these with status 500."""
+"""Messages of a standby without an active node, some of which come with status 500."""
 
 _TOO_LARGE_PATTERN = re.compile("too large|exceeds allowed")
-"""Vault answers with a 500, although it did nothing and never will. Consul's own words are in it, too."""
+"""Size limit errors of Vault and Consul. Despite status 500, they are definite rejections."""
 
 _KV_UPGRADE_MESSAGE = "Upgrading from non-versioned"
-"""The engine gets versions (`vault kv enable-versioning`), which takes seconds."""
+"""The engine is being upgraded to version 2 (`vault kv enable-versioning`), which takes seconds."""
 
 _NO_ENGINE_PATTERN = re.compile(r'no handler for route "((?:auth/)?[^/"]+)')
 
@@ -64,16 +65,16 @@ _NEEDS_TLS_HINT = (
 )
 
 _MIN_ECHOED_CHARS = 8
-"""Characters from which on a text that was sent is in a message because it is repeated."""
+"""A sent value of at least this length that appears in an error message counts as an echo."""
 
 
 @dataclass(frozen=True, slots=True)
 class VaultResponse:
-    """What Vault answered to a call that succeeded, or to a read that found nothing (404).
+    """A successful response from Vault, or the 404 for a missing or deleted secret.
 
     Attributes:
-        document: the JSON object of the body. It may hold plaintext, so it is not printed.
-        date: Vault's clock (``Date``, aware, UTC), or None if a proxy removed it.
+        document: the JSON body. It is left out of `repr`, because it may contain plaintext.
+        date: Vault's clock from the ``Date`` header, or None if a proxy removed the header.
     """
 
     status: int
@@ -89,14 +90,14 @@ class VaultResponse:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class RawVaultResponse:
-    """What came back of a call.
+    """An HTTP response that has not been interpreted yet.
 
     Attributes:
-        headers: by any spelling of their names.
-        body: not decoded yet.
-        request_secrets: the token and the document that were sent. A message must not repeat them.
+        headers: the headers, with case-insensitive names.
+        body: the undecoded body.
+        request_secrets: the token and the JSON body that were sent, which no message may repeat.
         truncated_at: the number of bytes at which the body was cut off, or None if it is complete.
-        ok: for hvac, which leaves all answers to us.
+        ok: always true, so that hvac does not raise its own exceptions.
     """
 
     status: int
@@ -108,83 +109,85 @@ class RawVaultResponse:
 
 
 def interpret_response(
-    operation: str, reply: RawVaultResponse, where: str, *, changes: bool, absent: bool
+    operation: str, raw: RawVaultResponse, endpoint: str, *, changes: bool, absent: bool
 ) -> VaultResponse | ServiceError:
-    """Return what an answer from a place means; the other arguments are those of `Connection.send`."""
-    if (
-        reply.truncated_at is not None
-        and reply.status == 200
-        and reply.body[:1] == b"{"
-        and not changes
-    ):
-        detail = (
-            f"the response is larger than rotator's limit of {reply.truncated_at / 2**20:g} MiB"
-        )
-        return TooLargeError(SERVICE, operation, detail, status=reply.status)
-    status, document = reply.status, _parse_json_object(reply.body)
-    answer = VaultResponse(status, document or {}, parse_http_date(reply.headers.get("Date")))
+    """Convert a raw response to a `VaultResponse`, or return the error for the caller to raise.
+
+    Args:
+        endpoint: Vault's address, for messages.
+        changes: whether the request was a write. An ambiguous response then gives
+            `OutcomeUnknownError` instead of `TransientError`.
+        absent: whether the 404 for a missing or deleted secret counts as a success.
+    """
+    if raw.truncated_at is not None and raw.status == 200 and raw.body[:1] == b"{" and not changes:
+        detail = f"the response is larger than rotator's limit of {raw.truncated_at / 2**20:g} MiB"
+        return TooLargeError(SERVICE, operation, detail, status=raw.status)
+    status, document = raw.status, _parse_json_object(raw.body)
+    response = VaultResponse(status, document or {}, parse_http_date(raw.headers.get("Date")))
     if 200 <= status < 300 and (document is not None or (changes and status == 204)):
-        return answer
+        return response
     if 300 <= status < 400:
-        to = format_origin(reply.headers.get("Location"))
-        # A standby answers so, too, if it passed a write on and the active node's answer was lost.
+        location = format_origin(raw.headers.get("Location"))
+        # A standby also redirects if it forwarded a write and lost the active node's response.
         return (OutcomeUnknownError if changes else RejectedError)(
             SERVICE,
             operation,
-            f"redirected to {to}, where the token is not sent\n"
+            f"redirected to {location}, where the token is not sent\n"
             "set vault.address to the active node or to a load balancer that finds it",
             status=status,
         )
     if status == 413:
         return TooLargeError(SERVICE, operation, "the request is too large", status=status)
-    errors = answer.document.get("errors")
+    errors = response.document.get("errors")
     # A deleted version still has its metadata. A 404 with a message means that there is no mount.
-    if absent and status == 404 and (errors == [] or "metadata" in answer.data):
-        return answer
+    if absent and status == 404 and (errors == [] or "metadata" in response.data):
+        return response
     if not isinstance(errors, list):  # a proxy's own page, even a JSON one, has no such list
-        to_do = (
+        advice = (
             _NEEDS_TLS_HINT
-            if b"HTTP request to an HTTPS server" in reply.body
+            if b"HTTP request to an HTTPS server" in raw.body
             else CHECK_ADDRESS_HINT
         )
-        detail = f"{where} answered {status} with {_NOT_VAULT_MESSAGE}\n{to_do}"
+        detail = f"{endpoint} answered {status} with {_NOT_VAULT_MESSAGE}\n{advice}"
         return ambiguous_response_error(operation, detail, changes=changes, status=status)
-    told = " ".join(error for error in errors if isinstance(error, str))
-    sent = tuple(_iter_strings(reply.request_secrets))
-    if any(text in told for text in sent if len(text) >= _MIN_ECHOED_CHARS):
-        # A proxy that repeats requests may repeat an answer as well, which we would not recognise.
+    message = " ".join(error for error in errors if isinstance(error, str))
+    sent_strings = tuple(_iter_strings(raw.request_secrets))
+    if any(text in message for text in sent_strings if len(text) >= _MIN_ECHOED_CHARS):
+        # A proxy that echoes requests may also echo responses, whose secrets we could not mask.
         detail = "its message repeats what was sent, so it is not shown"
     else:
-        detail = sanitize_message(told, *sent) or f"refused ({status})"
-        if "Vault is sealed" in told:
-            detail += f"\nunseal {where} with `vault operator unseal`"
-        elif told == "internal error":
+        detail = sanitize_message(message, *sent_strings) or f"refused ({status})"
+        if "Vault is sealed" in message:
+            detail += f"\nunseal {endpoint} with `vault operator unseal`"
+        elif message == "internal error":
             detail += (
                 "\nsee Vault's own log: often its disk is full, or it cannot write its audit log"
             )
-        elif found := _NO_ENGINE_PATTERN.search(told):
-            detail = f"Vault has nothing at {found[1]}/\ncorrect that path in the configuration"
-            if not found[1].startswith("auth/"):
-                detail += f", or make it: `vault secrets enable -path={found[1]} -version=2 kv`"
+        elif match := _NO_ENGINE_PATTERN.search(message):
+            detail = f"Vault has nothing at {match[1]}/\ncorrect that path in the configuration"
+            if not match[1].startswith("auth/"):
+                detail += f", or make it: `vault secrets enable -path={match[1]} -version=2 kv`"
     if (
         status in _RETRYABLE_STATUSES
         or (status == 503 and not changes)
-        or _KV_UPGRADE_MESSAGE in told
+        or _KV_UPGRADE_MESSAGE in message
     ):
-        wait = reply.headers.get("Retry-After", "")
+        retry_after = raw.headers.get("Retry-After", "")
         return TransientError(
             SERVICE,
             operation,
             detail,
             status=status,
-            retry_after=float(wait) if wait.isascii() and wait.isdigit() else None,
+            retry_after=float(retry_after)
+            if retry_after.isascii() and retry_after.isdigit()
+            else None,
             pauses_writes=status == 429,
         )
-    if status == 400 and _CAS_MISMATCH_MESSAGE in told:
+    if status == 400 and _CAS_MISMATCH_MESSAGE in message:
         return CheckAndSetConflictError(SERVICE, operation, _CAS_MISMATCH_MESSAGE, status=status)
     if status in {401, 403}:
         return UnauthorizedError(SERVICE, operation, detail, status=status)
-    if _TOO_LARGE_PATTERN.search(told):
+    if _TOO_LARGE_PATTERN.search(message):
         return TooLargeError(SERVICE, operation, detail, status=status)
     if status < 500:
         return RejectedError(SERVICE, operation, detail, status=status)
@@ -192,7 +195,7 @@ def interpret_response(
 
 
 def is_node_unavailable(error: ServiceError) -> bool:
-    """Return whether the node responded that it cannot serve the request, while another node may."""
+    """Return whether the node responded that it cannot serve the request, but another may."""
     if error.status == 500:
         return _NO_ACTIVE_NODE_PATTERN.search(error.detail) is not None
     return error.status in _NODE_UNAVAILABLE_STATUSES and _NOT_VAULT_MESSAGE not in error.detail
@@ -212,31 +215,32 @@ def kv1_advice(mount: str) -> str:
 
 
 def describe_missing_capability(needs: str) -> str:
-    """Say which right a valid token lacks, such as ``read on secret/data/x``."""
-    allow = (
+    """Return the message and advice for a missing capability such as ``read on secret/data/x``."""
+    advice = (
         "correct that path, or add it to rotator's policy: `rotator vault-policy` prints all of it"
     )
-    return f"permission denied; needs {needs}\n{allow}"
+    return f"permission denied; needs {needs}\n{advice}"
 
 
 def ambiguous_response_error(
     operation: str, detail: str, *, changes: bool, status: int | None = None
 ) -> ServiceError:
-    """Return the error for a lost or odd answer, after which only a change is in doubt."""
+    """Return the error for a lost or malformed response: unknown for a write, else transient."""
     return (OutcomeUnknownError if changes else TransientError)(
         SERVICE, operation, detail, status=status
     )
 
 
-def _iter_strings(sent: Iterable[Any]) -> Iterator[str]:
-    waiting = list(sent)
-    while waiting:
-        value = waiting.pop()
+def _iter_strings(values: Iterable[Any]) -> Iterator[str]:
+    """Yield each string in nested JSON values, both verbatim and JSON-escaped, for masking."""
+    pending = list(values)
+    while pending:
+        value = pending.pop()
         if isinstance(value, dict):
-            waiting += value.values()
+            pending += value.values()
         elif isinstance(value, list):
-            waiting += value
-        elif isinstance(value, str) and len(value) >= 4:  # shorter ones are in every message
+            pending += value
+        elif isinstance(value, str) and len(value) >= 4:  # shorter ones would match by chance
             yield value
             yield json.dumps(value)[1:-1]
 

@@ -1,7 +1,7 @@
-"""The ways to log in to Vault: a given token, AppRole, Kubernetes, JWT and TLS certificate.
+"""The Vault login methods: static token, AppRole, Kubernetes, JWT and TLS certificate.
 
-Each holds functions that read its credentials, which are called at every login and raise
-`UnauthorizedError` if there is nothing to read. `rotator.adapters.vault.token` keeps the token valid.
+A method holds functions that read its credentials. They are called at every login, and raise
+`UnauthorizedError` if a credential is missing. `rotator.adapters.vault.token` renews the token.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from rotator.secret import Secret
 
 @dataclass(frozen=True, slots=True)
 class TokenGrant:
-    """A token, and how long it lives.
+    """A Vault token and its lifetime.
 
     Attributes:
-        ttl: seconds that it has left, or None if it never ends.
-        renewable: whether Vault renews it on request.
-        is_ttl_known: whether Vault was asked for the two above.
-        max_uses: for how many calls Vault takes it, or 0 if that does not matter.
+        ttl: the remaining seconds, or None if the token does not expire.
+        renewable: whether the token can be renewed.
+        is_ttl_known: whether `ttl` and `renewable` have been obtained from Vault.
+        max_uses: the number of requests that the token allows, or 0 if uses are not counted.
     """
 
     token: Secret
@@ -41,30 +41,30 @@ class TokenGrant:
 
 
 class LoginMethod(Protocol):
-    """One way to get a token."""
+    """A way to obtain a Vault token."""
 
     @property
     def stamp(self) -> Callable[[], object]:
-        """What changes when the credential's file is written anew, which asks for a new login."""
+        """A function whose result changes when the credential is replaced, to trigger a login."""
         ...
 
     def log_in(self, vault: VaultConnection) -> TokenGrant:
         """Read the credential, and log in with it.
 
         Raises:
-            Unauthorised: the credential is refused or cannot be read.
-            Transient: Vault did not answer, or cannot now.
+            UnauthorizedError: the credential is rejected or cannot be read.
+            TransientError: Vault is unavailable.
         """
         ...
 
 
 def constant_stamp() -> None:
-    """The stamp of a credential that asks for no new login when it is replaced."""
+    """The `stamp` of a credential whose replacement does not require a new login."""
 
 
 @dataclass(frozen=True, slots=True)
 class TokenLogin:
-    """A token that somebody else obtains, such as an agent that keeps it in a file.
+    """Uses a token that rotator is given, for example in a file that Vault Agent maintains.
 
     Attributes:
         advice: what to do if Vault rejects the token. It names where the token comes from.
@@ -74,14 +74,14 @@ class TokenLogin:
     stamp: Callable[[], object] = constant_stamp
     advice: str = "replace it with a valid token"
 
-    def log_in(self, vault: VaultConnection) -> TokenGrant:  # noqa: ARG002 - Vault is not asked
-        """Read the token. Most commands are done before its life matters, and save that call."""
+    def log_in(self, vault: VaultConnection) -> TokenGrant:  # noqa: ARG002 - no request is sent
+        """Read the token. Its TTL is looked up later, because most commands never need it."""
         return TokenGrant(self.token(), is_ttl_known=False)
 
 
 @dataclass(frozen=True, slots=True)
 class AppRoleLogin:
-    """Vault's AppRole method. With `wrapping`, the secret id is response-wrapped."""
+    """Vault's AppRole method. With an `unwrapper`, `secret_id` returns a wrapping token."""
 
     role_id: Callable[[], Secret]
     secret_id: Callable[[], Secret]
@@ -97,7 +97,7 @@ class AppRoleLogin:
             return request_token(
                 vault,
                 "log in by approle",
-                lambda via: auth_methods.AppRole(via).login(
+                lambda adapter: auth_methods.AppRole(adapter).login(
                     role_id.reveal(), secret_id.reveal(), use_token=False, mount_point=self.mount
                 ),
                 advice="make a new secret id, and put it where vault.auth.secret_id says",
@@ -105,16 +105,17 @@ class AppRoleLogin:
         except UnauthorizedError as error:
             if error.status != 403:
                 raise
-            locked = "Vault may have locked the role after refused secret ids"
-            told = f"{error.detail}\nwait 15 minutes, or correct vault.auth.mount: {locked}"
-        raise UnauthorizedError(SERVICE, "log in by approle", told, status=403)
+            lockout_hint = "Vault may have locked the role after refused secret ids"
+            detail = f"{error.detail}\nwait 15 minutes, or correct vault.auth.mount: {lockout_hint}"
+        raise UnauthorizedError(SERVICE, "log in by approle", detail, status=403)
 
 
 @dataclass(frozen=True, slots=True)
 class JwtLogin:
     """Vault's Kubernetes and JWT methods, which take the same request.
 
-    A projected token is replaced every hour; Vault's own token outlives it.
+    A projected service account token is replaced every hour. That needs no new login, because the
+    Vault token stays valid.
     """
 
     method: Literal["kubernetes", "jwt"]
@@ -128,7 +129,7 @@ class JwtLogin:
         return request_token(
             vault,
             f"log in by {self.method}",
-            lambda via: auth_methods.Kubernetes(via).login(
+            lambda adapter: auth_methods.Kubernetes(adapter).login(
                 self.role, jwt.reveal(), use_token=False, mount_point=self.mount
             ),
             advice=f"check auth/{self.mount} and its role {self.role} in Vault",
@@ -137,9 +138,9 @@ class JwtLogin:
 
 @dataclass(frozen=True, slots=True)
 class CertLogin:
-    """Vault's TLS certificate method: the connection's client certificate is the credential.
+    """Vault's TLS certificate method, in which the client certificate is the credential.
 
-    Without a role, Vault takes any that the certificate fits.
+    Without a `role`, Vault uses any role that matches the certificate.
     """
 
     role: str | None = None
@@ -150,74 +151,77 @@ class CertLogin:
         # hvac's own method would read the certificate's files and set them on its adapter.
         url = format_url("/v1/auth/{mount}/login", mount=self.mount)
         body = {"name": self.role} if self.role is not None else {}
-        to_do = f"check auth/{self.mount} in Vault, and vault.client_cert"
+        advice = f"check auth/{self.mount} in Vault, and vault.client_cert"
         return request_token(
-            vault, "log in by cert", lambda via: via.post(url, json=body), advice=to_do
+            vault, "log in by cert", lambda adapter: adapter.post(url, json=body), advice=advice
         )
 
 
 class SecretIdUnwrapper:
-    """Opens a response-wrapped secret id, once, and remembers what was in it.
+    """Unwraps a response-wrapped secret ID once, and caches it.
 
-    A wrapping token works one time only, so later logins use the remembered secret id, until
-    another wrapping token is put in its place.
-    https://developer.hashicorp.com/vault/docs/concepts/response-wrapping
+    A wrapping token is single-use, so later logins use the cached secret ID until the wrapping
+    token is replaced. https://developer.hashicorp.com/vault/docs/concepts/response-wrapping
     """
 
     def __init__(self, namespace: str | None = None) -> None:
-        """Take the namespace that is sent with every call."""
+        """Take the configured namespace, which may prefix a wrapping token's creation path."""
         self._namespace = f"{namespace.strip('/')}/" if namespace else ""
         self._lock = threading.Lock()
         self._cached_secret_id: tuple[str, Secret] | None = None
 
     def unwrap(self, vault: VaultConnection, token: Secret, mount: str) -> Secret:
-        """Return the secret id that a wrapping token holds.
+        """Return the secret ID in a wrapping token, after validating the token's creation path.
 
-        First Vault is asked where the token was made. Somebody who opened the true one could
-        have put another in its place; that one was made at another path.
+        An attacker who unwrapped the real token could have substituted another wrapping token,
+        which would have a different creation path.
 
         Raises:
-            Unauthorised: it is used or expired, or was not made by AppRole at this mount.
-            Transient: Vault did not answer, or cannot now.
+            UnauthorizedError: the token is used or expired, or was not created by AppRole at
+                `mount`.
+            TransientError: Vault is unavailable.
         """
+        # Hold the lock across the requests, so that only one thread spends the single-use token.
         with self._lock:
             if self._cached_secret_id is not None and self._cached_secret_id[0] == token.sha256():
                 return self._cached_secret_id[1]
-            made_at = _send_wrapping_request(
+            creation_path = _send_wrapping_request(
                 vault,
                 "look up the wrapping token",
-                lambda via: via.post("/v1/sys/wrapping/lookup", json={"token": token.reveal()}),
+                lambda adapter: adapter.post(
+                    "/v1/sys/wrapping/lookup", json={"token": token.reveal()}
+                ),
             ).get("creation_path")
-            # Only our own namespace may come before the path: every token may write what it
-            # likes below `cubbyhole/`, and have that wrapped.
-            here = f"({re.escape(self._namespace)})?auth/{re.escape(mount)}"
-            path = rf"{here}/role/[^/]+/(custom-)?secret-id"
-            if not isinstance(made_at, str) or not re.fullmatch(path, made_at):
+            # Allow only the configured namespace as a prefix. With any prefix, the path could be
+            # forged, because every token can write any path below `cubbyhole/` and wrap it.
+            mount_pattern = f"({re.escape(self._namespace)})?auth/{re.escape(mount)}"
+            path_pattern = rf"{mount_pattern}/role/[^/]+/(custom-)?secret-id"
+            if not isinstance(creation_path, str) or not re.fullmatch(path_pattern, creation_path):
                 raise UnauthorizedError(
                     SERVICE,
                     "unwrap secret_id",
                     f"the wrapping token was not made at auth/{mount}/role/ROLE/secret-id, "
                     "so the true one may have been opened\nfind out by whom, and make another",
                 )
-            text = _send_wrapping_request(
-                vault, "unwrap secret_id", lambda via: SystemBackend(via).unwrap(), token
+            secret_id = _send_wrapping_request(
+                vault, "unwrap secret_id", lambda adapter: SystemBackend(adapter).unwrap(), token
             ).get("secret_id")
-            if not isinstance(text, str):
+            if not isinstance(secret_id, str):
                 raise UnauthorizedError(SERVICE, "unwrap secret_id", "there is no secret_id in it")
-            self._cached_secret_id = token.sha256(), Secret(text)
+            self._cached_secret_id = token.sha256(), Secret(secret_id)
             return self._cached_secret_id[1]
 
 
 def _send_wrapping_request(
     vault: VaultConnection, operation: str, call: VaultCall, token: Secret | None = None
 ) -> Mapping[str, Any]:
-    """Return what Vault says of a wrapping token."""
+    """Look up or unwrap a wrapping token, and return the data. A rejection is a login error."""
     try:
         return vault.send(operation, call, token).data
     except (RejectedError, UnauthorizedError) as error:
-        refusal = error
+        rejection = error
     raise _to_login_error(
-        refusal,
+        rejection,
         "the wrapping token is used, expired or unknown: if rotator did not use it, the secret id has leaked\n"
         "make another",
     )
@@ -231,44 +235,48 @@ def request_token(
     *,
     advice: str = "",
 ) -> TokenGrant:
-    """Send a login, or the renewal of a token, and return what it grants. `to_do` helps if that is refused.
+    """Send a login or renewal request, and return the token that it grants.
+
+    Args:
+        renewed: for a renewal, the token to renew; None for a login.
+        advice: the next step to suggest if Vault rejects the request.
 
     Raises:
-        Unauthorised: refused.
-        Transient: Vault did not answer, or cannot now.
+        UnauthorizedError: Vault rejects the request.
+        TransientError: Vault is unavailable, or its response contains no token.
     """
     try:
         auth = vault.send(operation, call, renewed).document.get("auth")
     except (RejectedError, UnauthorizedError) as error:
-        refusal = error
+        rejection = error
     else:
-        text = auth.get("client_token") if isinstance(auth, dict) else None
-        if not isinstance(auth, dict) or not isinstance(text, str) or not text:
+        client_token = auth.get("client_token") if isinstance(auth, dict) else None
+        if not isinstance(auth, dict) or not isinstance(client_token, str) or not client_token:
             raise TransientError(SERVICE, operation, "the answer holds no token")
-        token = renewed or Secret(text)
+        token = renewed or Secret(client_token)
         return TokenGrant(
             token,
             parse_ttl(auth.get("lease_duration")),
             auth.get("renewable") is True,
             max_uses=auth.get("num_uses") or 0,
         )
-    if "CIDR" in refusal.detail:
+    if "CIDR" in rejection.detail:
         advice = "allow this address in the role's `secret_id_bound_cidrs` and `token_bound_cidrs`"
-    detail = refusal.detail.removesuffix(": %!w(<nil>)")  # Vault names a cause that it has not
-    raise _to_login_error(refusal, f"{detail}\n{refusal.advice or advice}")
+    detail = rejection.detail.removesuffix(": %!w(<nil>)")  # a formatting bug in Vault
+    raise _to_login_error(rejection, f"{detail}\n{rejection.advice or advice}")
 
 
 def _to_login_error(
-    refusal: RejectedError | UnauthorizedError, detail: str
+    rejection: RejectedError | UnauthorizedError, detail: str
 ) -> RejectedError | UnauthorizedError:
-    """Return a refusal of the credential; a redirect says nothing about it."""
-    if refusal.status in range(300, 400):
-        return refusal
-    return UnauthorizedError(SERVICE, refusal.operation, detail, status=refusal.status)
+    """Convert a rejection to `UnauthorizedError`. A redirect is returned unchanged."""
+    if rejection.status in range(300, 400):
+        return rejection
+    return UnauthorizedError(SERVICE, rejection.operation, detail, status=rejection.status)
 
 
 def parse_ttl(seconds: object) -> float | None:
-    """Return how long a token lives; None for ever, which Vault writes as 0."""
+    """Return a TTL in seconds, or None if it is 0 (no expiry), malformed or implausibly long."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         return None
     return float(seconds) if 0 < seconds <= MAX_DURATION.total_seconds() else None

@@ -1,6 +1,7 @@
-"""Looks through the KV engines of a Vault. It lists and reads, and changes nothing.
+"""Searches the KV engines of a Vault. It only lists and reads.
 
-Other engines are never read: a read below ``database/creds`` makes a credential.
+Other engines are never read, because a read can have side effects there: reading below
+``database/creds`` creates a credential.
 """
 
 from __future__ import annotations
@@ -21,28 +22,28 @@ from rotator.ports import Clock, SecretVersion
 T = TypeVar("T")
 
 MAX_REQUESTS_PER_SECOND = 200
-"""The most calls a second. A small Vault answers thousands."""
+"""The search's rate limit. Even a small Vault handles thousands of requests per second."""
 
 SEARCH_THREADS = 8
 _BATCH_SIZE = 4 * SEARCH_THREADS
-"""Secrets of which the values are in memory."""
+"""The number of secrets whose values are in memory at a time."""
 
 _MAX_ATTEMPTS = 3
 _MAX_RETRY_DELAY_SECONDS = 10.0
 _MAX_CONSECUTIVE_FAILURES = 8
-"""So many secrets in a row without an answer mean that Vault is away, not that one is damaged."""
+"""This many failed reads in a row mean that Vault is unavailable, not that a secret is damaged."""
 
 _CAPABILITIES_BATCH_SIZE = 500
 
 
 @dataclass(frozen=True, slots=True)
 class SecretListing:
-    """What there is to read.
+    """The secrets that a search found, and what it had to skip.
 
     Attributes:
-        secrets: their paths, in order.
-        closed: folders that our token may not list, with a slash at the end.
-        refused: secrets that our token may not read, or whose names no configuration can have.
+        secrets: the sorted paths of the readable secrets.
+        closed: the folders that the token may not list, each with a trailing slash.
+        refused: the secrets that the token may not read, or whose paths rotator does not support.
     """
 
     secrets: tuple[str, ...]
@@ -51,7 +52,7 @@ class SecretListing:
 
 
 class VaultSearch:
-    """A search with the rights of one token, at most `MAX_REQUESTS_PER_SECOND` calls a second."""
+    """Lists and reads secrets with one token's capabilities, at a limited request rate."""
 
     def __init__(self, client: VaultClient, clock: Clock) -> None:
         self._vault = client
@@ -59,136 +60,154 @@ class VaultSearch:
         self._store = VaultSecretStore(client)
 
     def engines(self) -> Mapping[str, str]:
-        """Return the kind of each engine that our token has a right in, by its mount.
+        """Return the type of each engine in which the token has any capability, by mount.
 
-        The kinds are ``kv-v2``, ``kv-v1``, and Vault's own words for others. This needs no right.
+        The types are ``kv-v2``, ``kv-v1``, and Vault's own names for other engines. The lookup
+        needs no capability. It also caches the KV version 2 mounts, which `find` relies on.
 
         Raises:
-            ServiceError: Vault does not say.
+            ServiceError: Vault does not return the engines.
         """
-        answer = self._vault.call(
+        response = self._vault.call(
             "list engines",
-            lambda via: via.get("/v1/sys/internal/ui/mounts"),
+            lambda adapter: adapter.get("/v1/sys/internal/ui/mounts"),
             needs="read on sys/internal/ui/mounts",
         )
-        told = answer.data.get("secret")
-        if not isinstance(told, dict):
+        engines = response.data.get("secret")
+        if not isinstance(engines, dict):
             raise TransientError(SERVICE, "list engines", "the answer names no engines")
-        kinds = {mount.strip("/"): _engine_kind(each) for mount, each in told.items()}
+        kinds = {mount.strip("/"): _engine_kind(engine) for mount, engine in engines.items()}
         for mount, kind in kinds.items():
             if kind == "kv-v2":
                 self._vault.learn(mount)
         return kinds
 
     def find(self, starts: Iterable[str], stopping: Callable[[], bool]) -> SecretListing:
-        """List every secret at and below some paths of KV engines of version 2.
+        """List all secrets at and below the given paths in KV version 2 engines, breadth first.
 
         Args:
-            starts: mounts, or paths in them. A path may be a secret, a folder or both.
-            stopping: ends the search early. Then the listing is not complete.
+            starts: mounts that `engines` returned, or paths in them. A path may be a secret, a
+                folder or both.
+            stopping: returns whether to stop early, in which case the listing is incomplete.
 
         Raises:
-            ServiceError: Vault does not answer.
+            ServiceError: Vault is unavailable.
         """
         folders = list(dict.fromkeys(starts))
-        found = {each for each in folders if "/" in each and self._vault.known(each) is not None}
-        closed, odd = list[str](), list[str]()
+        secret_paths = {
+            path for path in folders if "/" in path and self._vault.known(path) is not None
+        }
+        unlistable, invalid_paths = list[str](), list[str]()
         while folders:
-            below: list[str] = []
+            subfolders: list[str] = []
             for folder, names in self._map_rate_limited(self._list_folder, folders, stopping):
                 if isinstance(names, ServiceError):
                     raise names
                 if names is None:
-                    closed.append(f"{folder}/")
+                    unlistable.append(f"{folder}/")
                     continue
                 for name in names:
                     path = f"{folder}/{name.removesuffix('/')}"
                     if not _is_valid_path(path):
-                        odd.append(path)
+                        invalid_paths.append(path)
                     elif name.endswith("/"):
-                        below.append(path)
+                        subfolders.append(path)
                     else:
-                        found.add(path)
-            folders = sorted(set(below))
-        secrets = sorted(found)
-        allowed = self._filter_readable(secrets)
+                        secret_paths.add(path)
+            folders = sorted(set(subfolders))
+        secrets = sorted(secret_paths)
+        readable = self._filter_readable(secrets)
         return SecretListing(
-            tuple(each for each in secrets if each in allowed),
-            tuple(sorted(closed)),
-            (*odd, *(each for each in secrets if each not in allowed)),
+            tuple(secret for secret in secrets if secret in readable),
+            tuple(sorted(unlistable)),
+            (*invalid_paths, *(secret for secret in secrets if secret not in readable)),
         )
 
     def read(
         self, paths: Iterable[str], stopping: Callable[[], bool]
     ) -> Iterator[tuple[str, SecretVersion | ServiceError]]:
-        """Read the current versions of secrets, in their order.
+        """Yield each path, in order, with its current version or the error from reading it.
 
         Raises:
-            ServiceError: Vault does not answer any more, or refuses the token.
+            ServiceError: Vault has become unavailable, or rejects the token.
         """
-        silent = 0
-        for path, found in self._map_rate_limited(self._store.read, paths, stopping):
-            silent = silent + 1 if isinstance(found, TransientError) else 0
-            if silent == _MAX_CONSECUTIVE_FAILURES:
-                assert isinstance(found, TransientError)
-                raise found
-            yield path, found
+        consecutive_failures = 0
+        for path, result in self._map_rate_limited(self._store.read, paths, stopping):
+            consecutive_failures = (
+                consecutive_failures + 1 if isinstance(result, TransientError) else 0
+            )
+            if consecutive_failures == _MAX_CONSECUTIVE_FAILURES:
+                assert isinstance(result, TransientError)
+                raise result
+            yield path, result
 
     def _list_folder(self, folder: str) -> tuple[str, ...] | None:
-        """Return what is in a folder, or None if our token may not list it."""
+        """Return the entries of a folder, or None if the token may not list it."""
         try:
             return list_folder(self._vault, self._split_at_mount(f"{folder}/-"))
-        except RejectedError as refused:
-            if refused.status == 403:
+        except RejectedError as error:
+            if error.status == 403:
                 return None
             raise
 
     def _filter_readable(self, secrets: list[str]) -> set[str]:
-        """Return which secrets our token may read, so that no refusal fills Vault's audit trail."""
-        allowed: set[str] = set()
+        """Return the secrets that the token may read, to keep denials out of Vault's audit log.
+
+        If the token may not look up its capabilities, all secrets are returned.
+        """
+        readable: set[str] = set()
         for start in range(0, len(secrets), _CAPABILITIES_BATCH_SIZE):
-            part = secrets[start : start + _CAPABILITIES_BATCH_SIZE]
-            places = {path: self._split_at_mount(path).data for path in part}
-            rights = self._vault.capabilities(places.values())
-            allowed |= {
+            batch = secrets[start : start + _CAPABILITIES_BATCH_SIZE]
+            policy_paths = {path: self._split_at_mount(path).data for path in batch}
+            capabilities = self._vault.capabilities(policy_paths.values())
+            readable |= {
                 path
-                for path, place in places.items()
-                if rights is None or rights[place] & {"read", "root"}
+                for path, policy_path in policy_paths.items()
+                if capabilities is None or capabilities[policy_path] & {"read", "root"}
             }
-        return allowed
+        return readable
 
     def _split_at_mount(self, path: str) -> MountedPath:
-        place = self._vault.known(path)
-        assert place is not None
-        return place
+        """Split a path at its mount, which `engines` must have cached."""
+        mounted = self._vault.known(path)
+        assert mounted is not None
+        return mounted
 
     def _map_rate_limited(
-        self, work: Callable[[str], T], paths: Iterable[str], stopping: Callable[[], bool]
+        self, request: Callable[[str], T], paths: Iterable[str], stopping: Callable[[], bool]
     ) -> Iterator[tuple[str, T | ServiceError]]:
-        """Do something for each path in a few threads, and return the results in order."""
-        rest = iter(paths)
+        """Call `request` for each path in rate-limited parallel batches. Yield results in order.
+
+        An error that `_call_with_retries` returns is yielded in place of the result.
+        """
+        remaining_paths = iter(paths)
         with ThreadPoolExecutor(SEARCH_THREADS, thread_name_prefix="search") as pool:
-            while not stopping() and (some := list(islice(rest, _BATCH_SIZE))):
-                begun = self._clock.monotonic()
+            while not stopping() and (batch := list(islice(remaining_paths, _BATCH_SIZE))):
+                started_at = self._clock.monotonic()
                 yield from zip(
-                    some, pool.map(partial(self._call_with_retries, work), some), strict=True
+                    batch, pool.map(partial(self._call_with_retries, request), batch), strict=True
                 )
                 self._clock.sleep(
-                    begun + len(some) / MAX_REQUESTS_PER_SECOND - self._clock.monotonic()
+                    started_at + len(batch) / MAX_REQUESTS_PER_SECOND - self._clock.monotonic()
                 )
 
-    def _call_with_retries(self, work: Callable[[str], T], path: str) -> T | ServiceError:
-        """Try a few times. A refused token ends the search."""
+    def _call_with_retries(self, request: Callable[[str], T], path: str) -> T | ServiceError:
+        """Call `request`, retrying transient errors, and return its result or its error.
+
+        `UnauthorizedError` propagates, because a rejected token ends the search.
+        """
         for tries_left in reversed(range(_MAX_ATTEMPTS)):
             try:
-                return work(path)
-            except RejectedError as refused:
-                return refused
+                return request(path)
+            except RejectedError as rejection:
+                return rejection
             except TransientError as error:
                 if not tries_left:
                     return error
-                wait = error.retry_after
-            self._clock.sleep(min(1.0 if wait is None else wait, _MAX_RETRY_DELAY_SECONDS))
+                retry_after = error.retry_after
+            self._clock.sleep(
+                min(1.0 if retry_after is None else retry_after, _MAX_RETRY_DELAY_SECONDS)
+            )
         raise AssertionError
 
 

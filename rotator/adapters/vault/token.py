@@ -1,4 +1,4 @@
-"""The one Vault token of all threads, kept valid: renewed, replaced, and read again when it changed."""
+"""Keeps the Vault token that all threads share valid, by renewing it or logging in again."""
 
 from __future__ import annotations
 
@@ -25,39 +25,39 @@ from rotator.ports import Clock
 from rotator.secret import Secret
 
 RENEW_AT_TTL_FRACTION = 2 / 3
-"""The share of its life after which a token is renewed, at the latest."""
+"""The fraction of its TTL after which a token is renewed, at the latest."""
 RENEW_JITTER_FRACTION = 1 / 15
-"""The share by which it may be renewed earlier, so that replicas do not come at once."""
+"""The fraction by which renewal may be earlier, so that replicas do not renew simultaneously."""
 MIN_RENEWED_TTL_FRACTION = 0.9
-"""A renewal that gives less than this share of the last one shows that the token's end is near."""
+"""A renewal that grants less than this fraction of the last TTL is close to the maximum TTL."""
 
 FIRST_LOOKUP_DELAY_SECONDS = 60.0
-"""Seconds after which Vault is asked how long a token lives that somebody else obtained."""
+"""The delay before looking up the TTL of a token that rotator was given and did not log in for."""
 REFRESH_RETRY_SECONDS = 10.0
-"""Seconds between two tries to renew a token or to use a new credential, while the old one works."""
+"""The interval between attempts to renew or to use a new credential, while the old token works."""
 MIN_RELOGIN_INTERVAL_SECONDS = 10.0
-"""Seconds between two logins after a 403; each costs Vault a lease."""
+"""The minimum interval between logins after a 403, because each login creates a lease in Vault."""
 
 INVALID_SECRET_ID_MESSAGE = "invalid role or secret ID"  # noqa: S105 - an error text
 LOCKOUT_BACKOFF_SECONDS = 960.0
-"""Seconds between two logins with a secret id that Vault refuses.
+"""The interval between logins with a secret ID that Vault has rejected.
 
-Vault locks a role after five of them, also for the right secret id, and counts anew after 15 minutes without any:
-https://developer.hashicorp.com/vault/docs/concepts/user-lockout
+After five failed logins Vault locks the role, even for the correct secret ID. It resets the count
+after 15 minutes without a failure: https://developer.hashicorp.com/vault/docs/concepts/user-lockout
 """
 
 
 @dataclass(frozen=True, slots=True)
 class CachedToken:
-    """The token in use. Times are monotonic, and infinite for never.
+    """The token in use. Times are monotonic, and infinity means never.
 
     Attributes:
-        grant: the token and its life.
-        renew_at: when it is to be renewed.
-        expires_at: when it ends.
-        stamp: the credential's stamp when it was read.
-        use_counter: counts for how many calls it was given out.
-        accepted: set once Vault has accepted it, or once it is no use waiting for that.
+        grant: the token and its TTL.
+        renew_at: when to renew the token.
+        expires_at: when the token expires.
+        stamp: the value of `LoginMethod.stamp` at login, to detect a replaced credential.
+        use_counter: counts the requests for which the token was handed out.
+        accepted: set once Vault has accepted the token, or waiting for its replication has ended.
     """
 
     grant: TokenGrant
@@ -68,93 +68,111 @@ class CachedToken:
     accepted: threading.Event = field(default_factory=threading.Event)
 
     def consume_use(self) -> bool:
-        """Count one call, and tell whether Vault takes the token for it.
+        """Count one use, and return whether the token's use limit allows it.
 
-        To a call too many, Vault answers with a 500 if others are under way.
+        Uses are counted locally because Vault responds to an excess use with a 500, not a 403,
+        while other requests are in flight. `next` on the counter is atomic, so no lock is needed.
         """
         return not self.grant.max_uses or next(self.use_counter) <= self.grant.max_uses
 
 
 class VaultTokenManager:
-    """Logs in when a token is first needed, and renews it when it is used after two thirds of its life.
+    """Logs in when a token is first needed, and renews it on use after two thirds of its TTL.
 
-    It has no thread of its own: one of the threads that use the token does the work, and the
-    others go on with the old token as long as that works.
+    There is no background thread. One of the calling threads renews the token, while the others
+    continue with the current token as long as it is valid.
     """
 
-    def __init__(self, login: LoginMethod, vault: VaultConnection, clock: Clock) -> None:
-        """Send nothing yet."""
+    def __init__(self, login: LoginMethod, connection: VaultConnection, clock: Clock) -> None:
+        """Store the login method. The login is deferred until a token is needed."""
         self._login = login
-        self._connection = vault
+        self._connection = connection
         self._clock = clock
         self._lock = threading.Lock()
         self._cached: CachedToken | None = None
-        self._tokens_to_revoke: deque[Secret] = deque(maxlen=8)  # older ones end by themselves
+        self._tokens_to_revoke: deque[Secret] = deque(maxlen=8)  # older ones just expire
         self._last_login_error: ServiceError | None = None
-        self._lockout: tuple[object, float] | None = None  # a refused stamp, and until when
+        self._lockout: tuple[object, float] | None = None  # rejected stamp, end of backoff
         self._reread_not_before = self._relogin_not_before = -math.inf
 
     def get_token(self) -> CachedToken:
-        """Return a token that should be valid.
+        """Return a token for one request, after logging in or renewing if necessary.
 
         Raises:
-            Unauthorised: there is none.
-            Transient: there is none now.
+            UnauthorizedError: the login was rejected.
+            TransientError: a login is needed, and Vault is unavailable.
         """
-        held, failure = self._cached, self._last_login_error
+        cached_token, earlier_error = self._cached, self._last_login_error
         now = self._clock.monotonic()
-        if held is None or now >= held.expires_at or not held.consume_use():
+        if cached_token is None or now >= cached_token.expires_at or not cached_token.consume_use():
             with self._lock:
+                # Another thread may have logged in while this one waited for the lock.
                 if (
                     self._cached is not None
-                    and self._cached is not held
+                    and self._cached is not cached_token
                     and self._cached.consume_use()
                 ):
                     return self._cached
-                if self._last_login_error is not None and self._last_login_error is not failure:
-                    raise self._last_login_error  # of a thread before us: do not wait for a time-out each
+                # If its login failed, share the error, so that not every waiting thread times out.
+                if (
+                    self._last_login_error is not None
+                    and self._last_login_error is not earlier_error
+                ):
+                    raise self._last_login_error
                 return self._log_in()
-        changed = now >= self._reread_not_before and self._login.stamp() != held.stamp
-        if (changed or now >= held.renew_at) and self._lock.acquire(blocking=False):
+        changed = now >= self._reread_not_before and self._login.stamp() != cached_token.stamp
+        # The token is still valid, so do not wait if another thread is already refreshing it.
+        if (changed or now >= cached_token.renew_at) and self._lock.acquire(blocking=False):
             try:
-                if self._cached is held:
-                    self._refresh(held, now, changed=changed)
+                if self._cached is cached_token:  # otherwise another thread has just refreshed it
+                    self._refresh(cached_token, now, changed=changed)
             finally:
                 self._lock.release()
-        return self._cached or held
+        return self._cached or cached_token
 
-    def replace_rejected(self, refused: CachedToken) -> CachedToken | None:
-        """Return another token than one that Vault refused, or None if there is no other.
+    def replace_rejected(self, rejected: CachedToken) -> CachedToken | None:
+        """Return a replacement for a token that got a 403, or None if no other token is available.
 
-        Raises as `current` does.
+        Logins are limited to one per `MIN_RELOGIN_INTERVAL_SECONDS`, because a missing capability
+        also causes a 403. Raises the same errors as `get_token`.
         """
         with self._lock:
-            if self._cached is not refused and (self._cached is None or self._cached.consume_use()):
+            # Another thread may have replaced the token already.
+            if self._cached is not rejected and (
+                self._cached is None or self._cached.consume_use()
+            ):
                 return self._cached
             now = self._clock.monotonic()
-            if now < self._relogin_not_before and not refused.grant.max_uses:
+            if now < self._relogin_not_before and not rejected.grant.max_uses:
                 return None
             self._relogin_not_before = now + MIN_RELOGIN_INTERVAL_SECONDS
-            other = self._log_in()
-            return other if other.grant.token.sha256() != refused.grant.token.sha256() else None
+            replacement = self._log_in()
+            return (
+                replacement
+                if replacement.grant.token.sha256() != rejected.grant.token.sha256()
+                else None
+            )
 
     def revoke_own_tokens(self) -> None:
-        """Revoke the tokens that came from our own logins, unless Vault does not answer at once."""
+        """Revoke the tokens from rotator's own logins, unless Vault is slow or unavailable."""
         self._connection.shorten_timeout()
         while self._tokens_to_revoke:
             try:
                 self._connection.send(
                     "give the token back",
-                    lambda via: auth_methods.Token(via).revoke_self(),
+                    lambda adapter: auth_methods.Token(adapter).revoke_self(),
                     self._tokens_to_revoke.pop(),
                 )
             except TransientError:
                 return
             except ServiceError:
-                pass  # it has ended, or is a batch token, which nobody can revoke
+                pass  # it has expired, or is a batch token, which cannot be revoked
 
-    def _refresh(self, held: CachedToken, now: float, *, changed: bool) -> None:
-        """Use a credential that was written anew, or renew the token; if that fails, keep it."""
+    def _refresh(self, cached_token: CachedToken, now: float, *, changed: bool) -> None:
+        """Log in again if the credential `changed`, or else renew the token if that is due.
+
+        On failure, the current token is kept and a retry is scheduled. The caller holds the lock.
+        """
         if changed:
             try:
                 self._log_in()
@@ -162,18 +180,18 @@ class VaultTokenManager:
                 self._reread_not_before = now + REFRESH_RETRY_SECONDS
             else:
                 return
-        if now >= held.renew_at:
+        if now >= cached_token.renew_at:
             try:
-                grant = self._renew(held.grant)
+                grant = self._renew(cached_token.grant)
                 if grant is None:
                     self._log_in()
                 else:
-                    self._cache_token(grant, held.stamp).accepted.set()
+                    self._cache_token(grant, cached_token.stamp).accepted.set()
             except ServiceError:
-                self._cached = replace(held, renew_at=now + REFRESH_RETRY_SECONDS)
+                self._cached = replace(cached_token, renew_at=now + REFRESH_RETRY_SECONDS)
 
     def _renew(self, grant: TokenGrant) -> TokenGrant | None:
-        """Return the same token with a longer life, or None if its end is near."""
+        """Renew a token, or look up its TTL if unknown. Return None if a login is needed."""
         if not grant.is_ttl_known:
             return self._look_up_ttl(grant.token)
         if not grant.renewable or grant.ttl is None or grant.max_uses:
@@ -182,7 +200,7 @@ class VaultTokenManager:
             renewed = request_token(
                 self._connection,
                 "renew own token",
-                lambda via: auth_methods.Token(via).renew_self(),
+                lambda adapter: auth_methods.Token(adapter).renew_self(),
                 grant.token,
             )
         except UnauthorizedError:
@@ -190,20 +208,29 @@ class VaultTokenManager:
         return None if (renewed.ttl or math.inf) < grant.ttl * MIN_RENEWED_TTL_FRACTION else renewed
 
     def _look_up_ttl(self, token: Secret) -> TokenGrant:
+        """Return the token with the TTL that Vault reports, or without expiry after a 403."""
         try:
             data = self._connection.send(
-                "look up own token", lambda via: auth_methods.Token(via).lookup_self(), token
+                "look up own token",
+                lambda adapter: auth_methods.Token(adapter).lookup_self(),
+                token,
             ).data
         except UnauthorizedError:
-            # A policy without lookup-self, or a dead token: the next call shows it.
+            # The policy lacks lookup-self, or the token is invalid. The next request shows which.
             return TokenGrant(token)
         return TokenGrant(token, parse_ttl(data.get("ttl")), data.get("renewable") is True)
 
     def _log_in(self) -> CachedToken:
+        """Log in and cache the new token. The caller holds the lock.
+
+        A secret ID that Vault rejected is not sent again for `LOCKOUT_BACKOFF_SECONDS`, unless its
+        file changes. Until then, the last error is raised again.
+        """
+        # Take the stamp before reading the credential, so that a change in between is not missed.
         stamp, now = self._login.stamp(), self._clock.monotonic()
         if self._last_login_error is not None and self._lockout is not None:
-            refused, until = self._lockout
-            if stamp == refused and now < until:
+            rejected_stamp, until = self._lockout
+            if stamp == rejected_stamp and now < until:
                 raise self._last_login_error
         self._lockout = None
         try:
@@ -218,16 +245,17 @@ class VaultTokenManager:
         return self._cache_token(grant, stamp)
 
     def _cache_token(self, grant: TokenGrant, stamp: object) -> CachedToken:
+        """Make `grant` the current token, and schedule its renewal with jitter."""
         now = self._clock.monotonic()
-        renew_at = ends_at = math.inf
+        renew_at = expires_at = math.inf
         if not grant.is_ttl_known:
             renew_at = now + FIRST_LOOKUP_DELAY_SECONDS
         elif grant.ttl is not None:
-            share = random.uniform(  # noqa: S311
+            fraction = random.uniform(  # noqa: S311
                 RENEW_AT_TTL_FRACTION - RENEW_JITTER_FRACTION, RENEW_AT_TTL_FRACTION
             )
-            renew_at = now + max(grant.ttl * share, 1.0)
-            ends_at = now + grant.ttl
-        self._cached = CachedToken(grant, renew_at, ends_at, stamp)
-        self._cached.consume_use()  # for who logged in
+            renew_at = now + max(grant.ttl * fraction, 1.0)
+            expires_at = now + grant.ttl
+        self._cached = CachedToken(grant, renew_at, expires_at, stamp)
+        self._cached.consume_use()  # the calling thread's request
         return self._cached
