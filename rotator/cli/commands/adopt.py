@@ -48,7 +48,7 @@ def adopt(
     it is then kept until its next scheduled rotation.
 
     Use --all after you restore Vault from a backup, because the backup does not know about keys that
-    rotator created later. These keys become old keys, and are disabled and deleted as after any
+    were created later. These keys become old keys, and are disabled and deleted as after any
     rotation. If this Vault is a copy and the original is still in use, do not use --all: set
     `vault.copy_of` in the configuration instead.
 

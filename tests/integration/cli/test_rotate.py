@@ -156,7 +156,7 @@ def test_what_was_done_is_told_though_the_end_cannot_be_recorded(
     result = stand.call("rotate", "billing-api", "--json")
     assert result.exit_code == 0, result.output
     assert json.loads(result.stdout)["targets"][0]["new"] == stand.served()
-    assert "could not be recorded" in result.stderr
+    assert "the end of this command is not" in result.stderr
 
 
 def test_compromised_waits_until_the_disable_got_through(stand: Stand) -> None:
