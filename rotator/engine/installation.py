@@ -47,7 +47,7 @@ PLACEHOLDER_INSTALLATION = Installation("0" * 16)
 _ID_PATTERN = re.compile(r"[0-9a-f]{16}")
 _MAX_WRITE_ATTEMPTS = 3
 _DELETED_MESSAGE = (
-    "it was deleted; bring it back (`vault kv undelete`), or type `rotator adopt --all`"
+    "the document was deleted; restore it (`vault kv undelete`), or run `rotator adopt --all`"
 )
 
 
@@ -211,7 +211,9 @@ def _write_if_changed(
             # change.
             return stored
         return desired
-    raise TransientError("vault", "make the installation's id", "it is not there after the write")
+    raise TransientError(
+        "vault", "store the installation id", "the document is missing after the write"
+    )
 
 
 def _encode_installation(installation: Installation) -> dict[str, Any]:
@@ -244,7 +246,8 @@ def _decode_installation(
             if will_recreate:
                 return None
             raise _build_read_error(
-                "Vault deleted it for its age (`delete_version_after`); `rotator run --once` makes it again"
+                "Vault deleted the document (`delete_version_after`); "
+                "run `rotator run --once` to recreate it"
             )
         raise _build_read_error(_DELETED_MESSAGE)
     if document is None:
@@ -254,10 +257,12 @@ def _decode_installation(
         schema = 0
     if schema > SCHEMA_VERSION:
         raise _build_read_error(
-            f"its schema {schema} is newer than this program's, {SCHEMA_VERSION}"
+            f"its schema {schema} is newer than this release's ({SCHEMA_VERSION}); upgrade rotator"
         )
     if schema != SCHEMA_VERSION or not _is_installation_id(installation_id):
-        raise _build_read_error("it cannot be understood; it is left as it is")
+        raise _build_read_error(
+            "the document is invalid and was left unchanged; restore an older version"
+        )
     instance, copied_from = document.get("instance"), document.get("copied_from")
     return Installation(
         id=str(installation_id),

@@ -259,11 +259,16 @@ class RateLimiter:
             cause = f"The pause ends at {self._throttled_until_utc:%H:%M:%S} UTC"
         elif self._is_quota_exhausted(priority):
             cause = (
-                f"{self._unsynced_writes + self._synced_writes} of the account's {self._writes_per_day} changes a day are made, and the "
-                "rest is kept for other work (openrouter.writes_per_day)"
+                f"{self._unsynced_writes + self._synced_writes} of the account's "
+                f"{self._writes_per_day} daily key changes are used, and the rest is reserved "
+                "for more urgent work (openrouter.writes_per_day)"
             )
         return TransientError(
-            "openrouter", "wait for a place", cause, retry_after=wait, pauses_writes=is_throttled
+            "openrouter",
+            "wait for the rate limiter",
+            cause,
+            retry_after=wait,
+            pauses_writes=is_throttled,
         )
 
     def quota_used_fraction(self) -> float:

@@ -83,12 +83,13 @@ def find_current_spend_anomalies(context: Context) -> dict[str, str]:
         name, has_limit = target.name, target.key.limit not in (None, inf)
         if not has_limit and name in total_anomalies:
             messages[name] = (
-                f"{total_anomalies[name]}. It has no `limit` in the configuration: set one, or stop the program"
+                f"{total_anomalies[name]}. It has no `limit` in the configuration: "
+                "set one, or stop the application"
             )
         elif has_limit and name in byok_anomalies and not _limit_counts_byok(context, target):
             messages[name] = (
                 f"{byok_anomalies[name]}, through BYOK. Its limit does not count BYOK: set "
-                "`include_byok_in_limit = true`, or stop the program"
+                "`include_byok_in_limit = true`, or stop the application"
             )
     return messages
 

@@ -152,7 +152,7 @@ def save_usage(
                 "spending",
             )
     except (ServiceError, AuditUnavailableError) as error:
-        log.warning("what the targets spent could not be saved, and will be later: %s", error)
+        log.warning("failed to save spending, will retry: %s", error)
         return
     context.fleet.usage.store(current)
 

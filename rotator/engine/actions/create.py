@@ -37,7 +37,7 @@ def create_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool) -> 
         rejection = error.detail.rstrip(".")
     minted = create_key(attempt, replace(spec, tags=()), emergency=emergency)
     report_not_inherited(
-        attempt, f"The new key has no tags, because they were refused: {rejection}."
+        attempt, f"The new key has no tags, because OpenRouter rejected them: {rejection}."
     )
     return minted
 

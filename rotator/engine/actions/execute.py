@@ -202,7 +202,7 @@ def _try_edit_ledger(attempt: ActionAttempt, edit: edits.LedgerEdit) -> None:
     try:
         attempt.edit_ledger(edit)
     except (RotatorError, ServiceError) as error:
-        log.warning("the failure could not be noted in the ledger: %s", error)
+        log.warning("failed to record the failure in the ledger: %s", error)
 
 
 def _choose_failure_edit(

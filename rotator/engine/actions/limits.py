@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from rotator.core.formatting import format_exact_money, format_money
 from rotator.core.ledger.edits import MarkLostLimitReported, RecordByokWarning, RecordLimitWarning
 from rotator.core.model.actions import SetKeyLimit
 from rotator.core.planner.lost_limit import describe_lost_limit
@@ -28,7 +29,11 @@ def set_key_limit(attempt: ActionAttempt, action: SetKeyLimit) -> None:
     """
     limit = action.limit
     if _is_limit_contested(attempt, action):
-        detail = f"it is ${limit.amount:g} here, but is raised each time: by another rotator, with other settings?"
+        assert limit.amount is not None  # Only a lower limit can be contested.
+        detail = (
+            f"another writer keeps raising the limit above {format_exact_money(limit.amount)}; "
+            "check for another rotator with different settings"
+        )
         raise ActionFailedError(
             Reason.LIMIT_NOT_SET, detail, retry_after=_RETRY_AFTER_REJECTION_SECONDS
         )
@@ -86,8 +91,8 @@ def report_limit_warning(attempt: ActionAttempt, edit: RecordLimitWarning) -> No
     attempt.edit_ledger(edit)
     warning, name = edit.warning, attempt.snapshot.target.name
     log.warning(
-        "target %s has spent %d %% of its limit: $%.2f of $%.2f",
-        name, warning.share, warning.spent, warning.limit,
+        "target %s has spent %d %% of its limit: %s of %s",
+        name, warning.share, format_money(warning.spent), format_exact_money(warning.limit),
     )  # fmt: skip
     event = TargetSpending(
         phase=Phase.OUTCOME,
@@ -115,9 +120,9 @@ def report_byok_warning(attempt: ActionAttempt, edit: RecordByokWarning) -> None
     attempt.edit_ledger(edit)
     warning, name = edit.warning, attempt.snapshot.target.name
     log.warning(
-        "target %s has spent $%.2f including BYOK, but its limit of $%.2f does not count BYOK: "
+        "target %s has spent %s including BYOK, but its limit of %s does not count BYOK: "
         "set `include_byok_in_limit = true` to enforce the limit on both",
-        name, warning.spent, warning.limit,
+        name, format_money(warning.spent), format_exact_money(warning.limit),
     )  # fmt: skip
     event = TargetByokSpending(
         phase=Phase.OUTCOME,

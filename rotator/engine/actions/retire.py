@@ -225,7 +225,10 @@ def _require_peers_known(attempt: ActionAttempt, entry: RetiringKey, *, emergenc
         ServiceError: another ledger that lists the key could not be read.
     """
     if not (attempt.context.fleet.index.is_complete or emergency or entry.never_served):
-        detail = "The configuration has a mistake or a group cannot be read: mend that first."
+        detail = (
+            "Old keys are not disabled or deleted while the configuration is invalid or a "
+            "customer list is unreadable. Run `rotator check`."
+        )
         raise ActionFailedError(
             Reason.OTHERS_UNREAD, detail, retry_after=_PEER_RETRY_SECONDS, is_expected=True
         )

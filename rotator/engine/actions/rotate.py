@@ -192,7 +192,7 @@ def _create_new_key(attempt: ActionAttempt, spec: NewKeySpec, *, emergency: bool
             # This is the response to a different request. If that key were taken for ours, it would
             # be abandoned and deleted.
             raise OutcomeUnknownError(
-                "openrouter", "create a key", "the answer is about another key"
+                "openrouter", "create a key", "the response describes a different key"
             )
         attempt.candidate = minted
         return minted.key
@@ -363,7 +363,7 @@ def _probe_key(attempt: ActionAttempt, secret: Secret) -> ServiceError | None:
     except ServiceError as error:
         return error
     if caller is None:
-        return RejectedError("openrouter", "verify the key", "it is not accepted")
+        return RejectedError("openrouter", "verify the key", "the key was rejected")
     return None
 
 

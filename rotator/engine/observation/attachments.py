@@ -66,8 +66,8 @@ def read_attachment_listings(
     started_at, listings = clock.monotonic(), dict[AttachmentKind, AttachmentListing]()
     with cache.single_flight(timeout) as acquired:
         if not acquired:
-            operation = "list what keys are attached to"
-            raise TransientError("openrouter", operation, "another worker still does")
+            operation = "list guardrails and allowlists"
+            raise TransientError("openrouter", operation, "another worker is still listing")
         for kind in LISTABLE_KINDS:
             scope, now = _listing_scope(kind, workspace), clock.monotonic()
             # Checked under the lock, because the previous holder may have just refreshed the cache.
@@ -244,8 +244,9 @@ def describe_missing_permissions(context: Context) -> str | None:
     if not any(rejection.status == 403 for rejection in rejections):
         return None
     return (
-        "The management key lacks a right, so a new key may lack what the old one has: at OpenRouter, let it "
-        "read and write guardrails (including policies), provider keys and log destinations"
+        "The management key lacks a permission, so new keys may not inherit guardrails or "
+        "allowlists: at OpenRouter, allow it to read and write guardrails (including policies), "
+        "provider keys and log destinations"
     )
 
 

@@ -21,7 +21,7 @@ from rotator.engine.observation.observe import parse_ledger_record
 from rotator.ports import LedgerStore, SecretVersion
 
 _RECOVERED_GROUP_NOTE = (
-    "its customers continue as they are; add the plans, `max_limit` and what else it had"
+    "its customers are unchanged; restore the group's plans, `max_limit` and other settings"
 )
 
 _CUSTOMER_SAMPLE_SIZE = 5

@@ -72,7 +72,7 @@ def scan_peer_ledgers(
     with context.fleet.peer_scan.single_flight(timeout) as acquired:
         if not acquired:
             return TransientError(
-                "vault", f"read {ledger_document_name('')}", "another worker still does"
+                "vault", f"read {ledger_document_name('')}", "another worker is still reading"
             )
         with context.wait_budget.charge_wait():
             return _scan_if_stale(context, seconds)
@@ -95,18 +95,20 @@ def _scan_if_stale(context: Context, timeout: float) -> ServiceError | None:
             names += [subfolder + name for name in context.ledgers.names(folder + subfolder)]
         for name in (name for name in names if not name.endswith("/")):
             if context.clock.monotonic() - started_at > timeout:
-                return TransientError("vault", f"read {folder}", "there are too many")
+                return TransientError(
+                    "vault", f"read {folder}", "timed out before all ledgers were read"
+                )
             try:
                 _read_peer_ledger(context, name)
             except RejectedError as error:
                 rejection = error
     except TransientError as error:
-        log.warning("ledgers of other configurations: %s", error)
+        log.warning("failed to read ledgers of other configurations: %s", error)
         return error
     except (RejectedError, UnauthorizedError) as error:
         rejection = error
     if rejection is not None:
-        log.info("ledgers of other configurations are not read: %s", rejection)
+        log.info("skipping unreadable ledgers of other configurations: %s", rejection)
     fleet.peer_scan.record(started_at, rejection)
     return rejection
 

@@ -31,5 +31,5 @@ def resolve_plan(context: Context, observation: Observation) -> Plan:
         if observation.snapshot.served_key_accepted:
             context.fleet.dead_keys.mark_alive(observation.snapshot.target.name)
     raise TransientError(
-        "rotator", "plan", f"still asks for more after {_MAX_OBSERVATION_ROUNDS} observations"
+        "rotator", "plan", f"no final plan after {_MAX_OBSERVATION_ROUNDS} observations"
     )

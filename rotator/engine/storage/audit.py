@@ -170,6 +170,6 @@ def _handle_provider_error(context: Context, error: ServiceError) -> None:
         except UnauthorizedError as unauthorized:
             context.rate_limiter.block_writes(str(unauthorized))
         except ServiceError:
-            log.warning("a 403 could not be confirmed by asking about the management key")
+            log.warning("failed to check the management key after a 403 response")
     elif isinstance(error, UnauthorizedError):
         context.rate_limiter.block_writes(str(error))

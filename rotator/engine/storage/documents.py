@@ -56,4 +56,6 @@ def refresh_expiring_documents(context: Context, names: Iterable[str]) -> None:
             if refresh_at <= record.vault_time:
                 write_document(context, name, record.document, record.version, "again")
     except (ServiceError, AuditUnavailableError) as error:
-        log.warning("cannot keep Vault from deleting rotator's documents: %s", error)
+        log.warning(
+            "failed to refresh documents that `delete_version_after` will delete: %s", error
+        )

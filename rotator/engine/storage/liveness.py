@@ -58,7 +58,7 @@ def write_liveness(context: Context, *, rules_digest: str, is_daemon: bool) -> f
         # Another process has just written the record.
         pass
     except ServiceError as error:
-        log.debug("no sign of life could be written: %s", error)
+        log.debug("failed to write the liveness record: %s", error)
     return LIVENESS_INTERVAL.total_seconds()
 
 

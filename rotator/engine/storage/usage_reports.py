@@ -71,7 +71,7 @@ def decode_usage(record: LedgerRecord) -> UsageSnapshot | None:
     try:
         return UsageSnapshot.from_json(record.document)
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError):
-        log.error("a document on spending is damaged, and is written anew")
+        log.error("a spending document is damaged and will be rewritten")
         return None
 
 
@@ -86,5 +86,5 @@ def load_usage(context: Context) -> UsageSnapshot | None:
             context.fleet.usage.store(read_stored_usage(context.ledgers)[1])
         except RejectedError as error:
             # A missing permission must not keep a target from getting a key.
-            log.warning("what deleted keys had spent is unknown: %s", error)
+            log.warning("failed to read the spending of deleted keys: %s", error)
     return context.fleet.usage.latest

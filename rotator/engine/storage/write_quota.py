@@ -40,7 +40,7 @@ def check_write_quota(ledgers: LedgerStore, writes_per_day: int) -> str | None:
     try:
         write_count = read_todays_write_count(ledgers)
     except (RejectedError, UnauthorizedError) as error:
-        message = "Cannot tell how many key changes are left today (see `rotator vault-policy`)"
+        message = "Cannot read how many key changes are left today (see `rotator vault-policy`)"
         return f"{message}: {error}"
     except ServiceError:
         # The caller's other reads fail too, and report the error.
@@ -48,8 +48,8 @@ def check_write_quota(ledgers: LedgerStore, writes_per_day: int) -> str | None:
     if write_count < QUOTA_WARNING_FRACTION * writes_per_day:
         return None
     return (
-        f"{write_count:,} of the {writes_per_day:,} key changes that OpenRouter allows today are used. "
-        "The last tenth is for new customers and what is urgent"
+        f"{write_count:,} of the {writes_per_day:,} key changes that OpenRouter allows today are "
+        "used. The last 10% is reserved for customers and urgent changes"
     )
 
 
@@ -70,6 +70,6 @@ def sync_write_count(context: Context) -> None:
         # The writes stay unsynced, so the next call adds them.
         return
     except ServiceError as error:
-        log.warning("cannot count the day's changes: %s", error)
+        log.warning("failed to sync today's count of key changes: %s", error)
         return
     context.rate_limiter.mark_writes_synced(day, unsynced, stored_count)

@@ -33,7 +33,7 @@ def test_status_says_what_a_key_is_attached_to_and_check_which_list_is_full(stan
     assert "workspace Research logs input and output of selected keys only" in told
     account.withheld.update(LISTS)
     for command in ("check", "status"):
-        assert "lacks a right" in " ".join(stand.call(command).output.split())
+        assert "lacks a permission" in " ".join(stand.call(command).output.split())
 
 
 def test_plan_says_what_the_next_key_gets_and_what_it_cannot_see(stand: Stand) -> None:
@@ -59,7 +59,7 @@ def test_plan_says_what_the_next_key_gets_and_what_it_cannot_see(stand: Stand) -
 
     account.withheld.add("/byok")
     document = stand.document("plan")
-    assert "lacks a right" in document["attached_error"]
+    assert "lacks a permission" in document["attached_error"]
     assert document["targets"][1]["next_has"] == places, "no key is made without the provider key"
     stand.sandbox.faults.add(Fault(kind=FaultKind.ERROR, path="*/guardrails/*", count=None))
     document = stand.document("plan")

@@ -97,7 +97,7 @@ def test_a_wait_that_is_too_long_goes_back_to_the_scheduler_and_keeps_no_place()
     with pytest.raises(TransientError) as caught:
         gate.acquire()
     assert (caught.value.retry_after, clock.monotonic()) == (300.0, 0.0)
-    place = f"openrouter: wait for a place: The pause ends at {ends:%H:%M:%S} UTC"
+    place = f"openrouter: wait for the rate limiter: The pause ends at {ends:%H:%M:%S} UTC"
     assert str(caught.value) == place
     clock.advance(timedelta(seconds=300))
     gate.acquire()
@@ -172,7 +172,9 @@ def test_the_last_writes_of_a_day_are_kept_for_what_is_urgent() -> None:
     for rank, count in ((WritePriority.SCHEDULED, 90), (WritePriority.LIMIT_CHANGE, 8)):
         for _ in range(count):
             gate.acquire(rank)
-        with pytest.raises(TransientError, match="of the account's 100 changes a day") as caught:
+        with pytest.raises(
+            TransientError, match="of the account's 100 daily key changes"
+        ) as caught:
             gate.acquire(rank)
         assert clock.now() + timedelta(seconds=caught.value.retry_after or 0) == START.replace(
             hour=0, minute=0, second=0, microsecond=0
@@ -187,7 +189,7 @@ def test_thousands_of_sign_ups_leave_enough_for_rotations() -> None:
     gate = RateLimiter(FakeClock(), writes_per_minute=6000, writes_per_day=100)
     for _ in range(80):
         gate.acquire(WritePriority.SIGN_UP)
-    with pytest.raises(TransientError, match="80 of the account's 100 changes"):
+    with pytest.raises(TransientError, match="80 of the account's 100 daily key changes"):
         gate.acquire(WritePriority.SIGN_UP)
     for rank in (WritePriority.SCHEDULED, WritePriority.LIMIT_CHANGE):
         for _ in range(5):
@@ -207,7 +209,7 @@ def test_sign_ups_do_not_begin_anew_with_each_run_and_own_rotations_take_none_aw
     sync_write_count(second)
     for rank in (*[WritePriority.SCHEDULED] * 5, *[WritePriority.SIGN_UP] * 20):
         second.rate_limiter.acquire(rank)
-    with pytest.raises(TransientError, match="85 of the account's 100 changes"):
+    with pytest.raises(TransientError, match="85 of the account's 100 daily key changes"):
         second.rate_limiter.acquire(WritePriority.SIGN_UP)
 
 
@@ -224,7 +226,7 @@ def test_writes_of_other_processes_count() -> None:
     for each in (one, other, one):
         sync_write_count(each)
     for each in (one, other):
-        with pytest.raises(TransientError, match="100 of the account's 100 changes"):
+        with pytest.raises(TransientError, match="100 of the account's 100 daily key changes"):
             each.rate_limiter.acquire()
         assert each.rate_limiter.quota_used_fraction() == 1.0
     lab.clock.advance(timedelta(days=1))

@@ -93,12 +93,12 @@ def test_a_write_whose_answer_is_lost_is_settled_by_reading_again(context: Conte
 @pytest.mark.parametrize(
     ("document", "why"),
     [
-        ({"id": ID, "schema": 2}, "newer than this program's"),
-        ({"id": "short", "schema": 1}, "cannot be understood"),
-        ({"id": ID.upper(), "schema": 1}, "cannot be understood"),
-        ({"id": ID, "schema": True}, "cannot be understood"),
-        ({"schema": 1}, "cannot be understood"),
-        ({}, "cannot be understood"),
+        ({"id": ID, "schema": 2}, "newer than this release's"),
+        ({"id": "short", "schema": 1}, "the document is invalid"),
+        ({"id": ID.upper(), "schema": 1}, "the document is invalid"),
+        ({"id": ID, "schema": True}, "the document is invalid"),
+        ({"schema": 1}, "the document is invalid"),
+        ({}, "the document is invalid"),
     ],
 )
 def test_what_cannot_be_used_is_refused_and_left_as_it_is(
@@ -153,7 +153,7 @@ def aged(stand: Stand, context: Context) -> Context:
     open_installation(context, TEST)
     assert stand.call("run", "--once").exit_code == 0
     stand.times.shift = timedelta(minutes=6)
-    with pytest.raises(RejectedError, match="`rotator run --once` makes it again"):
+    with pytest.raises(RejectedError, match="`rotator run --once` to recreate it"):
         read_installation(context.ledgers)
     return replace(context, new_id=lambda: OTHER)
 

@@ -257,7 +257,7 @@ def test_without_the_right_a_known_attachment_is_not_lost_and_else_all_is_as_bef
         lab.process.boot()
         lab.run(demand=NOW)
         assert (served(lab) == old) is (lab is known)
-        assert "lacks a right" in (describe_missing_permissions(lab.context) or "")
+        assert "lacks a permission" in (describe_missing_permissions(lab.context) or "")
 
 
 def test_a_key_that_says_itself_that_it_has_a_guardrail_is_not_replaced_without() -> None:

@@ -173,7 +173,7 @@ def test_a_new_key_that_is_not_accepted_is_given_up_and_the_trail_says_so() -> N
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.NEW_KEY_REFUSED
-    assert report.failure.detail == "openrouter: verify the key: it is not accepted"
+    assert report.failure.detail == "openrouter: verify the key: the key was rejected"
     event = lab.trail.events(KeyVerify.name)[-1]
     assert (event.key_hash, event.result) == (new, Result.REFUSED)
     assert event.error == report.failure.detail

@@ -16,7 +16,7 @@ from tests.unit.engine.harness import Lab
 
 ID = "0123456789abcdef"
 WANTED = InstallationConfig("prod", None, "secret/rotator", frozenset())
-FAILED = "vault: make the installation's id: it is not there after the write"
+FAILED = "vault: store the installation id: the document is missing after the write"
 
 
 def losing(choose: Callable[[int], Kind]) -> Context:
@@ -52,6 +52,6 @@ def test_an_id_that_the_last_write_has_made_is_found_though_its_answer_was_lost(
 def test_an_id_of_a_schema_that_is_no_whole_number_is_not_understood(schema: object) -> None:
     ledgers = losing(lambda _: Kind.SLOW).ledgers
     ledgers.write("installation", {"id": ID, "schema": schema}, 0)
-    text = r"^vault: read installation under the state prefix: it cannot be understood"
+    text = r"^vault: read installation under the state prefix: the document is invalid"
     with pytest.raises(RejectedError, match=text):
         read_installation(ledgers)

@@ -37,7 +37,7 @@ def test_keys_that_are_not_ours_are_counted_and_those_of_a_copied_configuration_
     lab.account.make(NewKeySpec(str(KeyMarker("another", "ff" * 8, "app", "0" * 16))))
     report = resync(lab.context, lab.targets)
     assert (report.key_count, report.foreign_key_count) == (4, 3)
-    assert "belong to another installation: 1." in caplog.text
+    assert "another installation with the same instance name: 1." in caplog.text
     assert len(lab.account.keys) == 4, "none of them is touched"
 
 
@@ -75,7 +75,7 @@ def test_a_failed_look_that_cannot_be_noted_in_the_ledger_is_remembered_by_the_r
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
-    assert "could not be noted in the ledger" in caplog.text
+    assert "failed to record the failure in the ledger" in caplog.text
     book = lab.ledger()
     assert book is not None
     assert book.failure is None
@@ -123,7 +123,7 @@ def test_a_plan_that_never_has_seen_enough_is_given_up_for_now(
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.UNAVAILABLE
-    assert report.failure.detail == "rotator: plan: still asks for more after 1 observations"
+    assert report.failure.detail == "rotator: plan: no final plan after 1 observations"
     assert lab.account.minted == 1
 
 
@@ -294,7 +294,7 @@ def test_a_workspace_that_openrouter_does_not_know_leaves_the_other_targets_look
     assert two.failure is not None
     assert two.failure.reason is Reason.MINT_REFUSED
     assert f"list keys of workspace {WORKSPACE}" in caplog.text
-    assert "named by two" in caplog.text
+    assert "used by two" in caplog.text
 
 
 def test_a_target_is_told_of_its_unknown_workspace_until_the_workspace_is_known() -> None:
@@ -405,7 +405,7 @@ def test_where_the_workspaces_cannot_be_asked_for_those_that_targets_name_are_li
     assert report.listing_error is None
     assert [each.target.name for each in report.reports] == ["app"]
     assert lab.account.accepts(old)
-    assert "only workspaces that targets name are listed" in caplog.text
+    assert "failed to list workspaces, using only those of targets" in caplog.text
 
 
 @pytest.mark.parametrize("kind", [Kind.FORBIDDEN, Kind.ERROR])
@@ -417,7 +417,7 @@ def test_a_workspace_that_no_target_names_is_left_out_where_it_cannot_be_listed(
     report = resync(lab.context, lab.targets)
     assert report.listing_error is None
     assert [each.target.name for each in report.reports] == ["app"]
-    assert "(named by no target)" in caplog.text
+    assert "(used by no target)" in caplog.text
     assert not report.reports[0].status.attention_findings
     (_, two) = resync(lab.context, lab.targets).reports
     assert two.target.name == "two"
