@@ -1,4 +1,4 @@
-"""Decoding of text files that users give to rotator, whichever program saved them."""
+"""Decoding of user-supplied text files, whichever encoding they were saved in."""
 
 from __future__ import annotations
 

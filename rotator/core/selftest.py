@@ -9,7 +9,7 @@ from enum import StrEnum
 
 
 class SelftestCheck(StrEnum):
-    """An assumption, in the order of a run. The values are in `--json`, so they never change."""
+    """An assumption about OpenRouter, in checking order. `--json` prints the values: keep them."""
 
     MANAGEMENT_KEY_LOOKUP = "management_key_lookup"
     ERROR_FORMAT = "error_format"
@@ -36,7 +36,7 @@ class SelftestCheck(StrEnum):
 
     @property
     def impact(self) -> str:
-        """What it means for the user if the assumption is false, and what to do then."""
+        """The consequence for the operator if the assumption is false, and what to do about it."""
         return _IMPACTS[self]
 
     def passed(self, detail: str) -> AssumptionResult:
@@ -147,7 +147,7 @@ _IMPACTS = {
 
 
 class SelftestVerdict(StrEnum):
-    """How a check ended."""
+    """The outcome of one check."""
 
     PASS = "pass"  # noqa: S105 - not a password
     FAIL = "fail"
@@ -190,7 +190,8 @@ class LeftoverKey:
 
     Attributes:
         name: the name that was requested for the key.
-        hash: None if the response to its creation was lost, so that the key may not exist.
+        hash: the key's hash, or None if the response to its creation was lost and the key may not
+            exist.
     """
 
     name: str
@@ -201,7 +202,7 @@ class LeftoverKey:
 
 @dataclass(frozen=True, slots=True)
 class SelftestReport:
-    """A whole run. It contains no secrets."""
+    """The results of a whole run. The report contains no secrets."""
 
     started_at: datetime
     duration_seconds: float
@@ -213,7 +214,7 @@ class SelftestReport:
     rate_limit_headers: Mapping[str, str]
 
     def count(self, verdict: SelftestVerdict) -> int:
-        """Return how many checks have a verdict."""
+        """Return how many checks have the given verdict."""
         return sum(result.verdict is verdict for result in self.results)
 
     @property

@@ -1,1 +1,1 @@
-"""Customers: their list, their groups and plans."""
+"""Customers: their settings, groups and plans, and the roster that records them."""

@@ -1,11 +1,11 @@
-"""A group: the template for the targets of many customers, and what counts for each of them."""
+"""Customer groups: the template from which each customer's target and key settings are built."""
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from dataclasses import field as by_default
 from math import floor, inf
 from typing import Literal
 
@@ -32,18 +32,19 @@ from rotator.core.target import (
 )
 
 CUSTOMER_PLACEHOLDER = "{member}"
-"""Stands for a member's id in the path of its secret."""
+"""The placeholder for a customer's id in a group's secret path."""
 
 _MAX_RESETS_PER_MONTH = {"daily": 31, "weekly": 5, "monthly": 1, NEVER_RESETS: 1}
-"""How often a limit starts afresh, at most."""
+"""The highest number of limit periods in one month, for each kind of reset."""
 
 
 @dataclass(frozen=True, slots=True)
 class CustomerPlan:
-    """What members get who have a plan. None means the group's own setting.
+    """The settings of all customers on one plan. A field that is None uses the group's setting.
 
     Attributes:
-        prepaid: whether the limit is the member's own, for life: the sum of its payments.
+        prepaid: whether each customer has an individual lifetime limit, which is the sum of their
+            payments.
     """
 
     limit: float | None = None
@@ -55,22 +56,25 @@ class CustomerPlan:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """A template for many targets.
+    """A template that gives each customer on a customer list a target.
 
     Attributes:
-        name: comes before each member's id in its target's name.
-        members: paths of the secrets whose fields are the members.
-        secret: where a member's key is served; has `CUSTOMER_PLACEHOLDER` as one whole part of the path.
-        field: the name of the field there.
-        policy: the name of the policy of members that name none.
-        policies: all policies that a member may name.
-        key: for members that say nothing else.
-        max_limit: the most that a member can be given, in US dollars; None for no such limit. It is for
-            the period that `key` names, or else for a month.
-        max_ended: how many the members' secrets may stop within 24 hours without a person.
-        plans: by name. If there are any, they are all that a member's settings can choose.
-        is_primary: whether it is the first that follows these `members`. For any other, only their `state`
-            counts.
+        name: the group's name. A customer's target is named ``GROUP/ID``.
+        members: the paths of the customer lists: secrets with one field for each customer.
+        secret: the path at which a customer's key is served. One whole path segment is
+            `CUSTOMER_PLACEHOLDER`.
+        field: the field in that secret.
+        policy: the name of the rotation policy for customers who specify none.
+        policies: the rotation policies that a customer may specify, by name.
+        key: the default key settings.
+        max_limit: the highest limit that a customer can be given, in US dollars, or None for no
+            cap. It applies per period of `key`, or per month if `key` has none.
+        max_ended: how many customers a customer list may stop within 24 hours without an operator's
+            approval.
+        plans: the plans, by name. If there are any, customers can only choose a plan, and not an
+            individual limit or policy.
+        is_primary: whether this is the first group that uses these customer lists. Other groups
+            apply only each customer's `state`.
         sibling_names: names of the other groups that serve a customer's key in the same field.
     """
 
@@ -83,146 +87,171 @@ class Group:
     key: KeySettings
     max_limit: float | None
     max_ended: SafetyThreshold
-    plans: Mapping[str, CustomerPlan] = by_default(default_factory=dict)
+    plans: Mapping[str, CustomerPlan] = dataclasses.field(default_factory=dict)
     is_primary: bool = True
     sibling_names: tuple[str, ...] = ()
 
-    def apply_plan(self, member: Customer) -> Customer:
-        """Return a member with what its plan comes to now. One that is gone leaves it as it is."""
-        plan = self.plans.get(member.plan) if member.plan is not None else None
+    def apply_plan(self, customer: Customer) -> Customer:
+        """Return the customer with their plan's current limit, period and policy.
+
+        A customer without a plan, or whose plan is no longer configured, is returned unchanged.
+        """
+        plan = self.plans.get(customer.plan) if customer.plan is not None else None
         if plan is None:
-            return member
+            return customer
         limit, reset = plan.limit, plan.limit_reset or INHERIT_RESET
         if plan.prepaid:
-            limit, reset = member.limit or 0.0, NEVER_RESETS
-        return replace(member, limit=limit, limit_reset=reset, policy=plan.policy)
+            limit, reset = customer.limit or 0.0, NEVER_RESETS
+        return replace(customer, limit=limit, limit_reset=reset, policy=plan.policy)
 
-    def is_prepaid(self, member: Customer) -> bool:
-        """Tell whether a member can spend what it bought."""
-        plan = self.plans.get(member.plan) if member.plan is not None else None
+    def is_prepaid(self, customer: Customer) -> bool:
+        """Return whether the customer's current plan is prepaid."""
+        plan = self.plans.get(customer.plan) if customer.plan is not None else None
         return plan is not None and plan.prepaid
 
     def includes_prepaid_plan(self, plan: object) -> bool:
-        """Tell whether a plan as it is written, maybe with days, is a prepaid one at some time."""
+        """Return whether a raw `plan` setting, possibly a schedule, ever names a prepaid plan."""
         with suppress(InvalidSettingError):
-            named = (self.plans.get(each) for _, each in parse_schedule("plan", str(plan)))
-            return any(each is not None and each.prepaid for each in named)
+            plans = (
+                self.plans.get(plan_name) for _, plan_name in parse_schedule("plan", str(plan))
+            )
+            return any(scheduled is not None and scheduled.prepaid for scheduled in plans)
         return False
 
-    def _nominal_limit(self, member: Customer) -> float | None:
-        """Return the amount that a member's settings, its plan or the group name, or None."""
-        limit = self.key.limit if member.limit is None else member.limit
+    def _nominal_limit(self, customer: Customer) -> float | None:
+        """Return the limit from the customer, plan or group, or None if none of them sets one.
+
+        A temporary increase is included. `max_limit` caps the amount here only for a customer who
+        is not `capped`: for the others, `_cap_key_settings` applies it together with the period.
+        """
+        limit = self.key.limit if customer.limit is None else customer.limit
         if limit is None:
             return None
-        if member.limit_increase is not None:
-            limit = max(limit, member.limit_increase.limit)
-        most = inf if self.max_limit is None or member.capped else self.max_limit
-        return min(limit, most)  # which may be lower by now
+        if customer.limit_increase is not None:
+            limit = max(limit, customer.limit_increase.limit)
+        cap = inf if self.max_limit is None or customer.capped else self.max_limit
+        return min(limit, cap)  # `max_limit` may have been lowered since the limit was accepted
 
     def max_limit_for_period(self, reset: str | None) -> float:
-        """Return the highest limit for a period that `max_limit` allows."""
+        """Convert `max_limit` to the given period, rounded down to cents. Infinite if unset."""
         if self.max_limit is None:
             return inf
-        times = (
+        factor = (
             _MAX_RESETS_PER_MONTH[self.key.limit_reset or "monthly"]
             / _MAX_RESETS_PER_MONTH[reset or NEVER_RESETS]
         )
-        return floor(100 * self.max_limit * times) / 100
+        return floor(100 * self.max_limit * factor) / 100
 
     def _cap_key_settings(self, key: KeySettings) -> KeySettings:
-        """Return a key's settings with no more than `max_limit` allows, amount and period together."""
+        """Return key settings whose limit and period together stay within `max_limit`."""
         reset = key.limit_reset
         if reset in (None, NEVER_RESETS):
             if key.limit is not None and key.limit < inf:
-                return key  # of a limit for life counts what was left of it when it was set
+                # A lifetime limit is validated when it is set, by what is left of it.
+                return key
             reset = self.key.limit_reset or "monthly"
         limit = min(inf if key.limit is None else key.limit, self.max_limit_for_period(reset))
         return replace(key, limit=limit, limit_reset=reset) if limit < inf else key
 
-    def apply_cap(self, member: Customer) -> Customer:
-        """Return a member whose settings are new, so that its key is held to `max_limit`.
+    def apply_cap(self, customer: Customer) -> Customer:
+        """Set `capped` for a customer with new settings, if `max_limit` would reduce their limit.
 
-        What a plan gives is the operator's own word.
+        A limit that comes from a plan is exempt, because the operator configured it.
         """
-        free, bound = replace(member, capped=False), replace(member, capped=True)
-        sold = member.plan is not None and member.limit is not None and not self.is_prepaid(member)
+        uncapped, capped = replace(customer, capped=False), replace(customer, capped=True)
+        has_plan_limit = (
+            customer.plan is not None
+            and customer.limit is not None
+            and not self.is_prepaid(customer)
+        )
         return (
-            free
-            if sold or self.resolve_key_settings(bound) == self.resolve_key_settings(free)
-            else bound
+            uncapped
+            if has_plan_limit
+            or self.resolve_key_settings(capped) == self.resolve_key_settings(uncapped)
+            else capped
         )
 
-    def exceeds_cap(self, member: Customer) -> bool:
-        """Tell whether a member has more than new settings could give it, since it had that before."""
-        return self.effective_limit(member) > self.effective_limit(self.apply_cap(member))
+    def exceeds_cap(self, customer: Customer) -> bool:
+        """Return whether a customer has kept a higher limit than new settings would be allowed."""
+        return self.effective_limit(customer) > self.effective_limit(self.apply_cap(customer))
 
-    def is_reduced_by_cap(self, member: Customer) -> bool:
-        """Tell whether a member gets less than its settings, or the group, say."""
-        named = self._nominal_limit(member) if member.capped else None
-        return named is not None and named > self.effective_limit(
-            replace(member, access=AccessState.ACTIVE)
+    def is_reduced_by_cap(self, customer: Customer) -> bool:
+        """Return whether `max_limit` gives a customer less than their or the group's limit."""
+        nominal = self._nominal_limit(customer) if customer.capped else None
+        return nominal is not None and nominal > self.effective_limit(
+            replace(customer, access=AccessState.ACTIVE)
         )
 
-    def effective_increase(self, member: Customer) -> LimitIncrease | None:
-        """Return the raise that a member has, unless its limit is as high without it by now."""
-        without = replace(member, limit_increase=None)
+    def effective_increase(self, customer: Customer) -> LimitIncrease | None:
+        """Return the customer's temporary limit increase, or None if it has no effect."""
+        without = replace(customer, limit_increase=None)
         return (
-            member.limit_increase
-            if self.resolve_key_settings(member) != self.resolve_key_settings(without)
+            customer.limit_increase
+            if self.resolve_key_settings(customer) != self.resolve_key_settings(without)
             else None
         )
 
-    def effective_limit(self, member: Customer) -> float:
-        """Return the same as a number: nothing while the member is suspended, or has ended."""
+    def effective_limit(self, customer: Customer) -> float:
+        """Return the customer's limit in US dollars: 0 if not active, and infinite if unlimited."""
         limit = (
-            self.resolve_key_settings(member).limit if member.access is AccessState.ACTIVE else 0.0
+            self.resolve_key_settings(customer).limit
+            if customer.access is AccessState.ACTIVE
+            else 0.0
         )
         return inf if limit is None else limit
 
-    def describe_relative_limit_error(self, member: Customer, change: float) -> str:
-        """Say what to write if somebody wants to change a limit by so much: the whole of it."""
-        key = self.resolve_key_settings(member)
+    def describe_relative_limit_error(self, customer: Customer, change: float) -> str:
+        """Return the error for a relative limit such as ``+10``, with the amount to use."""
+        key = self.resolve_key_settings(customer)
         if key.limit is None or key.limit == inf:
             return "there is no limit now: write the whole of a new one, without a sign"
-        most, way = round(max(0.0, key.limit + change), 2), "more" if change > 0 else "less"
-        none = ", or unlimited for no limit" if change == -1 else ""
-        return f"the limit is {format_configured_limit(key)} now: write {most:.15g} for {abs(change):.15g} {way}{none}"
+        new_limit, direction = (
+            round(max(0.0, key.limit + change), 2),
+            "more" if change > 0 else "less",
+        )
+        unlimited_hint = ", or unlimited for no limit" if change == -1 else ""
+        return f"the limit is {format_configured_limit(key)} now: write {new_limit:.15g} for {abs(change):.15g} {direction}{unlimited_hint}"
 
-    def resolve_policy(self, member: Customer) -> RotationPolicy:
-        """Return a member's policy. One that is gone from the configuration does not count."""
-        named = member.policy
-        return self.policies[self.policy if named is None or named not in self.policies else named]
+    def resolve_policy(self, customer: Customer) -> RotationPolicy:
+        """Return a customer's policy, or the group's if theirs is unset or no longer configured."""
+        name = customer.policy
+        return self.policies[self.policy if name is None or name not in self.policies else name]
 
-    def resolve_key_settings(self, member: Customer) -> KeySettings:
-        """Return what a member's new key is made with: nothing else decides what may be sent."""
-        reset, guardrail = member.limit_reset or self.key.limit_reset, self.key.guardrail
+    def resolve_key_settings(self, customer: Customer) -> KeySettings:
+        """Return a customer's key settings, combining the group, plan, increase and `max_limit`.
+
+        This is the only place that decides which settings are sent to OpenRouter for a customer.
+        """
+        reset, guardrail = customer.limit_reset or self.key.limit_reset, self.key.guardrail
         if reset == INHERIT_RESET:
             reset = self.key.limit_reset or NEVER_RESETS
-        if member.plan is not None:  # one that is gone changes nothing
-            plan = self.plans.get(member.plan)
+        # If the plan is no longer configured, None leaves the key's guardrail unchanged.
+        if customer.plan is not None:
+            plan = self.plans.get(customer.plan)
             guardrail = None if plan is None else plan.guardrail or guardrail or ""
-        limit = self._nominal_limit(member)
+        limit = self._nominal_limit(customer)
         key = replace(self.key, limit=limit, limit_reset=reset, guardrail=guardrail)
-        return self._cap_key_settings(key) if member.capped else key
+        return self._cap_key_settings(key) if customer.capped else key
 
-    def build_target(self, name: str, member: Customer) -> Target:
-        place = SecretRef(self.secret.replace(CUSTOMER_PLACEHOLDER, name), self.field)
-        policy, key = self.resolve_policy(member), self.resolve_key_settings(member)
-        return Target(str(CustomerRef(self.name, name)), place, policy, key, member.access)
+    def build_target(self, name: str, customer: Customer) -> Target:
+        """Build the target of the customer with the id `name`."""
+        secret = SecretRef(self.secret.replace(CUSTOMER_PLACEHOLDER, name), self.field)
+        policy, key = self.resolve_policy(customer), self.resolve_key_settings(customer)
+        return Target(str(CustomerRef(self.name, name)), secret, policy, key, customer.access)
 
     def build_targets(self, roster: Roster) -> Iterator[Target]:
-        """Yield a target for each member."""
-        for name, member in roster.customers.items():
-            yield self.build_target(name, member)
+        """Yield a target for each customer in the roster."""
+        for name, customer in roster.customers.items():
+            yield self.build_target(name, customer)
 
 
 def groups_sharing_list(groups: Iterable[Group], group: Group) -> tuple[Group, ...]:
-    """Return the groups that follow the same members, the one first whose settings they are."""
-    return tuple(each for each in groups if each.members == group.members)
+    """Return the groups with the same customer lists as `group`, including it, primary first."""
+    return tuple(other for other in groups if other.members == group.members)
 
 
 def sibling_target_names(groups: Iterable[Group], target: str) -> tuple[str, ...]:
-    """Return what the target of a customer is called in other groups that serve the key in the same field."""
+    """Return a customer's target names in the other groups that serve a key in the same field."""
     if (customer := parse_customer_ref(target)) is None:
         return ()
     siblings = (
@@ -232,15 +261,17 @@ def sibling_target_names(groups: Iterable[Group], target: str) -> tuple[str, ...
 
 
 def groups_sharing_field(groups: Iterable[Group], group: Group) -> tuple[Group, ...]:
-    """Return the groups that serve a customer's key in the same field, the group itself too."""
-    place = group.secret, group.field
-    return tuple(each for each in groups if (each.secret, each.field) == place)
+    """Return the groups that serve keys at the same path and field as `group`, including it."""
+    location = group.secret, group.field
+    return tuple(other for other in groups if (other.secret, other.field) == location)
 
 
 def first_related_groups(groups: tuple[Group, ...]) -> dict[str, str]:
-    """Return by group the first one with the same customers: on one list, or with their keys in one field."""
+    """Map each group's name to the first group with which it shares customer lists or a field."""
     first: dict[str, str] = {}
     for group in groups:
-        same = (*groups_sharing_list(groups, group), *groups_sharing_field(groups, group))
-        first[group.name] = next((first[x.name] for x in same if x.name in first), group.name)
+        related = (*groups_sharing_list(groups, group), *groups_sharing_field(groups, group))
+        first[group.name] = next(
+            (first[other.name] for other in related if other.name in first), group.name
+        )
     return first

@@ -1,6 +1,7 @@
-"""Detection of customer records that ask to stop access with another field than `state`.
+"""Detection of customer records that try to stop access through a field other than `state`.
 
-Such a field belongs to the shop and may mean something else, so the customer's key keeps working.
+Such a field belongs to the billing service and may mean something else, so rotator only reports it,
+and the customer's key keeps working.
 """
 
 from __future__ import annotations
@@ -33,18 +34,19 @@ _MAX_KEYWORD_LENGTH = 64
 """Longer names and values are free text."""
 
 
-def find_ignored_stops(followed: SyncResult, records: Mapping[str, Any]) -> dict[str, str]:
-    """Return, by active customer, the field of their record that seems to ask for a stop.
+def find_ignored_stops(sync_result: SyncResult, records: Mapping[str, Any]) -> dict[str, str]:
+    """Return, for each active customer, a field of their record that seems to request a stop.
 
-    The field's name consists only of known words, so it can be printed. Its value may be a secret.
+    The field's name consists only of known words, so it is safe to print. Its value may be a
+    secret.
     """
     stops: dict[str, str] = {}
-    waiting = set(followed.deferred_stops)
-    for name, member in followed.roster.customers.items():
-        is_scheduled = "state" in member.schedules and not member.schedules["state"].endswith(
+    deferred = set(sync_result.deferred_stops)
+    for name, customer in sync_result.roster.customers.items():
+        is_scheduled = "state" in customer.schedules and not customer.schedules["state"].endswith(
             AccessState.ACTIVE
         )
-        if member.access is not AccessState.ACTIVE or is_scheduled or name in waiting:
+        if customer.access is not AccessState.ACTIVE or is_scheduled or name in deferred:
             continue
         try:
             record = parse_settings(records.get(name, {}))
@@ -63,7 +65,7 @@ def find_ignored_stops(followed: SyncResult, records: Mapping[str, Any]) -> dict
 
 @lru_cache  # thousands of records have the same field names
 def _select_stop_predicate(field: str) -> Callable[[Any], bool] | None:
-    """Return the test for values of a field that ask for a stop, or None for an unrelated field."""
+    """Return the predicate for a field's values that request a stop, or None if it is unrelated."""
     words = normalize_words(field)
     if re.fullmatch(
         f"{_FIELD_PREFIX_PATTERN}(?:{STOPPED_PATTERN}|{EXPIRY_PATTERN}){_TIME_SUFFIX_PATTERN}",
@@ -80,9 +82,11 @@ def _select_stop_predicate(field: str) -> Callable[[Any], bool] | None:
 
 
 def _is_set(value: Any) -> bool:
+    """Return whether a flag or date, such as that of a `cancelled_at` field, is set."""
     return bool(value) and parse_boolean(value) is not False and value not in ("never", "null")
 
 
 def _is_negative(value: Any) -> bool:
+    """Return whether a value is false, or a status such as ``cancelled``."""
     is_word = isinstance(value, str) and len(value) <= _MAX_KEYWORD_LENGTH
     return parse_boolean(value) is False or (is_word and is_stopped_status(value))

@@ -1,4 +1,8 @@
-"""The roster: rotator's own document about the members of one secret, and how much fits into it."""
+"""The roster: rotator's stored record of the accepted settings from one customer list.
+
+A customer list is a secret that operators and billing services write. Only rotator writes the
+roster. This module has the roster's model, its JSON encoding and its size limits.
+"""
 
 from __future__ import annotations
 
@@ -30,25 +34,26 @@ LIST_FULL_MESSAGE = (
     "customers there"
 )
 _STOP_RESERVE_BYTES = 32 * 1024
-"""Bytes of a roster that only those get who are suspended or have ended."""
+"""Reserved space, so that a full roster can still record that customers are suspended or ended."""
 _MAX_WRITE_HISTORY_BYTES = 64 * 1024
-"""Bytes of a roster that what the last writes changed takes at most, if members leave them."""
+"""Maximum size of the write history. It gets less if the customers need the space."""
 
 _STALE_WRITE_RETENTION = timedelta(days=2)
-"""For so long an old list is known again: a nightly job writes the same."""
+"""How long a stale write is remembered: long enough to recognize a nightly job repeating it."""
 
 ListWrite = Mapping[str, Mapping[str, Any] | None]
-"""What one write of a members' secret changed: by id, the settings before, or None for a new member."""
+"""One write to a customer list: each changed customer's previous settings, or None if new."""
 
 
 @dataclass(frozen=True, slots=True)
 class StaleWrite:
-    """An earlier list that somebody wrote again, and that did not count.
+    """A write of an outdated copy of the customer list, which rotator ignored.
 
     Attributes:
-        version: of the secret.
-        detected_at: when it was found.
-        customer_ids: for whom it would have undone something. A list that does so again counts.
+        version: the version of the customer list that the write created.
+        detected_at: when rotator detected the write.
+        customer_ids: the customers whose changes the write would have reverted. A later write that
+            reverts them all again is accepted as intentional.
     """
 
     version: int
@@ -56,20 +61,22 @@ class StaleWrite:
     customer_ids: tuple[str, ...]
 
     def is_expired(self, now: datetime) -> bool:
-        """Tell whether this is long ago: nobody has to know it any more, and another one counts as new."""
+        """Return whether the record is old enough to forget, so that a repeat is stale again."""
         return now - self.detected_at >= _STALE_WRITE_RETENTION
 
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """All members that one secret ever named, but for those that are gone for good.
+    """The accepted settings of every customer that one list has named, until they are forgotten.
 
     Attributes:
-        customers: by id.
-        released_at: when a person last let members go that were too many, or None.
-        write_history: what the last writes of the secret changed, the newest last.
-        synced_version: the secret's version that was followed last. It alone is no reason to write the roster.
-        stale_write: the last earlier list that was written again, or None.
+        customers: the customers, by id.
+        released_at: when an operator last approved the stops that `max_ended` had deferred, or
+            None.
+        write_history: what the latest writes to the customer list changed, the newest last.
+        synced_version: the version of the customer list that was synced last. It is excluded from
+            comparisons, so that a new version alone does not cause the roster to be written.
+        stale_write: the last write of an outdated list, or None.
     """
 
     customers: Mapping[str, Customer] = field(default_factory=dict)
@@ -79,25 +86,30 @@ class Roster:
     stale_write: StaleWrite | None = None
 
     def find_lookalike_ids(self, names: Iterable[str]) -> dict[str, str]:
-        """Return whom a new name may mean: spreadsheets write `Acme` for acme, and 7 for 007."""
-        known = {each.lower().lstrip("0"): each for each in self.customers}
+        """Map new ids to existing ids that differ only in case or leading zeros.
+
+        Spreadsheets tend to turn ``acme`` into ``Acme``, and ``007`` into ``7``.
+        """
+        by_normalized = {known.lower().lstrip("0"): known for known in self.customers}
         return {
-            name: known[each]
+            name: by_normalized[normalized]
             for name in names
-            if name not in self.customers and (each := name.lower().lstrip("0")) in known
+            if name not in self.customers
+            and (normalized := name.lower().lstrip("0")) in by_normalized
         }
 
 
 @dataclass(frozen=True, slots=True)
 class SyncResult:
-    """A roster after it followed the members' secret.
+    """The result of syncing a roster with its customer list.
 
     Attributes:
-        roster: as it is now.
-        errors: by id, what is wrong; its last good settings stay in force.
-        missing: ids that the secret no longer has; their keys keep working.
-        deferred_stops: ids that would be stopped, but are too many at once. They stay as they were.
-        overridden_by_plan: ids whose own limit, period or policy in the secret does not count, because of plans.
+        roster: the updated roster.
+        errors: validation errors by customer id. These customers keep their last valid settings.
+        missing: ids that are no longer on the customer list. Their keys keep working.
+        deferred_stops: ids whose stop is deferred, because `max_ended` would be exceeded.
+        overridden_by_plan: ids whose individual limit, period or policy is ignored because of
+            plans.
     """
 
     roster: Roster
@@ -108,137 +120,158 @@ class SyncResult:
 
 
 def fit_to_size_limit(
-    before: Roster, found: SyncResult, max_bytes: int = MAX_SECRET_BYTES
+    before: Roster, result: SyncResult, max_bytes: int = MAX_SECRET_BYTES
 ) -> SyncResult:
-    """Leave out what makes a roster larger than Vault takes: then it could not be written at all.
+    """Reject the changes that would make a roster too large to store, and report them as errors.
 
-    Those who are suspended or have ended always have room, and new ones come last.
+    An oversized roster could not be written at all, which would block every change. Suspensions and
+    ends are always accepted, and changes to existing customers take precedence over new customers.
     """
-    old, new = _encode_customers(before), _encode_customers(found.roster)
+    old, new = _encode_customers(before), _encode_customers(result.roster)
     if len(new) <= MAX_SECRET_ENTRIES and measure_json_bytes(new) <= max_bytes:
-        return found
-    entries = {name: each for name, each in old.items() if name in new}
-    room = max_bytes - _STOP_RESERVE_BYTES - measure_json_bytes(entries)
-    left_out: dict[str, str] = {}
+        return result
+    entries = {name: entry for name, entry in old.items() if name in new}
+    free_bytes = max_bytes - _STOP_RESERVE_BYTES - measure_json_bytes(entries)
+    rejected: dict[str, str] = {}
     for name in sorted(new, key=lambda name: name not in old):
-        is_stop = name in old and found.roster.customers[name].access is not AccessState.ACTIVE
-        more = measure_json_bytes({name: new[name]}) - (
+        is_stop = name in old and result.roster.customers[name].access is not AccessState.ACTIVE
+        growth = measure_json_bytes({name: new[name]}) - (
             measure_json_bytes({name: old[name]}) if name in old else 0
         )
-        is_one_more = name not in old and len(entries) >= MAX_SECRET_ENTRIES
-        if not is_stop and (is_one_more or more > max(0, room)):
-            left_out[name] = LIST_FULL_MESSAGE
+        exceeds_entries = name not in old and len(entries) >= MAX_SECRET_ENTRIES
+        if not is_stop and (exceeds_entries or growth > max(0, free_bytes)):
+            rejected[name] = LIST_FULL_MESSAGE
         else:
-            entries[name], room = new[name], room - more
-    members = {
-        name: before.customers[name] if name in left_out else member
-        for name, member in found.roster.customers.items()
+            entries[name], free_bytes = new[name], free_bytes - growth
+    customers = {
+        name: before.customers[name] if name in rejected else customer
+        for name, customer in result.roster.customers.items()
         if name in entries
     }
-    mistakes = {**found.errors, **left_out}
-    return replace(found, roster=replace(found.roster, customers=members), errors=mistakes)
+    errors = {**result.errors, **rejected}
+    return replace(result, roster=replace(result.roster, customers=customers), errors=errors)
 
 
 def _encode_customers(roster: Roster) -> dict[str, Any]:
-    return {name: _encode_customer(member) for name, member in roster.customers.items()}
+    return {name: _encode_customer(customer) for name, customer in roster.customers.items()}
 
 
 def next_scheduled_change(roster: Roster, now: datetime) -> datetime | None:
-    """Return when time alone changes something for a member, or None."""
-    raises = (
-        each.limit_increase.until
-        for each in roster.customers.values()
-        if each.limit_increase is not None
+    """Return the next time at which the roster changes without a write to the list, or None.
+
+    That happens when a limit increase ends, a scheduled setting changes, or a stale write expires.
+    """
+    increase_ends = (
+        customer.limit_increase.until
+        for customer in roster.customers.values()
+        if customer.limit_increase is not None
     )
-    dated = (
-        upcoming_changes(each.schedules, now)
-        for each in roster.customers.values()
-        if each.schedules
+    schedules = (
+        upcoming_changes(customer.schedules, now)
+        for customer in roster.customers.values()
+        if customer.schedules
     )
-    forgotten = (
+    stale_write_expiry = (
         [roster.stale_write.detected_at + _STALE_WRITE_RETENTION]
         if roster.stale_write is not None
         else []
     )
-    return min((*raises, *(each[0][0] for each in dated if each), *forgotten), default=None)
+    return min(
+        (*increase_ends, *(changes[0][0] for changes in schedules if changes), *stale_write_expiry),
+        default=None,
+    )
 
 
 def encode_roster(
     roster: Roster, version: int = 0, max_bytes: int = MAX_SECRET_BYTES
 ) -> dict[str, Any]:
-    """Return a roster as JSON, as short as can be: Vault takes no more than 1 MiB.
+    """Encode a roster as compact JSON, with as much of its write history as fits.
 
     Args:
-        version: that the document has, or will have. Release 3 keeps `writes`, but adds none: so they
-            count only in the version that they were written with.
-        max_bytes: bytes that Vault takes.
+        version: the version that the stored document has or will have. Release 3 preserves the
+            `writes` field without updating it, so the history is valid only in the version that it
+            was written with.
+        max_bytes: the store's size limit.
     """
-    released, members, old = roster.released_at, _encode_customers(roster), roster.stale_write
+    released_at, customers, stale_write = (
+        roster.released_at,
+        _encode_customers(roster),
+        roster.stale_write,
+    )
     document: dict[str, Any] = {
         "schema": ROSTER_SCHEMA_VERSION,
-        "released_at": _encode_timestamp(released) if released is not None else None,
-        "members": members,
+        "released_at": _encode_timestamp(released_at) if released_at is not None else None,
+        "members": customers,
     }
-    if roster.write_history or old is not None:
-        room = min(
-            _MAX_WRITE_HISTORY_BYTES, max_bytes - _STOP_RESERVE_BYTES - measure_json_bytes(members)
+    if roster.write_history or stale_write is not None:
+        free_bytes = min(
+            _MAX_WRITE_HISTORY_BYTES,
+            max_bytes - _STOP_RESERVE_BYTES - measure_json_bytes(customers),
         )
-        if old is not None and measure_json_bytes(old.customer_ids) < room:
+        if stale_write is not None and measure_json_bytes(stale_write.customer_ids) < free_bytes:
             document["old"] = {
-                "version": old.version,
-                "at": _encode_timestamp(old.detected_at),
-                "names": old.customer_ids,
+                "version": stale_write.version,
+                "at": _encode_timestamp(stale_write.detected_at),
+                "names": stale_write.customer_ids,
             }
-            room -= measure_json_bytes(document["old"])
-        sizes = accumulate(measure_json_bytes(each) + 1 for each in reversed(roster.write_history))
-        if fitting := sum(size < room for size in sizes):
-            before = roster.write_history[-fitting:]
+            free_bytes -= measure_json_bytes(document["old"])
+        sizes = accumulate(
+            measure_json_bytes(write) + 1 for write in reversed(roster.write_history)
+        )
+        if fitting_count := sum(size < free_bytes for size in sizes):
+            history = roster.write_history[-fitting_count:]
             document["writes"] = {
                 "version": version,
                 "seen": roster.synced_version,
-                "before": before,
+                "before": history,
             }
     return document
 
 
-def _encode_customer(member: Customer) -> dict[str, Any]:
-    since, stopped_at = member.since, member.stopped_at
-    document: dict[str, Any] = {"state": str(member.access), "since": _encode_timestamp(since)}
-    if stopped_at != _default_stopped_at(member.access, since):
+def _encode_customer(customer: Customer) -> dict[str, Any]:
+    since, stopped_at = customer.since, customer.stopped_at
+    document: dict[str, Any] = {"state": str(customer.access), "since": _encode_timestamp(since)}
+    if stopped_at != _default_stopped_at(customer.access, since):
         document["stopped_at"] = _encode_timestamp(stopped_at) if stopped_at is not None else None
-    settings = {name: encode_setting(getattr(member, name)) for name in SETTING_PARSERS}
-    if (
-        member.limit_reset in _RESETS_STORED_AS_PERIOD
-    ):  # the second release would send these to OpenRouter
-        settings = {**settings, "limit_reset": None, "period": member.limit_reset}
-    if member.capped:
+    settings = {name: encode_setting(getattr(customer, name)) for name in SETTING_PARSERS}
+    if customer.limit_reset in _RESETS_STORED_AS_PERIOD:
+        # Use a separate field, because release 2 would send these values to OpenRouter.
+        settings = {**settings, "limit_reset": None, "period": customer.limit_reset}
+    if customer.capped:
         document["bound"] = True
-    if member.schedules:
-        document["dated"] = dict(member.schedules)
-    if member.limit_increase is not None:
-        limit, until = member.limit_increase.limit, member.limit_increase.until
+    if customer.schedules:
+        document["dated"] = dict(customer.schedules)
+    if customer.limit_increase is not None:
+        limit, until = customer.limit_increase.limit, customer.limit_increase.until
         document["raise"] = {"limit": encode_setting(limit), "until": _encode_timestamp(until)}
     return document | {name: value for name, value in settings.items() if value is not None}
 
 
 def decode_roster(document: Mapping[str, Any], version: int = 0) -> Roster:
-    """Return the roster in a document, of which this is the version.
+    """Decode a stored roster.
+
+    Args:
+        version: the document's version. A write history from another version is discarded.
 
     Raises:
-        ValueError: it is not one, or a newer rotator wrote it.
+        ValueError: the document is damaged, or a newer release wrote it.
     """
-    released, roster = document.get("released_at"), None
-    writes, old = document.get("writes") or {}, document.get("old")
+    released_at, roster = document.get("released_at"), None
+    writes, stale_write = document.get("writes") or {}, document.get("old")
     with suppress(AttributeError, KeyError, TypeError, ValueError):
         if writes.get("version") != version:
             writes = {}
         roster = Roster(
             {name: _decode_customer(value) for name, value in document["members"].items()},
-            parse_timestamp(released) if released is not None else None,
+            parse_timestamp(released_at) if released_at is not None else None,
             tuple(writes.get("before", ())),
             writes.get("seen", 0),
-            StaleWrite(old["version"], parse_timestamp(old["at"]), tuple(old["names"]))
-            if old
+            StaleWrite(
+                stale_write["version"],
+                parse_timestamp(stale_write["at"]),
+                tuple(stale_write["names"]),
+            )
+            if stale_write
             else None,
         )
     if roster is None or document.get("schema") != ROSTER_SCHEMA_VERSION:
@@ -248,8 +281,8 @@ def decode_roster(document: Mapping[str, Any], version: int = 0) -> Roster:
 
 def _decode_customer(value: Any) -> Customer:
     settings = {
-        name: read(value[name])
-        for name, read in SETTING_PARSERS.items()
+        name: parse(value[name])
+        for name, parse in SETTING_PARSERS.items()
         if value.get(name) is not None
     }
     if value.get("period") in _RESETS_STORED_AS_PERIOD:
@@ -260,27 +293,27 @@ def _decode_customer(value: Any) -> Customer:
         stopped_at = (
             parse_timestamp(value["stopped_at"]) if value["stopped_at"] is not None else None
         )
-    dated = dict(value.get("dated", {}))
-    for name, told in dated.items():
-        evaluate_schedule(name, told, since)  # or it is damaged
-    raised = value.get("raise")
-    if raised is not None:
-        raised = LimitIncrease(
-            SETTING_PARSERS["limit"](raised["limit"]), parse_timestamp(raised["until"])
+    schedules = dict(value.get("dated", {}))
+    for name, schedule in schedules.items():
+        evaluate_schedule(name, schedule, since)  # raises if the stored schedule is damaged
+    increase = value.get("raise")
+    if increase is not None:
+        increase = LimitIncrease(
+            SETTING_PARSERS["limit"](increase["limit"]), parse_timestamp(increase["until"])
         )
     return Customer(
         access,
         since,
         **settings,
         stopped_at=stopped_at,
-        limit_increase=raised,
+        limit_increase=increase,
         capped=value.get("bound") is True,
-        schedules=dated,
+        schedules=schedules,
     )
 
 
 def _default_stopped_at(access: AccessState, since: datetime) -> datetime | None:
-    """Return when a member was stopped if the document does not say it, as release 2 never did."""
+    """Return the `stopped_at` that applies if none is stored. Release 2 never stored it."""
     return since if access is not AccessState.ACTIVE else None
 
 

@@ -1,6 +1,7 @@
-"""Settings whose day is part of them: ``pro until 2027-02-01 then free``.
+"""Scheduled customer settings, such as ``pro until 2027-02-01 then free``.
 
-So one later write replaces all of it. A day begins at midnight UTC, as the months of limits do.
+The dates are part of the setting's value, so a later write replaces the whole schedule. A date
+takes effect at midnight UTC, which is also when limits reset.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any
 from rotator.core.customers.settings import InvalidSettingError
 
 SCHEDULABLE_SETTINGS = ("state", "plan", "limit")
-"""The settings that can have a day."""
+"""The settings that accept a schedule."""
 
 _SCHEDULE_STEP = re.compile(r"(\S+) until (\d{4}-\d\d-\d\d) then (\S.*)")
 _AMOUNT = re.compile(r"\d+(\.\d+)?")
@@ -21,80 +22,93 @@ _SYNTAX_ERROR_MESSAGE = 'a setting with a day must be as in "pro until 2027-02-0
 
 
 def is_schedule(name: str, value: Any) -> bool:
-    """Tell whether a setting changes on some day, or was meant to."""
+    """Return whether a setting's value looks like a schedule, valid or not."""
     return name in SCHEDULABLE_SETTINGS and isinstance(value, str) and " until " in value
 
 
 def parse_schedule(name: str, value: str) -> Iterator[tuple[datetime, Any]]:
-    """Yield what a setting with a day is, each time with the moment from which that counts.
+    """Yield (start, value) for each step of a schedule. The first step starts at `datetime.min`.
+
+    A plain value yields one step.
 
     Raises:
-        Mistake: it cannot be read.
+        InvalidSettingError: the syntax or a date is invalid, or the dates are not in ascending
+            order.
     """
-    begins = datetime.min.replace(tzinfo=UTC)
+    starts_at = datetime.min.replace(tzinfo=UTC)
     while is_schedule(name, value):
         step = _SCHEDULE_STEP.fullmatch(value)
         if step is None:
             raise InvalidSettingError(_SYNTAX_ERROR_MESSAGE)
-        yield begins, _parse_value(name, step[1])
+        yield starts_at, _parse_value(name, step[1])
         try:
-            ends = utc_midnight(date.fromisoformat(step[2]))
+            ends_at = utc_midnight(date.fromisoformat(step[2]))
         except ValueError:
             raise InvalidSettingError(f"{step[2]} is no day") from None
-        if ends <= begins:
+        if ends_at <= starts_at:
             raise InvalidSettingError("each day must come after the one before")
-        begins, value = ends, step[3]
-    yield begins, _parse_value(name, value)
+        starts_at, value = ends_at, step[3]
+    yield starts_at, _parse_value(name, value)
 
 
 def utc_midnight(day: date) -> datetime:
-    """Return when a day begins."""
+    """Return the start of a day in UTC."""
     return datetime.combine(day, time(), UTC)
 
 
 def evaluate_schedule(name: str, value: str, now: datetime) -> Any:
-    """Return what a setting with a day is at some time."""
-    return [each for begins, each in parse_schedule(name, value) if begins <= now][-1]
+    """Return the value that a scheduled setting has at `now`."""
+    return [
+        step_value for starts_at, step_value in parse_schedule(name, value) if starts_at <= now
+    ][-1]
 
 
-def upcoming_changes(dated: Mapping[str, str], now: datetime) -> list[tuple[datetime, str, Any]]:
-    """Return which settings will change, the next one first: when, which, and to what."""
-    found = (
-        (begins, name, each)
-        for name, value in dated.items()
-        for begins, each in parse_schedule(name, value)
-        if begins > now
+def upcoming_changes(
+    schedules: Mapping[str, str], now: datetime
+) -> list[tuple[datetime, str, Any]]:
+    """Return (time, setting name, new value) for each change after `now`, the earliest first."""
+    changes = (
+        (starts_at, name, step_value)
+        for name, value in schedules.items()
+        for starts_at, step_value in parse_schedule(name, value)
+        if starts_at > now
     )
-    return sorted(found, key=lambda each: each[:2])
+    return sorted(changes, key=lambda change: change[:2])
 
 
 def append_schedule_step(before: Any, day: datetime, after: Any) -> str:
-    """Return a setting that changes on a day."""
+    """Return the schedule ``BEFORE until DAY then AFTER``. `before` may be a schedule itself."""
     return f"{_format_value(before)} until {day:%Y-%m-%d} then {_format_value(after)}"
 
 
-def replace_current_value(name: str, value: Any, dated: Mapping[str, str], now: datetime) -> Any:
-    """Return a setting with another value from some time on, which changes later as it would have."""
-    for begins, each, after in upcoming_changes(dated, now):
-        value = append_schedule_step(value, begins, after) if each == name else value
+def replace_current_value(
+    name: str, value: Any, schedules: Mapping[str, str], now: datetime
+) -> Any:
+    """Return a setting that has `value` now, and keeps its scheduled future changes."""
+    for starts_at, setting, later_value in upcoming_changes(schedules, now):
+        value = append_schedule_step(value, starts_at, later_value) if setting == name else value
     return value
 
 
 def schedule_value(
-    name: str, has: Any, day: datetime, value: Any, dated: Mapping[str, str], now: datetime
+    name: str, current: Any, day: datetime, value: Any, schedules: Mapping[str, str], now: datetime
 ) -> Any:
-    """Return a setting that gets a value on a day. What comes before stays, but a day for the same is moved."""
-    for begins, each, after in upcoming_changes(dated, now):
-        if each == name and begins < day and after != value:
-            has = append_schedule_step(has, begins, after)
-    return append_schedule_step(has, day, value)
+    """Return a schedule that changes a setting from `current` to `value` on `day`.
+
+    Changes that are scheduled before that day are kept, except a change to the same value, which
+    moves to `day`. Changes on or after that day are dropped.
+    """
+    for starts_at, setting, later_value in upcoming_changes(schedules, now):
+        if setting == name and starts_at < day and later_value != value:
+            current = append_schedule_step(current, starts_at, later_value)
+    return append_schedule_step(current, day, value)
 
 
-def format_upcoming_changes(dated: Mapping[str, str], now: datetime) -> str:
-    """Say which settings will change, to what and when."""
+def format_upcoming_changes(schedules: Mapping[str, str], now: datetime) -> str:
+    """Describe the upcoming changes, as in ``plan free from 2027-02-01 00:00 UTC``."""
     return "; ".join(
-        f"{name} {_format_value(each)} from {begins:%Y-%m-%d %H:%M} UTC"
-        for begins, name, each in upcoming_changes(dated, now)
+        f"{name} {_format_value(value)} from {starts_at:%Y-%m-%d %H:%M} UTC"
+        for starts_at, name, value in upcoming_changes(schedules, now)
     )
 
 

@@ -1,4 +1,4 @@
-"""One customer: what their settings say, as a sign-up service or a person wrote them."""
+"""A customer's settings: their model, and the parsing of entries in a customer list."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rotator.core.keys.marker import CUSTOMER_ID_PATTERN
 from rotator.core.target import NEVER_RESETS, AccessState, LimitReset
 
 INHERIT_RESET: Final = "group"
-"""Says of a limit that it starts afresh when the group's does, and is for life if that is."""
+"""The `limit_reset` that follows the group's period, or means a lifetime limit if it has none."""
 
 UNLIMITED = "unlimited"
 
@@ -23,17 +23,17 @@ _CUSTOMER_ID = re.compile(CUSTOMER_ID_PATTERN)
 _RELATIVE_LIMIT = re.compile(r"([+\-\u2212]) ?\$? ?([0-9]{1,9}(?:[.,][0-9]{1,6})?)")
 _LIMIT_RESETS = ("daily", "weekly", "monthly", NEVER_RESETS)
 DEFAULT: Final = "default"
-"""Gives a customer what a new one would get."""
+"""The value that resets a setting to what a new customer would get."""
 UNKNOWN_POLICY_MESSAGE = "policy must be the name of a policy in rotator's configuration"
 
 
 @dataclass(frozen=True, slots=True)
 class LimitIncrease:
-    """A higher limit for a while, from a person.
+    """A temporary limit increase, granted by an operator.
 
     Attributes:
-        limit: in US dollars; `inf` for no limit.
-        until: when it ends.
+        limit: the increased limit in US dollars, or `inf` for no limit.
+        until: when the increase ends.
     """
 
     limit: float
@@ -42,25 +42,30 @@ class LimitIncrease:
 
 @dataclass(frozen=True, slots=True)
 class Customer:
-    """What was accepted of a member's settings. None means the group's own setting.
+    """A customer's accepted settings. A setting that is None uses the group's value.
 
-    Each field between the first two and `stopped_at` has a row in `SETTING_PARSERS`.
+    `plan`, `limit`, `limit_reset` and `policy` each have an entry in `SETTING_PARSERS`.
 
     Attributes:
-        access: whether its keys may work.
-        since: when that was accepted.
-        plan: the name of its plan. The next three fields are then what that comes to: so they stay if
-            the plan vanishes, and release 2, which knows no plans, changes nothing.
-        limit: spending cap in US dollars; `inf` for no limit.
-        limit_reset: when the cap starts afresh. With None the served key decides where the group says
-            nothing. So it was in earlier releases, and it stays so until the setting changes.
-        policy: a policy's name.
-        stopped_at: when its settings last stopped it. None if they never did, or if a person named it,
-            which counts for no `max_ended`.
-        limit_increase: what counts instead of a lower `limit`, or None.
-        capped: whether the group's `max_limit` holds for amount and period together. Not for settings that
-            were accepted when only the amount counted, nor where that makes no difference.
-        schedules: the settings that were written with a day (`rotator.core.customers.scheduled_settings`), by name.
+        access: whether the customer is active, suspended or ended.
+        since: when `access` last changed.
+        plan: the plan's name. The next three fields then contain the plan's values, so that they
+            survive the plan's removal from the configuration, and so that release 2, which has no
+            plans, changes nothing.
+        limit: the spending limit in US dollars, or `inf` for no limit.
+        limit_reset: the limit's period. None, which earlier releases stored, means the group's
+            period or, if the group has none, the served key's. It stays None until the setting
+            changes.
+        policy: the name of the rotation policy.
+        stopped_at: when a change to the customer list last stopped the customer, which counts
+            toward `max_ended`. None if that never happened, or if an operator named the customer in
+            a command.
+        limit_increase: a temporary limit that applies instead of a lower `limit`, or None.
+        capped: whether the group's `max_limit` applies to the amount and period together. False for
+            settings that were accepted when it applied only to the amount, and where it makes no
+            difference.
+        schedules: the settings that were written as schedules, by name (see
+            `rotator.core.customers.scheduled_settings`).
     """
 
     access: AccessState
@@ -76,7 +81,7 @@ class Customer:
 
 
 class InvalidSettingError(ValueError):
-    """A member's settings cannot be used. The message has nothing of what somebody wrote."""
+    """A customer's settings are invalid. The message never quotes input that may be a secret."""
 
 
 def merge_settings(
@@ -84,27 +89,38 @@ def merge_settings(
     settings: Mapping[str, Any],
     is_prepaid_plan: Callable[[Any], bool] = lambda _: False,
 ) -> dict[str, Any]:
-    """Return a member's settings as written, with some of them changed.
+    """Return a customer's raw list entry with some settings replaced.
 
-    With a new plan, a limit of its own goes: it would not count. So does a misspelt name of what is set.
+    Setting a plan removes the individual limit, period and policy, because they would be ignored.
+    Misspelled variants of the replaced settings are removed too.
 
     Args:
-        is_prepaid_plan: tells whether a plan is prepaid on some day. Between two of those, the limit stays.
+        before: the existing entry, or None. An entry that cannot be parsed is replaced entirely.
+        settings: the settings to write.
+        is_prepaid_plan: returns whether a `plan` value is prepaid at any time. A change between two
+            prepaid plans keeps the individual settings, because the limit was paid for.
     """
     try:
-        known = parse_settings(before) if before is not None else {}
+        existing = parse_settings(before) if before is not None else {}
     except InvalidSettingError:
-        known = {}  # the new settings replace what could not be read as settings
-    keeps = is_prepaid_plan(known.get("plan")) and is_prepaid_plan(settings.get("plan"))
-    replaced = {*settings, *(PLAN_CONTROLLED_SETTINGS if "plan" in settings and not keeps else ())}
-    return {name: x for name, x in known.items() if _match_setting_name(name) not in replaced} | {
-        **settings
+        existing = {}
+    stays_prepaid = is_prepaid_plan(existing.get("plan")) and is_prepaid_plan(settings.get("plan"))
+    replaced = {
+        *settings,
+        *(PLAN_CONTROLLED_SETTINGS if "plan" in settings and not stays_prepaid else ()),
     }
+    return {
+        name: value for name, value in existing.items() if _match_setting_name(name) not in replaced
+    } | {**settings}
 
 
 def parse_settings(value: Any) -> Mapping[str, Any]:
-    """Return settings that were written as an object, or as the same in a string."""
-    if isinstance(value, str):  # `vault kv patch` can store nothing else
+    """Parse a customer's list entry, which is an object or a string that contains a JSON object.
+
+    Raises:
+        InvalidSettingError: the entry is neither.
+    """
+    if isinstance(value, str):  # `vault kv patch` can store only strings
         try:
             value = json.loads(value)
         except (ValueError, RecursionError):
@@ -115,37 +131,50 @@ def parse_settings(value: Any) -> Mapping[str, Any]:
 
 
 def reject_misspelled_settings(settings: Mapping[str, Any]) -> None:
-    """Refuse settings if one has a wrong name. All other names are facts that a shop keeps there.
+    """Reject an entry in which a field seems to be a misspelled setting.
+
+    Other unknown fields are allowed, because a billing service may keep its own data there. A field
+    is rejected if its name is within one edit of a setting's name, or if it resembles that name and
+    ignoring its value could cost money, as with ``status = "suspended"``.
 
     Raises:
-        Mistake: which setting was meant, and nothing of what was written: that may be a secret.
+        InvalidSettingError: the message names the intended setting, but not the input, which may be
+            a secret.
     """
-    decided = {*settings, *(PLAN_CONTROLLED_SETTINGS if "plan" in settings else ())}
+    specified = {*settings, *(PLAN_CONTROLLED_SETTINGS if "plan" in settings else ())}
     for name in settings.keys() - {*SETTING_NAMES}:
-        for meant in find_similar_settings(name):
-            holds_back = _RESTRICTIVE_VALUE_PATTERNS.get(meant) if meant not in decided else None
-            is_costly = holds_back and re.fullmatch(holds_back, str(settings[name]).lower())
-            if is_costly or meant == _match_setting_name(name):
-                raise InvalidSettingError(f'a setting has a wrong name (did you mean "{meant}"?)')
+        for intended in find_similar_settings(name):
+            restrictive_pattern = (
+                _RESTRICTIVE_VALUE_PATTERNS.get(intended) if intended not in specified else None
+            )
+            is_costly = restrictive_pattern and re.fullmatch(
+                restrictive_pattern, str(settings[name]).lower()
+            )
+            if is_costly or intended == _match_setting_name(name):
+                raise InvalidSettingError(
+                    f'a setting has a wrong name (did you mean "{intended}"?)'
+                )
 
 
 @lru_cache  # thousands of customers have the same names
 def find_similar_settings(name: str) -> tuple[str, ...]:
-    """Return the settings that somebody may mean by a name such as ``Status`` or ``monthly_limit``."""
-    stems = ((each, _SETTING_NAME_STEMS.get(each, each)) for each in SETTING_NAMES)
+    """Return the settings that a name such as ``Status`` or ``monthly_limit`` may stand for."""
+    stems = ((setting, _SETTING_NAME_STEMS.get(setting, setting)) for setting in SETTING_NAMES)
     return tuple(
-        each for each, x in stems if x in _normalize_name(name) or _match_setting_name(name) == each
+        setting
+        for setting, stem in stems
+        if stem in _normalize_name(name) or _match_setting_name(name) == setting
     )
 
 
 @lru_cache
 def _match_setting_name(name: str) -> str | None:
-    """Return the setting that a name is but for one letter, upper case and underscores, or None."""
+    """Return the setting within one edit of a name, ignoring case and punctuation, or None."""
     return next(
         (
-            each
-            for each in SETTING_NAMES
-            if _is_within_one_edit(_normalize_name(name), _normalize_name(each))
+            setting
+            for setting in SETTING_NAMES
+            if _is_within_one_edit(_normalize_name(name), _normalize_name(setting))
         ),
         None,
     )
@@ -156,7 +185,7 @@ def _normalize_name(name: str) -> str:
 
 
 def _is_within_one_edit(word: str, known: str) -> bool:
-    """Tell whether at most one letter is wrong, missing or too much, or two are swapped."""
+    """Return whether two words differ by at most one insertion, deletion, substitution or swap."""
     while word and known and word[0] == known[0]:
         word, known = word[1:], known[1:]
     swapped = known[1::-1] + known[2:]
@@ -164,16 +193,12 @@ def _is_within_one_edit(word: str, known: str) -> bool:
 
 
 def is_valid_customer_id(name: str) -> bool:
-    """Tell whether this can be a member's id."""
+    """Return whether a name matches `CUSTOMER_ID_PATTERN`."""
     return _CUSTOMER_ID.fullmatch(name) is not None
 
 
 def validate_customer_id(name: str) -> None:
-    """Refuse what cannot be a member's id.
-
-    Raises:
-        ValueError: what would be right.
-    """
+    """Raise `InvalidSettingError`, with the rules for ids, if a name is not a valid customer id."""
     if not is_valid_customer_id(name):
         raise InvalidSettingError(
             "the id must have 1 to 128 of a-z, A-Z, 0-9 and . _ @ + -, and begin with a letter or a digit; "
@@ -182,10 +207,10 @@ def validate_customer_id(name: str) -> None:
 
 
 def parse_access(value: Any) -> AccessState:
-    """Return a member's state.
+    """Parse a customer's `state` setting.
 
     Raises:
-        ValueError: it is none. The message says what would be right, and nothing of what somebody wrote.
+        InvalidSettingError: the value is not a state. The message lists the valid states.
     """
     if value not in tuple(AccessState):
         raise InvalidSettingError('state must be "active", "suspended" or "ended"')
@@ -193,34 +218,34 @@ def parse_access(value: Any) -> AccessState:
 
 
 def parse_setting(name: str, value: Any) -> Any:
-    """Return a setting of a member as it is kept: None for the group's own.
+    """Parse the value of a setting other than `state`. "default" becomes None.
 
     Raises:
-        ValueError: as `parse_access`.
+        InvalidSettingError: the value is invalid for this setting.
     """
     return None if value == DEFAULT else SETTING_PARSERS[name](value)
 
 
 def parse_relative_limit(limit: Any) -> float | None:
-    """Return by how much somebody wants to change a limit, who wrote it with a sign, or None."""
-    found = _RELATIVE_LIMIT.fullmatch(limit.strip()) if isinstance(limit, str) else None
-    if found is None:
+    """Return the signed amount of a relative limit such as ``+10``, or None for any other value."""
+    match = _RELATIVE_LIMIT.fullmatch(limit.strip()) if isinstance(limit, str) else None
+    if match is None:
         return None
-    amount = float(found[2].replace(",", "."))
-    return amount if found[1] == "+" else -amount
+    amount = float(match[2].replace(",", "."))
+    return amount if match[1] == "+" else -amount
 
 
 def encode_setting(value: Any) -> Any:
-    """Return a setting, or an amount, as documents have it."""
+    """Return a setting's value for JSON, in which an infinite limit is "unlimited"."""
     return UNLIMITED if value == inf else value
 
 
 def _parse_limit(value: Any) -> float:
     if value == UNLIMITED:
         return inf
-    number = isinstance(value, int | float) and not isinstance(value, bool)
-    # No comparison is true of NaN, and an integer may be too large for a float.
-    if not (number and 0 <= value < 1e300):
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    # The range check also rejects NaN, and integers that are too large for a float.
+    if not (is_number and 0 <= value < 1e300):
         raise InvalidSettingError('limit must be a number of US dollars, "unlimited" or "default"')
     return float(value)
 
@@ -251,18 +276,18 @@ SETTING_PARSERS: Mapping[str, Callable[[Any], Any]] = {
     "limit_reset": _parse_limit_reset,
     "policy": _parse_policy,
 }
-"""What can be set for a member besides its state, and what reads each as it was written.
+"""The parser for each customer setting other than `state`.
 
-The secret, the roster and the columns of an import have the same names.
+The customer list, the roster and the columns of a CSV import use the same names.
 """
 
 SETTING_NAMES = ("state", *SETTING_PARSERS)
 
 _SETTING_NAME_STEMS = {"state": "stat", "limit_reset": "reset"}
-"""What other names for a setting have in them, if not its own name."""
+"""The substring by which similar names are recognized, if it is not the setting's whole name."""
 
 _RESTRICTIVE_VALUE_PATTERNS = {"state": "suspended|ended", "limit": r"\$? ?\d{1,6}([.,]\d*)?"}
-"""Values that would cost money if they were overlooked under a similar name."""
+"""Values that would cost money if they were ignored because their field's name is wrong."""
 
 PLAN_CONTROLLED_SETTINGS = tuple(name for name in SETTING_PARSERS if name != "plan")
-"""What a plan decides for those who have one."""
+"""The settings that a plan determines for its customers."""

@@ -1,7 +1,9 @@
-"""Tells an earlier customers' list that somebody wrote again: an old form, a file, `vault kv rollback`.
+"""Detection of stale writes, which overwrite a customer list with an outdated copy.
 
-A list does not say how old it is. But an earlier one takes back all that the last writes changed, which
-an ordinary one hardly ever does. So the roster remembers what they changed.
+Typical causes are a form that was open for a long time, an old file, and `vault kv rollback`. A
+list does not say how old it is. However, an outdated copy reverts everything that the latest writes
+changed, which a normal write hardly ever does. The roster therefore records what those writes
+changed.
 """
 
 from __future__ import annotations
@@ -33,68 +35,80 @@ _MAX_WRITE_HISTORY = 40
 def replay_list_versions(
     group: Group, before: Roster, lists: Iterable[Mapping[str, Any]], now: datetime
 ) -> tuple[Roster, dict[str, Any], frozenset[str]]:
-    """Follow lists in the order in which they were written.
+    """Sync a roster with successive versions of its customer list, ignoring stale writes.
 
     Returns:
-        The roster after them, the last list without what an earlier one took back, and for whom that was.
-        Its `old` is None if somebody wrote that one once more.
+        The resulting roster, the last list with the stale changes undone, and the ids of the
+            customers for whom they were undone. The roster's `stale_write` is cleared if the same
+            stale write was repeated, because a repeat counts as intentional.
     """
-    roster, names = before, frozenset[str]()
-    last: Mapping[str, Any] = {}
-    mended: dict[str, Any] = {}
+    roster, protected_ids = before, frozenset[str]()
+    previous_fields: Mapping[str, Any] = {}
+    corrected: dict[str, Any] = {}
     for fields in lists:
-        names = frozenset(name for name in names if fields.get(name) == last.get(name))
-        mended, last = restore_roster_settings(roster, fields, names), fields
-        back = find_reverted_customers(roster, mended)
-        if roster.stale_write is not None and back.issuperset(roster.stale_write.customer_ids):
+        # Keep ignoring a stale entry only while later versions leave it unchanged.
+        protected_ids = frozenset(
+            name for name in protected_ids if fields.get(name) == previous_fields.get(name)
+        )
+        corrected, previous_fields = restore_roster_settings(roster, fields, protected_ids), fields
+        reverted_ids = find_reverted_customers(roster, corrected)
+        if roster.stale_write is not None and reverted_ids.issuperset(
+            roster.stale_write.customer_ids
+        ):
             roster = replace(roster, stale_write=None)
-        elif back:
-            names |= back
-            mended = restore_roster_settings(roster, mended, back)
-        after = sync_roster(group, roster, mended, now).roster
+        elif reverted_ids:
+            protected_ids |= reverted_ids
+            corrected = restore_roster_settings(roster, corrected, reverted_ids)
+        after = sync_roster(group, roster, corrected, now).roster
         roster = replace(
             after, write_history=extend_write_history(roster, after), stale_write=roster.stale_write
         )
-    return roster, mended, names
+    return roster, corrected, protected_ids
 
 
 def extend_write_history(before: Roster, after: Roster) -> tuple[ListWrite, ...]:
-    """Return what the last writes changed, with the one between two rosters."""
+    """Return the write history of `before`, extended by the changes from `before` to `after`."""
     write = {
-        name: was
-        for name, member in after.customers.items()
-        if member != (known := before.customers.get(name))
-        and (was := _to_list_entry(known)) != _to_list_entry(member)
+        name: previous
+        for name, customer in after.customers.items()
+        if customer != (existing := before.customers.get(name))
+        and (previous := _to_list_entry(existing)) != _to_list_entry(customer)
     }
     return (*before.write_history, write)[-_MAX_WRITE_HISTORY:] if write else before.write_history
 
 
 def find_reverted_customers(roster: Roster, fields: Mapping[str, Any]) -> frozenset[str]:
-    """Return whose last changes a list takes back because it is an earlier one; nobody if it is not.
+    """Return the customers whose changes a stale list reverts, or an empty set if it is not stale.
 
-    It is if it takes back all that two or more of the last writes changed, but for one member: that is
-    what somebody changed in it. Who is only missing from it keeps all there is, so that alone is nothing.
+    A list is stale if it reverts everything that two or more of the latest writes changed. If they
+    changed more than three customers, one customer may differ, because the writer may have edited
+    that entry in the outdated copy. A list that only omits customers is not stale, since omitted
+    customers keep their settings anyway.
     """
-    last: dict[str, int] = {}
-    changed: dict[str, bool] = {}  # since a write: whether that is taken back
-    found: set[str] = set()
+    latest_change_age: dict[str, int] = {}
+    # For each customer changed since the write under test: whether the list has their old settings.
+    is_reverted_by_id: dict[str, bool] = {}
+    reverted_ids: set[str] = set()
     for age, write in enumerate(reversed(roster.write_history)):
-        if any(was is None and name in fields for name, was in write.items()):
-            break  # it names somebody who came with this write
-        for name, was in write.items():
-            last.setdefault(name, age)
-            changed[name] = _entry_matches(fields, name, was)
-            if was == _to_list_entry(roster.customers.get(name)):
-                del changed[name]
-        back = {name for name, is_back in changed.items() if is_back}
-        most = 1 if len(changed) > 3 else 0
-        if len(changed) - len(back) <= most and len({last[name] for name in back}) > 1:
-            found |= back
-    return frozenset(found if differs_from_roster(roster, fields, found) else ())
+        if any(previous is None and name in fields for name, previous in write.items()):
+            break  # the list has a customer whom this write added, so it is not older
+        for name, previous in write.items():
+            latest_change_age.setdefault(name, age)
+            is_reverted_by_id[name] = _entry_matches(fields, name, previous)
+            if previous == _to_list_entry(roster.customers.get(name)):
+                del is_reverted_by_id[name]
+        matching_ids = {name for name, is_reverted in is_reverted_by_id.items() if is_reverted}
+        allowed_differences = 1 if len(is_reverted_by_id) > 3 else 0
+        if (
+            len(is_reverted_by_id) - len(matching_ids) <= allowed_differences
+            and len({latest_change_age[name] for name in matching_ids}) > 1
+        ):
+            reverted_ids |= matching_ids
+    return frozenset(reverted_ids if differs_from_roster(roster, fields, reverted_ids) else ())
 
 
 def differs_from_roster(roster: Roster, fields: Mapping[str, Any], names: Iterable[str]) -> bool:
-    """Tell whether a list says something else than the roster of one of some members."""
+    """Return whether a list's entry differs from the roster for any of the named customers."""
     return any(
         name in fields
         and not _entry_matches(fields, name, _to_list_entry(roster.customers.get(name)))
@@ -105,42 +119,49 @@ def differs_from_roster(roster: Roster, fields: Mapping[str, Any], names: Iterab
 def restore_roster_settings(
     roster: Roster, fields: Mapping[str, Any], names: Collection[str]
 ) -> dict[str, Any]:
-    """Return a list in which some members have the settings that the roster has."""
-    fixed = {name: value for name, value in fields.items() if name not in names}
+    """Return a copy of a list in which the named customers have their settings from the roster.
+
+    A named customer who is not in the roster is removed from the list.
+    """
+    restored = {name: value for name, value in fields.items() if name not in names}
     for name in names:
         if (settings := _to_list_entry(roster.customers.get(name))) is not None:
-            given = _try_parse_settings(fields.get(name, {})) or {}
-            default = dict.fromkeys(given.keys() & SETTING_PARSERS.keys(), DEFAULT)
-            fixed[name] = {**given, **default, **settings}
-    return fixed
+            listed = _try_parse_settings(fields.get(name, {})) or {}
+            defaults = dict.fromkeys(listed.keys() & SETTING_PARSERS.keys(), DEFAULT)
+            restored[name] = {**listed, **defaults, **settings}
+    return restored
 
 
-def _to_list_entry(member: Customer | None) -> dict[str, Any] | None:
-    """Return a member's settings as a list says them, without those of a plan; None for nobody."""
-    if member is None:
+def _to_list_entry(customer: Customer | None) -> dict[str, Any] | None:
+    """Return a customer as a list entry, without values that come from a plan. None stays None."""
+    if customer is None:
         return None
-    bought = ("limit",) if member.limit_reset == NEVER_RESETS else ()
-    names = PLAN_CONTROLLED_SETTINGS if member.plan is None else ("plan", *bought)
-    settings = {name: encode_setting(getattr(member, name)) for name in names}
+    prepaid_settings = ("limit",) if customer.limit_reset == NEVER_RESETS else ()
+    names = PLAN_CONTROLLED_SETTINGS if customer.plan is None else ("plan", *prepaid_settings)
+    settings = {name: encode_setting(getattr(customer, name)) for name in names}
     return {
-        "state": str(member.access),
+        "state": str(customer.access),
         **{name: value for name, value in settings.items() if value not in (None, INHERIT_RESET)},
-        **member.schedules,
+        **customer.schedules,
     }
 
 
 def _entry_matches(
     fields: Mapping[str, Any], name: str, settings: Mapping[str, Any] | None
 ) -> bool:
-    """Tell whether a list says nothing else of a member than these settings; None for nobody."""
+    """Return whether a customer's entry in a list is consistent with the given settings.
+
+    A setting that the entry omits is consistent with any value. If `settings` is None, the customer
+    must be absent from the list.
+    """
     if settings is None or name not in fields:
         return settings is None and name not in fields
-    given = _try_parse_settings(fields[name])
-    counts = SETTING_NAMES
-    if "plan" in settings:  # all else is the plan's, but for credit that was bought
-        counts = ("state", "plan", *(("limit",) if "limit" in settings else ()))
-    return given is not None and all(
-        given.get(each) in (None, settings.get(each, DEFAULT)) for each in counts
+    listed = _try_parse_settings(fields[name])
+    compared = SETTING_NAMES
+    if "plan" in settings:  # the plan determines everything else, except a prepaid limit
+        compared = ("state", "plan", *(("limit",) if "limit" in settings else ()))
+    return listed is not None and all(
+        listed.get(setting) in (None, settings.get(setting, DEFAULT)) for setting in compared
     )
 
 

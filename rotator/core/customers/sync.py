@@ -1,8 +1,12 @@
-"""Groups: one key for each customer, whose settings a sign-up service writes into a Vault secret.
+"""Syncing of a roster with the customer list that a sign-up or billing service writes.
 
-What was accepted last is kept in a document of rotator's own, the roster. So absence changes
-nothing: a member that somebody's careless write removed keeps its key and its settings, and a
-mistake leaves them as they were. Only what a member says of itself changes it.
+The roster keeps each customer's last accepted settings, so only an explicit, valid entry changes a
+customer. A customer who is accidentally removed from the list keeps their key and settings, and an
+invalid entry leaves the previous settings in force.
+
+A stop is a change that leaves a customer unable to spend: a suspension, an end, or a limit that is
+tiny or already reached. Stops beyond the group's `max_ended` are deferred until an operator
+approves them, so that one bad write cannot cut off all customers.
 """
 
 from __future__ import annotations
@@ -43,10 +47,13 @@ from rotator.core.target import NEVER_RESETS, AccessState
 
 _DAY = timedelta(days=1)
 REMAINING_LIMIT_ERROR_PREFIX = "what is left to spend of the"
-"""Begins what is said of a limit for life that is too high, unless more was spent than is known."""
+"""The start of the error for a lifetime limit whose remainder exceeds `max_limit`.
+
+The customer store matches it to fetch the customer's spending, which may make the limit valid.
+"""
 RAISE_MAX_LIMIT_HINT = "to allow more, raise that in rotator's configuration"
 _MIN_USABLE_LIMIT_USD = 1.0
-"""US dollars. A lower limit is spent after a few calls, and so stops a customer like a suspension."""
+"""A lower limit is spent after a few requests, so it stops a customer like a suspension."""
 
 
 def sync_roster(
@@ -60,332 +67,396 @@ def sync_roster(
     limit_increases: Mapping[str, LimitIncrease | None] | None = None,
     spent: Mapping[str, SpendingReading] | None = None,
 ) -> SyncResult:
-    """Return what the members' secret changes in a roster, and what the group's plans do.
+    """Apply a customer list and the group's plans to a roster, and defer excess stops.
 
     Args:
-        before: the roster as it was.
-        fields: what the secret holds; empty if it is deleted.
-        exempt_ids: ids that a person named: they never wait.
-        release_deferred: whether a person lets those go that are too many at once.
-        limit_increases: by id, the higher limit that a person gave for a while, or None to end one.
-        spent: by id, what was spent lately. Needed only if `lowers` says so.
+        before: the current roster.
+        fields: the customer list's entries by id; empty if the secret is deleted.
+        exempt_ids: ids that an operator named in a command. Their stops are never deferred.
+        release_deferred: whether an operator approved all deferred stops.
+        limit_increases: temporary limit increases to grant by id, or None for an id to end its
+            increase.
+        spent: recent spending by id. It is needed if `may_lower_limits` is true, and to validate a
+            high lifetime limit.
     """
     limit_increases, spent = limit_increases or {}, spent or {}
     after: dict[str, Customer] = {}
-    mistakes: dict[str, str] = {}
+    errors: dict[str, str] = {}
     stops: dict[str, Customer] = {}
-    idle: list[str] = []
+    overridden: list[str] = []
     for name in dict.fromkeys((*before.customers, *fields)):
-        known = _advance_schedules(group, name, before.customers.get(name), now)
+        previous = _advance_schedules(group, name, before.customers.get(name), now)
         try:
-            member = _sync_customer(group, name, fields.get(name, {}), known, now, spent.get(name))
+            customer = _sync_customer(
+                group, name, fields.get(name, {}), previous, now, spent.get(name)
+            )
             stops_later = _has_new_scheduled_stop(
-                group, name, fields.get(name, {}), known, member, now, spent.get(name)
+                group, name, fields.get(name, {}), previous, customer, now, spent.get(name)
             )
             if name in limit_increases:
-                member = _apply_limit_increase(group, member, limit_increases[name])
-        except InvalidSettingError as mistake:
-            mistakes[name] = str(mistake)
-            if known is None:
+                customer = _apply_limit_increase(group, customer, limit_increases[name])
+        except InvalidSettingError as error:
+            errors[name] = str(error)
+            if previous is None:
                 continue
-            member = group.apply_plan(_apply_stop_only(known, fields.get(name, {}), now))
+            customer = group.apply_plan(_apply_stop_only(previous, fields.get(name, {}), now))
             stops_later = False
         else:
-            if group.is_primary and _has_overridden_settings(group, member, fields.get(name, {})):
-                idle.append(name)
+            if group.is_primary and _has_overridden_settings(group, customer, fields.get(name, {})):
+                overridden.append(name)
         if name in exempt_ids:
-            member = replace(member, stopped_at=None)
-        elif known is not None:
-            if _is_stopped_by_change(group, known, member, spent.get(name), now):
-                stops[name], member = replace(member, stopped_at=now), known
-            elif stops_later:  # only the days wait: what counts today may have been paid for
-                days = {
-                    each: told for each, told in known.schedules.items() if each in member.schedules
+            customer = replace(customer, stopped_at=None)
+        elif previous is not None:
+            if _is_stopped_by_change(group, previous, customer, spent.get(name), now):
+                stops[name], customer = replace(customer, stopped_at=now), previous
+            elif stops_later:
+                # Defer only the schedule. What takes effect today may have been paid for.
+                kept_schedules = {
+                    setting: schedule
+                    for setting, schedule in previous.schedules.items()
+                    if setting in customer.schedules
                 }
-                stops[name], member = (
-                    replace(member, stopped_at=now),
-                    replace(member, schedules=days),
+                stops[name], customer = (
+                    replace(customer, stopped_at=now),
+                    replace(customer, schedules=kept_schedules),
                 )
             elif (
                 _MIN_USABLE_LIMIT_USD
-                <= group.effective_limit(member)
-                > group.effective_limit(known)
+                <= group.effective_limit(customer)
+                > group.effective_limit(previous)
             ):
-                member = replace(member, stopped_at=None)
-        after[name] = member
+                customer = replace(customer, stopped_at=None)
+        after[name] = customer
     missing = tuple(name for name in before.customers if name not in fields)
     for name in missing:
         if _can_forget(group, before.customers[name], now):
             del after[name]
     released_at = now if release_deferred else before.released_at
-    counts_from = max(now - _DAY, released_at or now - _DAY)
-    recent = sum(
-        each.stopped_at is not None and each.stopped_at > counts_from
-        for each in before.customers.values()
+    window_start = max(now - _DAY, released_at or now - _DAY)
+    recent_stops = sum(
+        customer.stopped_at is not None and customer.stopped_at > window_start
+        for customer in before.customers.values()
     )
-    most = group.max_ended.get_max_affected(len(before.customers))
-    off = {name: each for name, each in stops.items() if each.access is not AccessState.ACTIVE}
-    for batch in (off, stops):  # whoever waits for a lower limit holds up no suspension
-        if release_deferred or recent + len(batch) <= most:
+    max_stops = group.max_ended.get_max_affected(len(before.customers))
+    deactivations = {
+        name: customer
+        for name, customer in stops.items()
+        if customer.access is not AccessState.ACTIVE
+    }
+    # Try suspensions and ends alone first, so that deferred limit reductions do not block them.
+    for batch in (deactivations, stops):
+        if release_deferred or recent_stops + len(batch) <= max_stops:
             after |= batch
     return SyncResult(
         Roster(after, released_at),
-        mistakes,
+        errors,
         tuple(name for name in missing if name in after),
-        tuple(name for name, each in stops.items() if after[name] is not each),
-        tuple(idle),
+        tuple(name for name, customer in stops.items() if after[name] is not customer),
+        tuple(overridden),
     )
 
 
-def _limit_settings(member: Customer) -> tuple[object, ...]:
-    return member.plan, member.limit, member.limit_reset
+def _limit_settings(customer: Customer) -> tuple[object, ...]:
+    return customer.plan, customer.limit, customer.limit_reset
 
 
 def may_lower_limits(group: Group, before: Roster, after: Roster) -> bool:
-    """Tell whether a member may spend less than before, so that it matters what it has spent.
+    """Return whether any customer's limit may be lower than before, so that spending must be read.
 
-    That may also be so if the limit resets at another time, or from a later day on.
+    A changed period or schedule counts too, because it may lower the limit in effect.
     """
-    both = ((known, after.customers.get(name)) for name, known in before.customers.items())
+    pairs = ((previous, after.customers.get(name)) for name, previous in before.customers.items())
     return any(
-        member is not None
-        and (limit := group.effective_limit(member)) >= _MIN_USABLE_LIMIT_USD
+        customer is not None
+        and (limit := group.effective_limit(customer)) >= _MIN_USABLE_LIMIT_USD
         and (
-            limit < group.effective_limit(known)
-            or (member.limit_reset, member.schedules) != (known.limit_reset, known.schedules)
+            limit < group.effective_limit(previous)
+            or (customer.limit_reset, customer.schedules)
+            != (previous.limit_reset, previous.schedules)
         )
-        for known, member in both
+        for previous, customer in pairs
     )
 
 
 def _advance_schedules(
-    group: Group, name: str, member: Customer | None, now: datetime
+    group: Group, name: str, customer: Customer | None, now: datetime
 ) -> Customer | None:
-    """Return a member after the days that have come. What they change was accepted when it was written."""
+    """Apply the scheduled changes that are due, and end an expired limit increase.
+
+    These changes do not count as new stops, because they were accepted when they were written.
+    """
     if (
-        member is not None
-        and member.limit_increase is not None
-        and member.limit_increase.until <= now
+        customer is not None
+        and customer.limit_increase is not None
+        and customer.limit_increase.until <= now
     ):
-        member = replace(member, limit_increase=None)
-    if member is not None and member.schedules:
-        ends = {each: told for each, told in member.schedules.items() if each == "state"}
-        for dated in (member.schedules, ends):  # a plan may be gone from the configuration by now
+        customer = replace(customer, limit_increase=None)
+    if customer is not None and customer.schedules:
+        state_schedule = {
+            setting: schedule
+            for setting, schedule in customer.schedules.items()
+            if setting == "state"
+        }
+        # If a scheduled plan is no longer configured, still apply the scheduled state.
+        for schedules in (customer.schedules, state_schedule):
             with suppress(InvalidSettingError):
-                return _sync_customer(group, name, {}, replace(member, schedules=dated), now)
-    return member
+                return _sync_customer(group, name, {}, replace(customer, schedules=schedules), now)
+    return customer
 
 
 def _has_new_scheduled_stop(
     group: Group,
     name: str,
-    value: Any,
-    known: Customer | None,
-    member: Customer,
+    entry: Any,
+    previous: Customer | None,
+    customer: Customer,
     now: datetime,
-    seen: SpendingReading | None,
+    spending: SpendingReading | None,
 ) -> bool:
-    """Tell whether new settings stop a member on some day to come, on which it would not be stopped anyway.
+    """Return whether new schedules stop a customer on a future day when the old ones would not.
 
     Raises:
-        Mistake: they cannot be used from a day on.
+        InvalidSettingError: the settings become invalid on one of the scheduled days.
     """
-    stops = False
-    is_new = known is not None and member.schedules != known.schedules
-    for day, _, _ in upcoming_changes(member.schedules, now):
-        member = _sync_customer(group, name, value, member, day, seen)
-        before = _advance_schedules(group, name, known, day) if is_new else None
-        stops = stops or (
-            before is not None and _is_stopped_by_change(group, before, member, seen, day)
+    has_stop = False
+    is_new = previous is not None and customer.schedules != previous.schedules
+    for day, _, _ in upcoming_changes(customer.schedules, now):
+        customer = _sync_customer(group, name, entry, customer, day, spending)
+        previous_on_day = _advance_schedules(group, name, previous, day) if is_new else None
+        has_stop = has_stop or (
+            previous_on_day is not None
+            and _is_stopped_by_change(group, previous_on_day, customer, spending, day)
         )
-    return stops
+    return has_stop
 
 
 def _is_stopped_by_change(
-    group: Group, known: Customer, member: Customer, seen: SpendingReading | None, now: datetime
+    group: Group,
+    previous: Customer,
+    customer: Customer,
+    spending: SpendingReading | None,
+    now: datetime,
 ) -> bool:
-    """Tell whether a member that still could spend something is stopped by its new settings."""
-    old, new = group.effective_limit(known), group.effective_limit(member)
-    if new < _MIN_USABLE_LIMIT_USD <= old:
+    """Return whether new settings leave a customer unable to spend, who could spend before."""
+    old_limit, new_limit = group.effective_limit(previous), group.effective_limit(customer)
+    if new_limit < _MIN_USABLE_LIMIT_USD <= old_limit:
         return True
     return (
-        new <= _spent_against_limit(group, member, seen, now)
-        and _spent_against_limit(group, known, seen, now) < old
+        new_limit <= _spent_against_limit(group, customer, spending, now)
+        and _spent_against_limit(group, previous, spending, now) < old_limit
     )
 
 
 def _spent_against_limit(
-    group: Group, member: Customer, seen: SpendingReading | None, now: datetime
+    group: Group, customer: Customer, spending: SpendingReading | None, now: datetime
 ) -> float:
-    """Return what counts against a member's limit, as far as that is known."""
-    if seen is None:
+    """Return the spending that counts against a customer's limit now, or 0 if it is unknown."""
+    if spending is None:
         return 0.0
-    key, current = group.resolve_key_settings(member), seen.without_past_periods(now)
+    key, current = group.resolve_key_settings(customer), spending.without_past_periods(now)
     counted = [current.credits, *([current.byok] if key.include_byok_in_limit else [])]
-    return sum(each.get_period_amount(key.resolve_limit_reset(None)) or 0.0 for each in counted)
+    return sum(
+        counters.get_period_amount(key.resolve_limit_reset(None)) or 0.0 for counters in counted
+    )
 
 
-def _can_forget(group: Group, member: Customer, now: datetime) -> bool:
-    """Tell whether nothing is left of a member that has ended, so that it can be forgotten."""
-    quarantine = group.resolve_policy(member).quarantine
-    return member.access is AccessState.ENDED and now - member.since > quarantine + _DAY
+def _can_forget(group: Group, customer: Customer, now: datetime) -> bool:
+    """Return whether a customer ended so long ago that their keys' quarantine is over."""
+    quarantine = group.resolve_policy(customer).quarantine
+    return customer.access is AccessState.ENDED and now - customer.since > quarantine + _DAY
 
 
 def _sync_customer(
     group: Group,
     name: str,
-    value: Any,
-    known: Customer | None,
+    entry: Any,
+    previous: Customer | None,
     now: datetime,
-    seen: SpendingReading | None = None,
+    spending: SpendingReading | None = None,
 ) -> Customer:
-    member = _apply_settings(group, name, value, known, now, seen)
-    changed = known is None or _limit_settings(known) != _limit_settings(member)
-    return group.apply_cap(member) if changed else member
+    """Apply a list entry to a customer, and `max_limit` if the plan, limit or period changed.
+
+    Raises:
+        InvalidSettingError: the entry is invalid.
+    """
+    customer = _apply_settings(group, name, entry, previous, now, spending)
+    changed = previous is None or _limit_settings(previous) != _limit_settings(customer)
+    return group.apply_cap(customer) if changed else customer
 
 
 def _apply_settings(
     group: Group,
     name: str,
-    value: Any,
-    known: Customer | None,
+    entry: Any,
+    previous: Customer | None,
     now: datetime,
-    seen: SpendingReading | None,
+    spending: SpendingReading | None,
 ) -> Customer:
-    """Return a member with its new settings; what they leave out stays as it was."""
+    """Validate a list entry and apply it to a customer. Omitted settings stay unchanged.
+
+    Raises:
+        InvalidSettingError: the id or the entry is invalid.
+    """
     validate_customer_id(name)
-    settings = parse_settings(value)
+    settings = parse_settings(entry)
     reject_misspelled_settings(settings)
-    member = known or Customer(AccessState.ACTIVE, now, limit_reset=INHERIT_RESET)
-    said = {each: told for each, told in settings.items() if told is not None}
-    dated = {
-        each: told for each, told in {**member.schedules, **said}.items() if is_schedule(each, told)
+    customer = previous or Customer(AccessState.ACTIVE, now, limit_reset=INHERIT_RESET)
+    specified = {setting: value for setting, value in settings.items() if value is not None}
+    schedules = {
+        setting: value
+        for setting, value in {**customer.schedules, **specified}.items()
+        if is_schedule(setting, value)
     }
     settings = {
-        **said,
-        **{each: evaluate_schedule(each, told, now) for each, told in dated.items()},
+        **specified,
+        **{setting: evaluate_schedule(setting, value, now) for setting, value in schedules.items()},
     }
-    member = replace(member, schedules=dated)
+    customer = replace(customer, schedules=schedules)
     state = settings.get("state")
-    if state is not None and state != member.access:
-        member = replace(member, access=parse_access(state), since=now)
+    if state is not None and state != customer.access:
+        customer = replace(customer, access=parse_access(state), since=now)
     if not group.is_primary:
-        return member
+        return customer
     if settings.get("plan") is not None:
-        member = _assign_plan(group, member, parse_setting("plan", settings["plan"]))
-    if member.plan is None:
-        return _apply_individual_settings(group, member, settings, now, seen)
-    member = group.apply_plan(member)
-    if not group.is_prepaid(member):
-        return member
-    bought = {name: x for name, x in settings.items() if name == "limit" and x != DEFAULT}
+        customer = _assign_plan(group, customer, parse_setting("plan", settings["plan"]))
+    if customer.plan is None:
+        return _apply_individual_settings(group, customer, settings, now, spending)
+    customer = group.apply_plan(customer)
+    if not group.is_prepaid(customer):
+        return customer
+    prepaid_limit = {
+        name: value for name, value in settings.items() if name == "limit" and value != DEFAULT
+    }
     return group.apply_plan(
-        _apply_individual_settings(group, member, bought, now, seen, prepaid=True)
+        _apply_individual_settings(group, customer, prepaid_limit, now, spending, prepaid=True)
     )
 
 
-def _apply_limit_increase(group: Group, member: Customer, given: LimitIncrease | None) -> Customer:
-    before = group.effective_limit(replace(member, access=AccessState.ACTIVE, limit_increase=None))
-    if given is not None:
-        _validate_limit(group, given.limit)
-        if given.limit <= before:
-            told = "no limit" if before == inf else f"a limit of ${before:g}"
-            raise InvalidSettingError(f"has {told} anyway, so that would be no raise")
-    return replace(member, limit_increase=given)
+def _apply_limit_increase(
+    group: Group, customer: Customer, increase: LimitIncrease | None
+) -> Customer:
+    """Grant a temporary limit increase, or end the current one if `increase` is None.
+
+    Raises:
+        InvalidSettingError: the amount is not allowed, or is not above the regular limit.
+    """
+    regular_limit = group.effective_limit(
+        replace(customer, access=AccessState.ACTIVE, limit_increase=None)
+    )
+    if increase is not None:
+        _validate_limit(group, increase.limit)
+        if increase.limit <= regular_limit:
+            current = "no limit" if regular_limit == inf else f"a limit of ${regular_limit:g}"
+            raise InvalidSettingError(f"has {current} anyway, so that would be no raise")
+    return replace(customer, limit_increase=increase)
 
 
 def _validate_limit(
     group: Group, limit: float, accepted: float | None = None, spent: float | None = None
 ) -> None:
-    """Refuse a limit that nobody can be given. One that was accepted earlier only has to fit the group.
+    """Raise `InvalidSettingError` if a limit exceeds `max_limit` or OpenRouter's maximum.
 
-    Of one for life, it matters what is left, so it comes with what was spent.
+    Args:
+        accepted: the customer's current limit. That amount is exempt from OpenRouter's maximum.
+        spent: for a lifetime limit, what was spent of it. Only the remainder has to fit
+            `max_limit`.
     """
     if group.max_limit is not None and limit - (spent or 0.0) > group.max_limit:
-        left = "" if spent is None else f"{REMAINING_LIMIT_ERROR_PREFIX} "
-        most = f"the group's max_limit, {group.max_limit:g} US dollars"
-        more = "while that is set, nobody is unlimited" if limit == inf else RAISE_MAX_LIMIT_HINT
-        raise InvalidSettingError(f"{left}limit must not be more than {most}; {more}")
+        prefix = "" if spent is None else f"{REMAINING_LIMIT_ERROR_PREFIX} "
+        cap = f"the group's max_limit, {group.max_limit:g} US dollars"
+        advice = "while that is set, nobody is unlimited" if limit == inf else RAISE_MAX_LIMIT_HINT
+        raise InvalidSettingError(f"{prefix}limit must not be more than {cap}; {advice}")
     if MAX_LIMIT_USD < limit < inf and limit != accepted:
         raise InvalidSettingError(
             'limit must be below 1,000,000 US dollars, "unlimited" or "default"'
         )
 
 
-def _assign_plan(group: Group, member: Customer, plan: str | None) -> Customer:
-    if plan == member.plan:  # also if it is gone from the configuration
-        return member
+def _assign_plan(group: Group, customer: Customer, plan: str | None) -> Customer:
+    """Put a customer on a plan, or on none. A change resets the limit, period and policy.
+
+    Raises:
+        InvalidSettingError: the group has no such plan.
+    """
+    if plan == customer.plan:  # even if the plan is no longer configured
+        return customer
     if plan is not None and plan not in group.plans:
-        known = ", ".join(group.plans)
+        plan_names = ", ".join(group.plans)
         raise InvalidSettingError(
-            f"plan must be one of {known}" if known else "the group has no plans"
+            f"plan must be one of {plan_names}" if plan_names else "the group has no plans"
         )
-    return replace(member, plan=plan, limit=None, limit_reset=INHERIT_RESET, policy=None)
+    return replace(customer, plan=plan, limit=None, limit_reset=INHERIT_RESET, policy=None)
 
 
 def _apply_individual_settings(
     group: Group,
-    member: Customer,
+    customer: Customer,
     settings: Mapping[str, Any],
     now: datetime,
-    seen: SpendingReading | None,
+    spending: SpendingReading | None,
     *,
     prepaid: bool = False,
 ) -> Customer:
-    """Return a member with its own limit, period and policy. If there are plans, it loses them at most.
+    """Apply a customer's own limit, period and policy.
 
-    But it brings its `own` if its plan says so.
+    In a group with plans, these settings can only be reset with "default", unless `prepaid` is
+    true.
+
+    Raises:
+        InvalidSettingError: a setting is invalid, or the limit is relative or too high.
     """
-    given = {
-        each: settings[each]
-        for each in PLAN_CONTROLLED_SETTINGS
-        if settings.get(each) is not None
-        and (settings[each] == DEFAULT or prepaid or not group.plans)
+    applicable = {
+        setting: settings[setting]
+        for setting in PLAN_CONTROLLED_SETTINGS
+        if settings.get(setting) is not None
+        and (settings[setting] == DEFAULT or prepaid or not group.plans)
     }
-    if (change := parse_relative_limit(given.get("limit"))) is not None:
+    if (change := parse_relative_limit(applicable.get("limit"))) is not None:
         raise InvalidSettingError(
-            group.describe_relative_limit_error(replace(member, limit_increase=None), change)
+            group.describe_relative_limit_error(replace(customer, limit_increase=None), change)
         )
-    changes = {each: parse_setting(each, value) for each, value in given.items()}
-    if member.limit_reset is not None and changes.get("limit_reset", NEVER_RESETS) is None:
+    changes = {setting: parse_setting(setting, value) for setting, value in applicable.items()}
+    if customer.limit_reset is not None and changes.get("limit_reset", NEVER_RESETS) is None:
         changes["limit_reset"] = INHERIT_RESET
     limit, policy = changes.get("limit"), changes.get("policy")
-    after = replace(member, **changes)
+    after = replace(customer, **changes)
     if limit is not None:
-        for_life = (
+        is_lifetime = (
             limit < inf and group.resolve_key_settings(after).resolve_limit_reset(None) is None
         )
-        if not (for_life and member.capped and _limit_settings(after) == _limit_settings(member)):
-            spent = _spent_against_limit(group, after, seen, now) if for_life else None
-            _validate_limit(group, limit, member.limit, spent)
+        if not (
+            is_lifetime and customer.capped and _limit_settings(after) == _limit_settings(customer)
+        ):
+            spent = _spent_against_limit(group, after, spending, now) if is_lifetime else None
+            _validate_limit(group, limit, customer.limit, spent)
     if policy is not None and policy not in group.policies:
         raise InvalidSettingError(UNKNOWN_POLICY_MESSAGE)
     return after
 
 
-def _has_overridden_settings(group: Group, member: Customer, value: Any) -> bool:
-    """Tell whether a member's settings have a limit, period or policy that never counts."""
-    if not group.plans and member.plan is None:
+def _has_overridden_settings(group: Group, customer: Customer, entry: Any) -> bool:
+    """Return whether a list entry has a limit, period or policy that plans override."""
+    if not group.plans and customer.plan is None:
         return False
-    settings = parse_settings(value)
-    buys = group.includes_prepaid_plan(member.schedules.get("plan", member.plan))
+    settings = parse_settings(entry)
+    is_prepaid = group.includes_prepaid_plan(customer.schedules.get("plan", customer.plan))
     return any(
-        settings.get(each) not in (None, DEFAULT, encode_setting(getattr(member, each)))
-        for each in PLAN_CONTROLLED_SETTINGS
-        if each != "limit" or not buys
+        settings.get(setting) not in (None, DEFAULT, encode_setting(getattr(customer, setting)))
+        for setting in PLAN_CONTROLLED_SETTINGS
+        if setting != "limit" or not is_prepaid
     )
 
 
-def _apply_stop_only(known: Customer, value: Any, now: datetime) -> Customer:
-    """Return a member whose settings have a mistake: all they can do is to suspend or end it."""
+def _apply_stop_only(previous: Customer, entry: Any, now: datetime) -> Customer:
+    """Apply only a suspension or an end from an invalid entry, so that an error cannot block it."""
     try:
-        state = parse_settings(value).get("state")
+        state = parse_settings(entry).get("state")
         state = evaluate_schedule("state", str(state), now)
     except InvalidSettingError:
-        return known
-    if known.access is not AccessState.ACTIVE or state not in (
+        return previous
+    if previous.access is not AccessState.ACTIVE or state not in (
         AccessState.SUSPENDED,
         AccessState.ENDED,
     ):
-        return known
-    return replace(known, access=AccessState(state), since=now)
+        return previous
+    return replace(previous, access=AccessState(state), since=now)

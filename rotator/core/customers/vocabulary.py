@@ -13,17 +13,17 @@ STOPPED_PATTERN = (
     "|terminated|ended|expired|deleted|removed|archived|paused|frozen|closed|denied|stopped|on hold|suspension|churned"
     "|gesperrt|deaktiviert|inaktiv|gekundigt|bloqueado|inactivo|bloque|inactif|desactive"
 )
-"""Pattern of words that say that a customer has no access."""
+"""Regular expression for words that mean that a customer has no access."""
 
 ALLOWED_PATTERN = "enabled?|active|activated|allowed|access|aktiv|activo|actif|attivo|actief"
-"""Pattern of words that say that a customer has access."""
+"""Regular expression for words that mean that a customer has access."""
 
 EXPIRY_PATTERN = (
     "expires?|expiry|expiration|(?:valid |active |access )?until|valid (?:to|through|thru)|ends"
     "|(?:trial|access) ends?|end (?:date|at|on)|ttl|ablauf(?:datum)?|gultig bis"
     "|(?:termination|cancell?ation|deactivation|suspension) (?:date|at|on)"
 )
-"""Pattern of names for the time at which access ends."""
+"""Regular expression for names of the time at which access ends."""
 
 _BOOLEANS = {
     **dict.fromkeys(("true", "yes", "y", "1", "on", "x", "wahr", "ja", "vrai", "oui"), True),
@@ -35,7 +35,9 @@ _WORD = re.compile(r"[^\W\d_]+|\d+|[$€£]")
 
 def normalize_words(name: str) -> str:
     """Return a name as lowercase words without accents: ``isActive`` becomes ``is active``."""
-    letters = (c for c in unicodedata.normalize("NFKD", name) if not unicodedata.combining(c))
+    letters = (
+        char for char in unicodedata.normalize("NFKD", name) if not unicodedata.combining(char)
+    )
     return " ".join(_WORD.findall(_CAMEL_CASE.sub(" ", "".join(letters)).lower()))
 
 

@@ -1,1 +1,1 @@
-"""What OpenRouter says of keys, and whose they are."""
+"""OpenRouter keys: their model, markers, attachments and ownership."""

@@ -1,4 +1,7 @@
-"""What a key is attached to at OpenRouter. A new key has none of it by itself."""
+"""Attachments: the guardrail, guardrail policies and allowlist entries of a key.
+
+OpenRouter creates a key without any attachments, so a rotation has to copy them from the old key.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +13,18 @@ from typing import Annotated
 from rotator.core.stored import Stored
 
 MAX_ALLOWLIST_KEYS = 100
-"""Keys that a list takes."""
+"""Maximum number of keys on an allowlist."""
 
 
 class AttachmentKind(StrEnum):
-    """What a key can be attached to."""
+    """The kinds of OpenRouter object to which a key can be attached."""
 
     GUARDRAIL = "guardrail"
-    """Which models a key may call, and what it may spend. A key has one at most."""
+    """Restricts a key's models and spending. A key has at most one guardrail."""
     PROVIDER_KEY = "provider_key"
-    """One of the account's own provider keys (BYOK), if a list says which keys may use it."""
+    """One of the account's own provider keys (BYOK), with an allowlist of keys that may use it."""
     LOG_DESTINATION = "log_destination"
-    """A place for logs, if a list says which keys send them there."""
+    """A log destination with an allowlist of the keys whose logs it receives."""
     BUDGET_POLICY = "budget_policy"
     """A guardrail policy that caps spending. A key has at most one policy of each type."""
     MODEL_AVAILABILITY_POLICY = "model_availability_policy"
@@ -33,12 +36,12 @@ class AttachmentKind(StrEnum):
 
     @property
     def is_allowlist(self) -> bool:
-        """Whether it has a list of keys, instead of the key having one of it."""
+        """Whether this kind has an allowlist of keys. Of any other kind, a key has at most one."""
         return self in (AttachmentKind.PROVIDER_KEY, AttachmentKind.LOG_DESTINATION)
 
     @property
     def is_policy(self) -> bool:
-        """Whether it is a type of guardrail policy."""
+        """Whether this kind is a type of guardrail policy."""
         return self is not AttachmentKind.GUARDRAIL and not self.is_allowlist
 
 
@@ -48,7 +51,7 @@ LISTABLE_KINDS = tuple(kind for kind in AttachmentKind if not kind.is_policy)
 
 @dataclass(frozen=True, slots=True, order=True)
 class Attachment:
-    """One thing that a key is attached to."""
+    """A reference to an OpenRouter object to which a key is attached."""
 
     kind: Annotated[AttachmentKind, Stored("kind")]
     id: Annotated[str, Stored("id")]
@@ -58,26 +61,30 @@ class Attachment:
 
 
 def merge_attachments(
-    first: Iterable[Attachment], more: Iterable[Attachment]
+    preferred: Iterable[Attachment], others: Iterable[Attachment]
 ) -> frozenset[Attachment]:
-    """Return both. Of two guardrails, or two policies of one type, the first counts."""
-    found = frozenset(first)
-    return found | filter_compatible(more, found)
+    """Return the union. Of two guardrails, or two policies of one type, the preferred one wins."""
+    kept = frozenset(preferred)
+    return kept | filter_compatible(others, kept)
 
 
 def filter_compatible(
-    places: Iterable[Attachment], kept: Iterable[Attachment]
+    candidates: Iterable[Attachment], kept: Iterable[Attachment]
 ) -> frozenset[Attachment]:
     """Return the attachments that a key can get without losing any of `kept`."""
-    taken = {place.kind for place in kept if not place.kind.is_allowlist}
-    return frozenset(place for place in places if place.kind not in taken)
+    occupied_kinds = {attachment.kind for attachment in kept if not attachment.kind.is_allowlist}
+    return frozenset(
+        attachment for attachment in candidates if attachment.kind not in occupied_kinds
+    )
 
 
 def filter_policies(attached: Iterable[Attachment]) -> frozenset[Attachment]:
-    """Return the guardrail policies of some attachments."""
-    return frozenset(place for place in attached if place.kind.is_policy)
+    """Return only the attachments that are guardrail policies."""
+    return frozenset(attachment for attachment in attached if attachment.kind.is_policy)
 
 
 def filter_guardrails(attached: Iterable[Attachment]) -> frozenset[Attachment]:
-    """Return the guardrails of some attachments."""
-    return frozenset(each for each in attached if each.kind is AttachmentKind.GUARDRAIL)
+    """Return only the attachments that are guardrails."""
+    return frozenset(
+        attachment for attachment in attached if attachment.kind is AttachmentKind.GUARDRAIL
+    )

@@ -1,4 +1,4 @@
-"""What a search of Vault found becomes the targets of a first configuration."""
+"""Proposal of targets for `rotator init`, from the keys that a search of the store found."""
 
 from __future__ import annotations
 
@@ -22,14 +22,15 @@ _INVALID_NAME_CHARS = re.compile(r"[^a-z0-9]+")
 
 @dataclass(frozen=True, slots=True)
 class KeyLocation:
-    """A field of a secret that holds a key.
+    """A secret field that contains something that looks like an OpenRouter key.
 
     Attributes:
         secret: the secret's path.
         field: the field's name.
         key_hash: the key's SHA-256.
-        is_only_key: the field has no other key, whatever text there is. Only then can it be replaced.
-        deletion_time: when Vault deletes this version by itself, or None.
+        is_only_key: whether the field contains no other key. It may contain other text. rotator can
+            replace the key only if it is the only one.
+        deletion_time: when Vault will delete this version automatically, or None.
     """
 
     secret: str
@@ -44,15 +45,15 @@ class KeyLocation:
 
 @dataclass(frozen=True, slots=True)
 class ProposedTarget:
-    """A target for a new configuration, or a group of customers, as an earlier one had it.
+    """A target for a generated configuration, or a customer group recovered from existing state.
 
     Attributes:
-        name: what commands call it.
+        name: the target's or group's name.
         secret: the secret's path.
         field: the field's name.
-        notes: what a person should know of its key.
-        is_unlimited: whether its key may spend without a limit, or will be made so.
-        members: of a group: the secrets whose fields are the customers.
+        notes: remarks about the key, which become comments in the configuration.
+        is_unlimited: whether the key has no spending limit, or will be created without one.
+        members: for a group, the paths of its customer lists.
         key: the served key, or one customer's key for a group. Its limit is suggested in a comment.
     """
 
@@ -67,70 +68,81 @@ class ProposedTarget:
 
 @dataclass(frozen=True, slots=True)
 class DiscoveryResult:
-    """What was found: the targets, and sentences about all of it."""
+    """The proposed targets, and the summary sentences to print."""
 
     targets: tuple[ProposedTarget, ...]
     notes: tuple[str, ...]
 
 
 def propose_targets(
-    places: Iterable[KeyLocation],
+    locations: Iterable[KeyLocation],
     keys: Mapping[str, IssuedKey],
     installation: Installation | None,
     now: datetime,
 ) -> DiscoveryResult:
-    """Return a target for each place that a key of the account fills, except for other rotators' keys.
+    """Propose a target for each field that contains exactly one key, which the account lists.
+
+    Keys of other installations and keys of customers get no target, only a note.
 
     Args:
-        places: where keys are, and what looks like one.
-        keys: the account's, by hash.
-        installation: of the state that the configuration will name, or None for a new one.
-        now: for what has expired.
+        locations: every field that contains something that looks like a key.
+        keys: the account's keys, by hash.
+        installation: the existing installation that the configuration will use, or None for a new
+            one.
+        now: the current time, to detect expired keys.
     """
-    places = sorted(set(places), key=lambda each: (each.secret, each.field))
-    found = [each for each in places if each.is_only_key and each.key_hash in keys]
-    markers = {each: parse_marker(keys[each.key_hash].name) for each in found}
+    locations = sorted(set(locations), key=lambda location: (location.secret, location.field))
+    in_account = [
+        location for location in locations if location.is_only_key and location.key_hash in keys
+    ]
+    markers = {location: parse_marker(keys[location.key_hash].name) for location in in_account}
     ours, others, customers = list[KeyLocation](), list[KeyLocation](), list[KeyLocation]()
-    for place in found:
-        marker = markers[place]
+    for location in in_account:
+        marker = markers[location]
         if marker is not None and (installation is None or marker.installation != installation.id):
-            others.append(place)
+            others.append(location)
         elif marker is not None and parse_customer_ref(marker.target) is not None:
-            customers.append(place)
+            customers.append(location)
         else:
-            ours.append(place)
+            ours.append(location)
     names = _assign_target_names(ours, markers)
-    special = {
-        each: tuple(_describe_key_warnings(names[each], each, keys[each.key_hash], now))
-        for each in ours
+    warnings = {
+        location: tuple(
+            _describe_key_warnings(names[location], location, keys[location.key_hash], now)
+        )
+        for location in ours
     }
-    uses = Counter(each.key_hash for each in ours)
+    use_counts = Counter(location.key_hash for location in ours)
     targets = []
-    for place in ours:
-        notes, key = special[place], keys[place.key_hash]
-        if uses[key.hash] > 1:
-            how = f"`rotator rotate {names[place]}` gives it its own"
-            notes = (*notes, f"its key is in several places: {how}")
+    for location in ours:
+        notes, key = warnings[location], keys[location.key_hash]
+        if use_counts[key.hash] > 1:
+            advice = f"`rotator rotate {names[location]}` gives it its own"
+            notes = (*notes, f"its key is in several places: {advice}")
         if _is_unlimited(key):
             notes = (*notes, "its key has no spending limit; `key` sets one")
         targets.append(
             ProposedTarget(
-                names[place], place.secret, place.field, notes, _is_unlimited(key), key=key
+                names[location], location.secret, location.field, notes, _is_unlimited(key), key=key
             )
         )
-    told = [f"{names[place]}: {note}." for place in ours for note in special[place]]
+    warning_lines = [
+        f"{names[location]}: {note}." for location in ours for note in warnings[location]
+    ]
     return DiscoveryResult(
         tuple(targets),
         (
-            *_describe_key_counts(found, keys),
+            *_describe_key_counts(in_account, keys),
             *_describe_shared_keys(ours, names),
-            *_describe_keys_not_found(places, keys, now),
+            *_describe_keys_not_found(locations, keys, now),
             *_describe_keys_of_other_owners(others, customers, markers),
-            *_describe_unmanageable_fields(places, keys),
-            *told[:_MAX_PRINTED_NOTES],
+            *_describe_unmanageable_fields(locations, keys),
+            *warning_lines[:_MAX_PRINTED_NOTES],
             *(
-                [f"{len(told) - _MAX_PRINTED_NOTES:,} more notes are in the configuration."]
-                if told[_MAX_PRINTED_NOTES:]
+                [
+                    f"{len(warning_lines) - _MAX_PRINTED_NOTES:,} more notes are in the configuration."
+                ]
+                if warning_lines[_MAX_PRINTED_NOTES:]
                 else []
             ),
         ),
@@ -138,7 +150,7 @@ def propose_targets(
 
 
 def propose_empty_target(secret: str, field: str) -> ProposedTarget:
-    """Return a target whose first key is still to be made."""
+    """Propose a target for a field that has no key yet, so that rotator creates the first one."""
     note = "rotator makes its first key, without a spending limit; `key` sets one"
     return ProposedTarget(
         _slugify(secret.split("/")[-1:]), secret, field, (note,), is_unlimited=True
@@ -149,109 +161,117 @@ def propose_empty_target(secret: str, field: str) -> ProposedTarget:
 
 
 def _assign_target_names(
-    places: Collection[KeyLocation], markers: Mapping[KeyLocation, KeyMarker | None]
+    locations: Collection[KeyLocation], markers: Mapping[KeyLocation, KeyMarker | None]
 ) -> dict[KeyLocation, str]:
-    """Return a name for each place: the one that its ledger has, else its path without what all share.
+    """Choose a unique target name for each location.
 
-    If several are alike, they get the engine, the field or a number as well.
+    The name in the key's marker comes first, because a ledger exists under that name. Otherwise the
+    name is the path without its mount and without the folders that all paths share. Names that
+    would collide get the mount, and then the field and a number.
     """
     names: dict[KeyLocation, str] = {}
-    for place in places:
-        marker = markers[place]
+    for location in locations:
+        marker = markers[location]
         if marker is not None and marker.target not in names.values():
-            names[place] = marker.target
-    left = [each for each in places if each not in names]
-    shared = _count_common_folders(left)
-    for first in (1, 0):
-        wanted = {
-            each: _slugify([*parts[first:1], *parts[1 + shared[parts[0]] :]])
-            for each in left
-            for parts in [each.secret.split("/")]
+            names[location] = marker.target
+    unnamed = [location for location in locations if location not in names]
+    common_depth = _count_common_folders(unnamed)
+    # Try names without the mount first, then with it.
+    for mount_slice_start in (1, 0):
+        candidates = {
+            location: _slugify([*parts[mount_slice_start:1], *parts[1 + common_depth[parts[0]] :]])
+            for location in unnamed
+            for parts in [location.secret.split("/")]
         }
-        uses = Counter([*wanted.values(), *names.values()])
-        names |= {each: name for each, name in wanted.items() if uses[name] == 1}
-        left = [each for each in left if each not in names]
+        use_counts = Counter([*candidates.values(), *names.values()])
+        names |= {location: name for location, name in candidates.items() if use_counts[name] == 1}
+        unnamed = [location for location in unnamed if location not in names]
     taken = set(names.values())
-    for place in left:
-        name = _slugify([*place.secret.split("/")[1:][-1:], place.field])
+    for location in unnamed:
+        name = _slugify([*location.secret.split("/")[1:][-1:], location.field])
         number = 1
         while (
-            tried := name if number == 1 else f"{name[: _MAX_TARGET_NAME_CHARS - 7]}-{number}"
+            candidate := name if number == 1 else f"{name[: _MAX_TARGET_NAME_CHARS - 7]}-{number}"
         ) in taken:
             number += 1
-        names[place] = tried
-        taken.add(tried)
+        names[location] = candidate
+        taken.add(candidate)
     return names
 
 
-def _count_common_folders(places: Iterable[KeyLocation]) -> dict[str, int]:
-    """Return by engine how many folders all of its places have in common."""
+def _count_common_folders(locations: Iterable[KeyLocation]) -> dict[str, int]:
+    """Return, for each mount, how many leading folders all of its locations have in common."""
     folders: dict[str, list[list[str]]] = {}
-    for place in places:
-        mount, *inside = place.secret.split("/")
-        folders.setdefault(mount, []).append(inside[:-1])
-    same = lambda level: len(set(level)) == 1  # noqa: E731
+    for location in locations:
+        mount, *path_parts = location.secret.split("/")
+        folders.setdefault(mount, []).append(path_parts[:-1])
+    is_common = lambda level: len(set(level)) == 1  # noqa: E731
     return {
-        mount: sum(1 for _ in takewhile(same, zip(*each, strict=False)))
-        for mount, each in folders.items()
+        mount: sum(1 for _ in takewhile(is_common, zip(*folder_lists, strict=False)))
+        for mount, folder_lists in folders.items()
     }
 
 
 def _slugify(parts: Iterable[str]) -> str:
+    """Join path parts into a valid target name. If it is too long, its end is kept."""
     text = _INVALID_NAME_CHARS.sub("-", "-".join(parts).lower()).strip("-")
     return text[-_MAX_TARGET_NAME_CHARS:].strip("-") or "key"
 
 
-# --- what a person should know -------------------------------------------------------------------
+# --- notes for the operator ----------------------------------------------------------------------
 
 
 def _describe_key_warnings(
-    name: str, place: KeyLocation, key: IssuedKey, now: datetime
+    name: str, location: KeyLocation, key: IssuedKey, now: datetime
 ) -> Iterable[str]:
-    """Yield what is special about a target's key."""
+    """Yield warnings if a target's key is disabled or expires, or Vault will delete its secret."""
     if key.disabled:
         yield f"its key is disabled, so applications are refused: `rotator rotate {name}` replaces it"
     if key.expires_at is not None and key.expires_at <= now:
         yield f"its key has expired, so applications are refused: `rotator rotate {name}` replaces it"
     elif key.expires_at is not None:
         yield f"its key ends on {_format_date(key.expires_at)}, and new ones will end, too"
-    if place.deletion_time is not None:
-        yield f"Vault deletes this version on {_format_date(place.deletion_time)} (delete_version_after)"
+    if location.deletion_time is not None:
+        yield f"Vault deletes this version on {_format_date(location.deletion_time)} (delete_version_after)"
 
 
 def _describe_key_counts(
-    found: Collection[KeyLocation], keys: Mapping[str, IssuedKey]
+    locations: Collection[KeyLocation], keys: Mapping[str, IssuedKey]
 ) -> Iterable[str]:
-    count = len({each.key_hash for each in found})
+    """Yield how many of the account's keys were found, and how many of those have no limit."""
+    count = len({location.key_hash for location in locations})
     if not count:
         yield "No secret has a key of your account yet."
         return
     yield f"{count:,} of the {len(keys):,} keys of your account {_is_or_are(count)} in Vault."
-    unlimited = {each.key_hash for each in found if _is_unlimited(keys[each.key_hash])}
+    unlimited = {
+        location.key_hash for location in locations if _is_unlimited(keys[location.key_hash])
+    }
     if unlimited:
         yield f"{len(unlimited):,} of them {_has_or_have(len(unlimited))} no spending limit; `key` in the configuration sets one."
 
 
 def _describe_shared_keys(
-    places: Collection[KeyLocation], names: Mapping[KeyLocation, str]
+    locations: Collection[KeyLocation], names: Mapping[KeyLocation, str]
 ) -> Iterable[str]:
-    """Yield a sentence for the keys that several targets use."""
-    uses: dict[str, list[str]] = {}
-    for place in places:
-        uses.setdefault(place.key_hash, []).append(names[place])
-    shared = [each for each in uses.values() if len(each) > 1]
-    for each in shared[:3]:
-        yield f"{format_names(each)} have the same key: `rotator rotate {each[-1]}` gives {each[-1]} its own."
+    """Yield a sentence for each of the first three keys that targets share, and count the rest."""
+    targets_by_key: dict[str, list[str]] = {}
+    for location in locations:
+        targets_by_key.setdefault(location.key_hash, []).append(names[location])
+    shared = [targets for targets in targets_by_key.values() if len(targets) > 1]
+    for targets in shared[:3]:
+        yield f"{format_names(targets)} have the same key: `rotator rotate {targets[-1]}` gives {targets[-1]} its own."
     if shared[3:]:
         yield f"{len(shared) - 3:,} more keys are in several places; the configuration says which."
 
 
 def _describe_keys_not_found(
-    places: Iterable[KeyLocation], keys: Mapping[str, IssuedKey], now: datetime
+    locations: Iterable[KeyLocation], keys: Mapping[str, IssuedKey], now: datetime
 ) -> Iterable[str]:
-    seen = {each.key_hash for each in places}
-    working = [key for key in keys.values() if find_invalid_reason(key, now) is None]
-    if count := sum(key.hash not in seen for key in working):
+    """Yield how many valid keys of the account the search did not find, if any."""
+    found_hashes = {location.key_hash for location in locations}
+    valid_keys = [key for key in keys.values() if find_invalid_reason(key, now) is None]
+    if count := sum(key.hash not in found_hashes for key in valid_keys):
         yield (
             f"{count:,} working {'key is' if count == 1 else 'keys are'} in no current version that was "
             "read: `rotator keys` shows when each was last used."
@@ -263,8 +283,11 @@ def _describe_keys_of_other_owners(
     customers: Collection[KeyLocation],
     markers: Mapping[KeyLocation, KeyMarker | None],
 ) -> Iterable[str]:
+    """Yield why fields with keys of other installations, or of customers, get no target."""
     if others:
-        instances = sorted({marker.instance for each in others if (marker := markers[each])})
+        instances = sorted(
+            {marker.instance for location in others if (marker := markers[location])}
+        )
         yield (
             f"{_format_locations(others)} {_has_or_have(len(others))} a key of another rotator (instance "
             f"{format_names(instances)}), which goes on replacing it: no target."
@@ -277,11 +300,13 @@ def _describe_keys_of_other_owners(
 
 
 def _describe_unmanageable_fields(
-    places: Iterable[KeyLocation], keys: Mapping[str, IssuedKey]
+    locations: Iterable[KeyLocation], keys: Mapping[str, IssuedKey]
 ) -> Iterable[str]:
-    """Yield what looks like a key, but cannot be replaced."""
-    several = sorted({str(each) for each in places if not each.is_only_key})
-    unknown = [each for each in places if each.is_only_key and each.key_hash not in keys]
+    """Yield why fields with several keys, or with a key that the account lacks, get no target."""
+    several = sorted({str(location) for location in locations if not location.is_only_key})
+    unknown = [
+        location for location in locations if location.is_only_key and location.key_hash not in keys
+    ]
     if several:
         yield (
             f"{format_names(several)} {_has_or_have(len(several))} several keys: no target. Give each a field of its own: these "
@@ -298,8 +323,8 @@ def _is_unlimited(key: IssuedKey) -> bool:
     return key.limits_known and key.limit is None
 
 
-def _format_locations(places: Collection[KeyLocation]) -> str:
-    return format_names([str(each) for each in places])
+def _format_locations(locations: Collection[KeyLocation]) -> str:
+    return format_names([str(location) for location in locations])
 
 
 def _format_date(at: datetime) -> str:

@@ -54,12 +54,12 @@ def exclude_mirrored_policies(
     The next key gets the mirrors with the guardrail. Copying them would also undo a change of the
     configured guardrail.
     """
-    ids = {guardrail.id for guardrail in filter_guardrails(attached)}
+    guardrail_ids = {guardrail.id for guardrail in filter_guardrails(attached)}
     return frozenset(assigned) - {
-        summary.policy for summary in summaries if summary.mirrored_guardrails & ids
+        summary.policy for summary in summaries if summary.mirrored_guardrails & guardrail_ids
     }
 
 
 def describe_opt_outs(types: Iterable[AttachmentKind]) -> str:
-    """Return a phrase such as "the default budget policy"."""
+    """Name the default policies that a key has opted out of, as in "the default budget policy"."""
     return " and ".join(f"the default {kind.replace('_', ' ')}" for kind in sorted(types))

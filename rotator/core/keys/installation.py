@@ -1,8 +1,9 @@
-"""The installation: whose keys these are, and whose ledgers.
+"""The installation's identity, which ties keys at OpenRouter to one set of ledgers.
 
-Every key has the installation's id in its name, and Vault keeps that id beside the ledgers. So a
-Vault that was copied or restored still says who it is, although another one may go on as the same.
-What only a person can know is asked (`OperatorActionRequiredError`) before a key is made.
+Every key that rotator creates has the installation's id in its name, and the id is stored beside
+the ledgers. A copied or restored store therefore has the same id as its original, which may still
+be running. If only an operator can know which case applies, `OperatorActionRequiredError` is raised
+before any key is created.
 """
 
 from __future__ import annotations
@@ -23,14 +24,15 @@ INSTALLATION_DOCUMENT = "installation"
 
 @dataclass(frozen=True, slots=True)
 class Installation:
-    """What Vault says of the installation.
+    """The stored identity of an installation.
 
     Attributes:
-        id: 16 hex digits, drawn once.
-        instance: the configuration's `instance`; None if an earlier release made the installation.
+        id: 16 hex digits, generated once.
+        instance: the configured `instance`, or None if an earlier release created the installation.
         copied_from: the id of the installation of which this is a copy, or None.
-        adopted_until: keys with this id that were made before are ours, whatever the ledgers know,
-            because a person said so. None if nobody was asked.
+        adopted_until: keys with this id that were created up to this time are ours even if no
+            ledger tracks them, because an operator confirmed it. None if there was no such
+            confirmation.
     """
 
     id: str
@@ -41,13 +43,13 @@ class Installation:
 
 @dataclass(frozen=True, slots=True)
 class InstallationConfig:
-    """What the configuration says of the installation.
+    """The settings that identify the installation.
 
     Attributes:
-        instance: its name.
-        copy_of: the name of the installation whose Vault was copied, or None.
-        state_path: where rotator's own documents are in Vault.
-        workspaces: those that the configuration names.
+        instance: the installation's name.
+        copy_of: the name of the installation whose store was copied, or None.
+        state_path: the path under which rotator stores its own documents.
+        workspaces: the OpenRouter workspaces that the configuration names.
     """
 
     instance: str
@@ -57,32 +59,37 @@ class InstallationConfig:
 
 
 def derive_copy_id(original: str, instance: str) -> str:
-    """Return the id that a copy of an installation gets.
+    """Derive the id of a copied installation from the original's id and the copy's instance name.
 
-    By it the original recognises the copy's keys, and knows that the copy needs its older ones no more.
+    Because the id is deterministic, the original recognizes the copy's keys, and so learns that the
+    copy no longer needs the keys that it borrowed.
     """
     return hashlib.sha256(f"{original}/{instance}".encode()).hexdigest()[:16]
 
 
 def reconcile_installation(
-    found: Installation, wanted: InstallationConfig, vault_now: datetime
+    stored: Installation, config: InstallationConfig, vault_now: datetime
 ) -> Installation:
-    """Return the installation as it should be, if it is the one that the configuration means.
+    """Check the stored installation against the configuration, and return what should be stored.
+
+    A configured copy gets an id of its own, and an installation without a name gets the configured
+    one.
 
     Raises:
-        Undecided: it is called otherwise, and only a person knows why.
+        OperatorActionRequiredError: the names differ, and only an operator knows whether the
+            instance was renamed or copied.
     """
-    if found.instance == wanted.instance:
-        return found
-    if wanted.copy_of is not None and found.instance in (wanted.copy_of, None):
-        own = derive_copy_id(found.id, wanted.instance)
-        return Installation(own, wanted.instance, found.id, vault_now)
-    if found.instance is None:
-        return replace(found, instance=wanted.instance)
+    if stored.instance == config.instance:
+        return stored
+    if config.copy_of is not None and stored.instance in (config.copy_of, None):
+        copy_id = derive_copy_id(stored.id, config.instance)
+        return Installation(copy_id, config.instance, stored.id, vault_now)
+    if stored.instance is None:
+        return replace(stored, instance=config.instance)
     raise OperatorActionRequiredError(
-        f'{wanted.state_path} in Vault belongs to the instance "{found.instance}", but the configuration says '
-        f'"{wanted.instance}". If this Vault is a copy, such as for staging, add '
-        f'`copy_of = "{found.instance}"` to the table [vault]. If you only renamed the instance, type '
+        f'{config.state_path} in Vault belongs to the instance "{stored.instance}", but the configuration says '
+        f'"{config.instance}". If this Vault is a copy, such as for staging, add '
+        f'`copy_of = "{stored.instance}"` to the table [vault]. If you only renamed the instance, type '
         "`rotator adopt --all`"
     )
 
@@ -90,83 +97,94 @@ def reconcile_installation(
 def count_valid_keys_by_installation(
     keys: Iterable[IssuedKey], instance: str, now: datetime
 ) -> Mapping[str, int]:
-    """Return how many working keys each installation has that is called so, by its id."""
+    """Count the valid keys whose marker names the given instance, by installation id."""
     markers = (parse_marker(key.name) for key in keys if find_invalid_reason(key, now) is None)
     return Counter(
-        each.installation for each in markers if each and each.matches_instance(instance)
+        marker.installation for marker in markers if marker and marker.matches_instance(instance)
     )
 
 
 def create_installation(
-    wanted: InstallationConfig, keys: Iterable[IssuedKey], now: datetime, drawn: str
+    config: InstallationConfig, keys: Iterable[IssuedKey], now: datetime, new_id: str
 ) -> Installation:
-    """Return a new installation with the id that was drawn, if no other is called so.
+    """Return a new installation with `new_id`, unless its instance name is already in use.
 
     Raises:
-        Undecided: there are working keys of its name, and only a person knows why.
+        OperatorActionRequiredError: valid keys have this instance name, and only an operator knows
+            whether the state was lost or the keys belong to another installation.
     """
-    if count := sum(count_valid_keys_by_installation(keys, wanted.instance, now).values()):
+    if count := sum(count_valid_keys_by_installation(keys, config.instance, now).values()):
         raise OperatorActionRequiredError(
-            f"Vault has nothing at {wanted.state_path}, but the account has {count} working "
-            f'key{"s" if count > 1 else ""} of the instance "{wanted.instance}". If what was there is '
+            f"Vault has nothing at {config.state_path}, but the account has {count} working "
+            f'key{"s" if count > 1 else ""} of the instance "{config.instance}". If what was there is '
             "lost or moved, type `rotator adopt --all`. If this is another installation, give it an "
             "`instance` of its own"
         )
-    return Installation(drawn, wanted.instance)
+    return Installation(new_id, config.instance)
 
 
 def recover_installation_from_keys(
-    wanted: InstallationConfig, keys: Iterable[IssuedKey], now: datetime, drawn: str
+    config: InstallationConfig, keys: Iterable[IssuedKey], now: datetime, new_id: str
 ) -> Installation:
-    """Return the installation whose document is lost: its working keys say its id, else it is the drawn one.
+    """Rebuild a lost installation document from the markers of the account's valid keys.
 
-    That of a copy follows from its original's, so both are known again.
+    A copy's id is derived from its original's id, so a copy is recovered together with
+    `copied_from`, even if it has no keys yet. If no key reveals the id, `new_id` is used.
 
     Raises:
-        Undecided: several installations are called so.
+        OperatorActionRequiredError: several installations have this instance name.
     """
     keys = tuple(keys)
     originals = (
-        count_valid_keys_by_installation(keys, wanted.copy_of, now)
-        if wanted.copy_of is not None
+        count_valid_keys_by_installation(keys, config.copy_of, now)
+        if config.copy_of is not None
         else {}
     )
-    ids = [*count_valid_keys_by_installation(keys, wanted.instance, now)]
-    ids = ids or [derive_copy_id(each, wanted.instance) for each in originals]
+    ids = [*count_valid_keys_by_installation(keys, config.instance, now)]
+    ids = ids or [derive_copy_id(original_id, config.instance) for original_id in originals]
     if len(ids) > 1:
         raise OperatorActionRequiredError(
-            f'{len(ids)} installations have keys of the instance "{wanted.instance}", and rotator cannot '
+            f'{len(ids)} installations have keys of the instance "{config.instance}", and rotator cannot '
             "tell which of them this one was: give it an `instance` of its own. `rotator keys` shows "
             "what is left of the others"
         )
-    found = next(iter(ids), drawn)
-    others = {marker.installation for each in keys if (marker := parse_marker(each.name))}
-    copied = (each for each in others if derive_copy_id(each, wanted.instance) == found)
-    return Installation(found, wanted.instance, next(copied, None))
+    recovered_id = next(iter(ids), new_id)
+    marker_ids = {marker.installation for key in keys if (marker := parse_marker(key.name))}
+    matching_originals = (
+        other_id
+        for other_id in marker_ids
+        if derive_copy_id(other_id, config.instance) == recovered_id
+    )
+    return Installation(recovered_id, config.instance, next(matching_originals, None))
 
 
 def adopt_installation(
-    found: Installation | None,
-    wanted: InstallationConfig,
+    stored: Installation | None,
+    config: InstallationConfig,
     keys: Iterable[IssuedKey],
     vault_now: datetime,
-    drawn: str,
+    new_id: str,
 ) -> Installation:
-    """Return the installation that owns all keys of its name, because a person says so.
+    """Return the installation after an operator confirmed that it owns all keys with its id.
 
     Args:
-        found: what Vault says of it, or None if that is lost. Then the keys say its id.
-        wanted: what the configuration says.
-        keys: of the account.
-        vault_now: Vault's time.
-        drawn: the id if it has no keys.
+        stored: the stored installation, or None if it is lost and has to be recovered from the
+            keys.
+        config: the configured identity.
+        keys: all keys of the account.
+        vault_now: the current time by Vault's clock.
+        new_id: the id to use if none is stored and no key reveals one.
 
     Raises:
-        Undecided: several installations are called so.
+        OperatorActionRequiredError: several installations have this instance name.
     """
     keys = tuple(keys)
-    found = found or recover_installation_from_keys(wanted, keys, vault_now, drawn)
-    markers = ((parse_marker(each.name), each.created_at) for each in keys)
-    ours = (at for marker, at in markers if marker and at and marker.installation == found.id)
-    # OpenRouter's clock may be ahead.
-    return replace(found, instance=wanted.instance, adopted_until=max(vault_now, *ours, vault_now))
+    stored = stored or recover_installation_from_keys(config, keys, vault_now, new_id)
+    markers = ((parse_marker(key.name), key.created_at) for key in keys)
+    creation_times = (
+        at for marker, at in markers if marker and at and marker.installation == stored.id
+    )
+    # OpenRouter's clock may be ahead of Vault's, so extend the cutoff to the newest key.
+    return replace(
+        stored, instance=config.instance, adopted_until=max(vault_now, *creation_times, vault_now)
+    )

@@ -1,4 +1,4 @@
-"""What many keys have in common is kept once: a daemon remembers ten thousand of them."""
+"""Interning of values that many keys have in common, to save memory with thousands of keys."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any, TypeVar, cast
 HashableT = TypeVar("HashableT", bound=Hashable)
 
 EMPTY_MAPPING: Mapping[Any, Any] = {}
-"""In place of an empty mapping."""
+"""A shared empty mapping. It must not be modified."""
 
 
 def intern_value(value: HashableT) -> HashableT:
-    """Return an equal value that was given lately, or else this one."""
+    """Return a recently interned instance that equals the value, or else the value itself."""
     return cast("HashableT", _get_cached_instance(value))
 
 

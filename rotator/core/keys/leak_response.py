@@ -1,4 +1,4 @@
-"""What stops a leaked key most gently."""
+"""Choice of the least disruptive way to stop a leaked key, and the texts that explain it."""
 
 from __future__ import annotations
 
@@ -13,19 +13,20 @@ from rotator.core.target import SecretRef, parse_customer_ref
 
 @dataclass(frozen=True, slots=True)
 class LeakAssessment:
-    """What is known of a key that somebody found.
+    """The facts about a leaked key that decide how it is stopped.
 
     Attributes:
-        works: whether OpenRouter accepts it.
-        is_listed: whether the account has it.
-        owner: whose it is.
-        name: its name at OpenRouter, "" if it is not listed.
-        is_management_key: whether it is a management key.
-        management_key_source: which setting of ours has it, or None.
-        unreadable_targets: targets that may serve it, because they could not be read.
-        unconfigured_target: a target that may serve it, and that only another configuration names, or None.
+        works: whether OpenRouter accepts the key.
+        is_listed: whether the key is in the account's key listing.
+        owner: the target to which the key belongs.
+        name: the key's name at OpenRouter, or "" if it is not listed.
+        is_management_key: whether the key is a management key.
+        management_key_source: if the key is rotator's own management key, the setting that supplies
+            it.
+        unreadable_targets: targets that could not be read, and so may be serving the key.
+        unconfigured_target: a target of another configuration that may be serving the key, or None.
         peer_scan_incomplete: whether there may be more such targets.
-        has_configuration: whether there is a configuration that names targets.
+        has_configuration: whether rotator runs with a configuration that names targets.
     """
 
     works: bool
@@ -45,21 +46,24 @@ class LeakAssessment:
 
     @property
     def targets_at_risk(self) -> tuple[str, ...]:
-        """The targets that may serve it, and get no new key first: best the one that it was made for."""
+        """The targets that may be serving the key, but cannot be given a new key first.
+
+        If the key's marker names one of the unreadable targets, only that target is at risk.
+        """
         if self.unconfigured_target:
             return (self.unconfigured_target,)
         return (self.owner.target or "",) if self.has_unreadable_owner else self.unreadable_targets
 
     @property
     def has_unreadable_owner(self) -> bool:
-        """Whether rotator made it for a target that cannot be read now."""
-        is_left = self.is_listed and self.owner.role is KeyRole.LEFT_BEHIND
-        return is_left and self.owner.target in self.unreadable_targets
+        """Whether rotator created the key for a target that cannot be read now."""
+        is_untracked = self.is_listed and self.owner.role is KeyRole.LEFT_BEHIND
+        return is_untracked and self.owner.target in self.unreadable_targets
 
 
 @dataclass(frozen=True, slots=True)
 class ReplaceStrategy:
-    """Give the targets that serve it a new key, then disable it."""
+    """Publish a new key for every target that serves the leaked key, then disable that key."""
 
     target: str
 
@@ -70,7 +74,7 @@ class ReplaceStrategy:
 
 @dataclass(frozen=True, slots=True)
 class RetireStrategy:
-    """Disable an old key, and no other."""
+    """Disable a leaked old key, and leave the target's other keys unchanged."""
 
     target: str
 
@@ -81,11 +85,11 @@ class RetireStrategy:
 
 @dataclass(frozen=True, slots=True)
 class DisableStrategy:
-    """Disable a key that no target is known to need.
+    """Disable a leaked key that no target is known to serve.
 
     Attributes:
-        targets_at_risk: targets whose applications may have no working key then.
-        has_configuration: whether there is a configuration that names targets.
+        targets_at_risk: targets whose applications may be left without a working key.
+        has_configuration: whether rotator runs with a configuration that names targets.
     """
 
     targets_at_risk: tuple[str, ...] = ()
@@ -93,18 +97,18 @@ class DisableStrategy:
 
     @property
     def description(self) -> str:
-        refused = "applications that use it will be refused"
+        impact = "applications that use it will be refused"
         if not self.has_configuration:
-            return f"It will be deleted, and {refused} until they get another."
+            return f"It will be deleted, and {impact} until they get another."
         if self.targets_at_risk:
-            other = f"if {format_names(self.targets_at_risk)} cannot get another key at once"
-            return f"It will be disabled, and deleted {other}: {refused} until then."
-        return f"It will be disabled, and {refused}."
+            condition = f"if {format_names(self.targets_at_risk)} cannot get another key at once"
+            return f"It will be disabled, and deleted {condition}: {impact} until then."
+        return f"It will be disabled, and {impact}."
 
 
 @dataclass(frozen=True, slots=True)
 class OtherInstallationStrategy:
-    """Delete it only if a person types the name of the target that another installation has."""
+    """Delete another installation's key, but only if the operator confirms the target's name."""
 
     target: str
 
@@ -122,14 +126,14 @@ class OtherInstallationStrategy:
 
 @dataclass(frozen=True, slots=True)
 class ManualStrategy:
-    """A person has to do something that rotator cannot."""
+    """Tell the operator how to stop a key that rotator cannot stop."""
 
     description: str
 
 
 @dataclass(frozen=True, slots=True)
 class NoActionStrategy:
-    """It is refused already, and no target needs another."""
+    """Do nothing, because the key is already invalid and no target needs a replacement."""
 
 
 StopStrategy = (
@@ -146,48 +150,54 @@ MANUAL_DELETE_ADVICE = f"Run the command again, or delete the key yourself at {C
 
 
 def choose_stop_strategy(leak: LeakAssessment) -> StopStrategy:
-    """Return what stops a leaked key and harms its applications least."""
+    """Return the strategy that stops a leaked key with the least disruption to applications."""
     role, target = leak.owner.role, leak.owner.target or ""
     if leak.management_key_source is not None:
-        first = f"Create a new management key at {MANAGEMENT_KEYS_URL}, and put it where {leak.management_key_source} says."
+        replace_advice = f"Create a new management key at {MANAGEMENT_KEYS_URL}, and put it where {leak.management_key_source} says."
         return ManualStrategy(
-            f"{first} Then delete the old one: only the console can." if leak.works else first
+            f"{replace_advice} Then delete the old one: only the console can."
+            if leak.works
+            else replace_advice
         )
     if leak.is_management_key:
         return ManualStrategy(
             f"Only OpenRouter's console can stop it: delete it at {MANAGEMENT_KEYS_URL}."
         )
     if leak.is_in_another_account:
-        serves = f" {target} uses it: see `rotator status {target}`." if target else ""
+        target_advice = f" {target} uses it: see `rotator status {target}`." if target else ""
         return ManualStrategy(
-            f"Stop it at {CONSOLE_KEYS_URL}, or type `rotator leaked` with a management key that sees it.{serves}"
+            f"Stop it at {CONSOLE_KEYS_URL}, or type `rotator leaked` with a management key that sees it.{target_advice}"
         )
-    if role is KeyRole.SERVED:  # also if it is refused: then its applications are, too
+    # Replace a served key even if it is already invalid, because applications need a new one.
+    if role is KeyRole.SERVED:
         return ReplaceStrategy(target)
-    if role is KeyRole.OLD:  # also if it is off: nobody may switch it on again
+    # Retire an old key even if it is already disabled, so that it is never enabled again.
+    if role is KeyRole.OLD:
         return RetireStrategy(target)
     disable = DisableStrategy(leak.targets_at_risk, leak.has_configuration)
     if not leak.works:
-        # A target that we cannot tell may be suspended, and would get it back.
-        needed = leak.has_unreadable_owner or leak.unconfigured_target or not leak.has_configuration
-        return disable if needed and leak.is_listed else NoActionStrategy()
+        # A target that we cannot read may be suspended, and resuming it would enable the key again.
+        may_be_served = (
+            leak.has_unreadable_owner or leak.unconfigured_target or not leak.has_configuration
+        )
+        return disable if may_be_served and leak.is_listed else NoActionStrategy()
     return OtherInstallationStrategy(target) if role is KeyRole.OF_ANOTHER else disable
 
 
 def format_missing_key_advice(
     targets: tuple[str, ...], *, in_other_configuration: bool = False
 ) -> str:
-    """Say what gives targets a working key again whose key is off, or may be.
+    """Return advice on restoring service to targets whose served key may have been stopped.
 
     Args:
-        targets: their names.
-        in_other_configuration: whether another configuration names them.
+        targets: the targets' names.
+        in_other_configuration: whether the targets belong to another configuration.
     """
-    may = f"{format_names(targets)} may have no working key now. rotator gives out new ones as soon as it can"
+    warning = f"{format_names(targets)} may have no working key now. rotator gives out new ones as soon as it can"
     if len(targets) > 1:
-        return f"{may}: `rotator check` says who is refused."
+        return f"{warning}: `rotator check` says who is refused."
     where = ", with its configuration," if in_other_configuration else ""
-    return f"{may}: `rotator rotate {targets[0]}`{where} does it at once."
+    return f"{warning}: `rotator rotate {targets[0]}`{where} does it at once."
 
 
 def format_forced_stop_advice(hashes: tuple[str, ...]) -> str:
@@ -210,21 +220,25 @@ PEER_SCAN_INCOMPLETE_WARNING = (
 
 
 def format_unmanaged_refs_advice(fields: Mapping[SecretRef, str]) -> str:
-    """Say what replaces a key that is off in fields that the configuration does not name, by their targets."""
+    """Return advice on replacing a disabled key in secret fields outside this configuration.
+
+    Args:
+        fields: for each such field, the name of the target that it belongs to.
+    """
     names = " ".join(dict.fromkeys(fields.values()))
-    typed = f"`rotator rotate {names} --compromised`, with its configuration,"
-    return f"{format_names([*map(str, fields)])} may still have an old key, which is refused now: {typed} replaces it"
+    command = f"`rotator rotate {names} --compromised`, with its configuration,"
+    return f"{format_names([*map(str, fields)])} may still have an old key, which is refused now: {command} replaces it"
 
 
 def describe_leak(leak: LeakAssessment) -> str:
-    """Say whose a leaked key is, and whether it works."""
-    works = "The key works." if leak.works else "OpenRouter refuses the key already."
-    return f"{works} {_describe_owner(leak)}"
+    """Describe whether a leaked key still works, and who owns it."""
+    validity = "The key works." if leak.works else "OpenRouter refuses the key already."
+    return f"{validity} {_describe_owner(leak)}"
 
 
 def _describe_owner(leak: LeakAssessment) -> str:
     role, target = leak.owner.role, leak.owner.target or ""
-    who = f"{target} (a customer)" if parse_customer_ref(target) else target
+    owner = f"{target} (a customer)" if parse_customer_ref(target) else target
     if leak.management_key_source is not None:
         return f"It is rotator's own management key, from {leak.management_key_source}."
     if leak.is_management_key:
@@ -232,26 +246,30 @@ def _describe_owner(leak: LeakAssessment) -> str:
     if leak.is_in_another_account:
         return "It belongs to a workspace or an account that your management key does not see."
     if role is KeyRole.SERVED:
-        return f"{who} uses it."
+        return f"{owner} uses it."
     if role is KeyRole.OLD:
-        return f"It is an old key of {who}."
+        return f"It is an old key of {owner}."
     if not leak.is_listed:
         if not target:
             return "The account has no such key: it was deleted, or there never was one."
-        at = leak.owner.deleted_at
-        gone = f"rotator deleted it on {at:%Y-%m-%d}" if at is not None else "it is deleted"
-        return f"It was a key of {who}, and {gone}."
+        deleted_at = leak.owner.deleted_at
+        deletion = (
+            f"rotator deleted it on {deleted_at:%Y-%m-%d}"
+            if deleted_at is not None
+            else "it is deleted"
+        )
+        return f"It was a key of {owner}, and {deletion}."
     if leak.unconfigured_target:
         return f"{leak.unconfigured_target}, which is not in this configuration, may use it."
     if role is KeyRole.OF_ANOTHER:
-        return f"Another installation of rotator made it, for {who}."
+        return f"Another installation of rotator made it, for {owner}."
     if leak.has_unreadable_owner:
-        return f"rotator made it for {who}, which may use it: its secret cannot be read now."
+        return f"rotator made it for {owner}, which may use it: its secret cannot be read now."
     if role is KeyRole.LEFT_BEHIND:
-        return f"rotator made it for {who}, which does not use it any more."
-    named = f"Its name at OpenRouter is {quote_untrusted(leak.name)}."
+        return f"rotator made it for {owner}, which does not use it any more."
+    name_sentence = f"Its name at OpenRouter is {quote_untrusted(leak.name)}."
     if leak.unreadable_targets:
-        return f"{named} {format_names(leak.unreadable_targets)} could not be read, and may use it."
+        return f"{name_sentence} {format_names(leak.unreadable_targets)} could not be read, and may use it."
     if not leak.has_configuration:
-        return f"{named} Without a configuration, rotator cannot tell who uses it."
-    return f"No target of this configuration uses it. {named}"
+        return f"{name_sentence} Without a configuration, rotator cannot tell who uses it."
+    return f"No target of this configuration uses it. {name_sentence}"

@@ -1,7 +1,8 @@
-"""The marker in a key's name, by which a key whose plaintext was lost is found again.
+"""The marker: the name that rotator gives a key, by which it recognizes its keys in a listing.
 
-It reads ``rotator/INSTANCE/INSTALLATION/TARGET/NONCE`` (a group's targets have a slash in their
-name), and is parsed whole, never by prefix: a name that merely begins like one is somebody else's.
+The format is ``rotator/INSTANCE/INSTALLATION/TARGET/NONCE``, where a customer's target name
+contains a slash itself. The marker lets recovery find a key whose plaintext was lost. It must match
+the whole name: a key whose name only starts like a marker is not ours.
 """
 
 from __future__ import annotations
@@ -11,11 +12,11 @@ from dataclasses import dataclass, replace
 
 _NAME_PATTERN = r"[a-z0-9][a-z0-9._-]{0,62}"
 CUSTOMER_ID_PATTERN = r"[A-Za-z0-9][A-Za-z0-9_.@+-]{0,127}"
-"""What a customer's id may be. One that a marker could not hold would lose its keys."""
+"""Valid customer ids. An id must fit in a marker, or its keys could not be recognized."""
 
 _TARGET_PATTERN = rf"{_NAME_PATTERN}(?:/{CUSTOMER_ID_PATTERN})?"
 MAX_KEY_NAME_CHARS = 256
-"""Characters that OpenRouter takes as the name of a key."""
+"""Maximum length of a key's name at OpenRouter."""
 
 _MARKER_REGEX = re.compile(
     rf"rotator/({_NAME_PATTERN})/([0-9a-f]{{16}})/({_TARGET_PATTERN})/([0-9a-f]{{16}})"
@@ -24,13 +25,13 @@ _MARKER_REGEX = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class KeyMarker:
-    """Who made a key, for which target, and in which attempt.
+    """The installation, target and attempt that created a key.
 
     Attributes:
-        instance: the configuration's ``instance`` when the key was made, or its beginning.
-        installation: 16 hex digits drawn once for one state prefix in Vault.
-        target: the target's name when the key was made.
-        nonce: 16 hex digits drawn anew for each attempt to create a key.
+        instance: the configured ``instance`` when the key was created, possibly truncated.
+        installation: the installation's id of 16 hex digits, generated once for each state prefix.
+        target: the target's name when the key was created.
+        nonce: 16 random hex digits, generated for each attempt to create a key.
     """
 
     instance: str
@@ -39,19 +40,20 @@ class KeyMarker:
     nonce: str
 
     def __str__(self) -> str:
-        """Return the text that goes into the key's name.
+        """Return the key's name.
 
-        If it would be too long, the end of the instance is left out: it is only for people.
+        If the name would be too long, the instance is truncated, because the installation id is
+        what identifies the owner.
         """
-        rest = f"/{self.installation}/{self.target}/{self.nonce}"
-        return f"rotator/{self.instance}"[: MAX_KEY_NAME_CHARS - len(rest)] + rest
+        suffix = f"/{self.installation}/{self.target}/{self.nonce}"
+        return f"rotator/{self.instance}"[: MAX_KEY_NAME_CHARS - len(suffix)] + suffix
 
     def matches_instance(self, instance: str) -> bool:
-        """Tell whether an instance of this name made the key, as far as the key's name shows it."""
+        """Return whether the marker names the given instance, allowing for truncation."""
         return str(replace(self, instance=instance)) == str(self)
 
 
 def parse_marker(name: str) -> KeyMarker | None:
-    """Return the marker that a key's name is, or None where it is anything else."""
-    found = _MARKER_REGEX.fullmatch(name)
-    return KeyMarker(*found.groups()) if found else None
+    """Parse a key's name as a marker, or return None if it is not one."""
+    match = _MARKER_REGEX.fullmatch(name)
+    return KeyMarker(*match.groups()) if match else None

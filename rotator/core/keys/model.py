@@ -1,7 +1,8 @@
-"""What OpenRouter says of a key, and what a new key is asked for.
+"""Keys as OpenRouter reports them, and the specification of a new key.
 
-Source of the fields: OpenRouter's API reference, ``/api/v1/keys`` and ``/api/v1/key``.
-Money is in US dollars, instants are aware and in UTC.
+The fields follow OpenRouter's API reference for ``/api/v1/keys`` and ``/api/v1/key``. Amounts are
+in US dollars, and times are timezone-aware and in UTC. BYOK ("bring your own key") spending goes
+through the account's own provider keys instead of OpenRouter credits.
 """
 
 from __future__ import annotations
@@ -16,10 +17,10 @@ from rotator.core.stored import Stored
 from rotator.core.target import LimitReset
 
 MANAGEMENT_KEYS_URL = "https://openrouter.ai/settings/management-keys"
-"""Where people delete a management key, and create one."""
+"""The console page on which management keys are created and deleted."""
 
 RESET_LAG = timedelta(minutes=15)
-"""For how long after midnight OpenRouter may still show what was spent before it."""
+"""How long after midnight UTC OpenRouter may still report the previous period's spending."""
 
 ASSUMED_PROPAGATION_SECONDS = 60.0
 """Seconds for which a disabled key may still work if rotator did not get OpenRouter's figure.
@@ -28,13 +29,13 @@ OpenRouter publishes no usual value.
 """
 
 MAX_LIMIT_USD = 999_999.99
-"""US dollars. OpenRouter takes only limits below a million."""
+"""The highest limit that OpenRouter accepts."""
 
 _CENT = 0.01
 
 
 def get_limit_period_start(reset: LimitReset | None, now: datetime) -> datetime:
-    """Return when a limit last started afresh: at midnight UTC, or with time itself (None)."""
+    """Return the start of a limit's current period, or `datetime.min` for a lifetime limit."""
     if reset is None:
         return datetime.min.replace(tzinfo=UTC)
     day = now.astimezone(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
@@ -44,26 +45,26 @@ def get_limit_period_start(reset: LimitReset | None, now: datetime) -> datetime:
 
 
 def get_limit_period_end(reset: LimitReset | None, now: datetime) -> datetime | None:
-    """Return when a limit starts afresh next, or None for never."""
+    """Return when the limit next resets, or None for a lifetime limit."""
     if reset is None:
         return None
-    longest = {"daily": 1, "weekly": 7, "monthly": 31}[reset]
+    max_days = {"daily": 1, "weekly": 7, "monthly": 31}[reset]
     return get_limit_period_start(
-        reset, get_limit_period_start(reset, now) + timedelta(days=longest, hours=1)
+        reset, get_limit_period_start(reset, now) + timedelta(days=max_days, hours=1)
     )
 
 
 @dataclass(frozen=True, slots=True)
 class SpendCounters:
-    """What a key spent, in US dollars. None is unknown, which is not zero.
+    """A key's spending in US dollars. None means unknown, which is different from zero.
 
-    Just after midnight UTC a window may still show the figure of the one before.
+    Just after midnight UTC, a counter may still show the previous period (see `RESET_LAG`).
 
     Attributes:
-        total: ever.
-        daily: today (UTC).
-        weekly: since Monday.
-        monthly: since the first of the month.
+        total: spending since the key was created.
+        daily: spending today (UTC).
+        weekly: spending since Monday.
+        monthly: spending since the first of the month.
     """
 
     total: Annotated[float | None, Stored("total")] = None
@@ -72,44 +73,54 @@ class SpendCounters:
     monthly: Annotated[float | None, Stored("monthly")] = None
 
     def get_period_amount(self, reset: LimitReset | None) -> float | None:
-        """Return what counts against a limit that starts afresh so often, None for never."""
-        windows = {None: self.total, "daily": self.daily, "weekly": self.weekly}
-        return windows.get(reset, self.monthly)
+        """Return the counter for a limit's period, or the total for a lifetime limit (None)."""
+        counters = {None: self.total, "daily": self.daily, "weekly": self.weekly}
+        return counters.get(reset, self.monthly)
 
     def without_past_periods(self, seen_at: datetime, now: datetime) -> SpendCounters:
-        """Return what of it counts now.
+        """Return counters that were read at `seen_at` as they stand at `now`.
 
-        Nothing of a day, week or month that began after OpenRouter showed it, or just before.
+        A counter becomes zero if it was read before its current period began, or within `RESET_LAG`
+        afterwards, because it then describes an earlier period.
         """
 
-        def counted(reset: LimitReset) -> float | None:
-            began = get_limit_period_start(reset, now)
-            return self.get_period_amount(reset) if seen_at >= began + RESET_LAG else 0.0
+        def current_amount(reset: LimitReset) -> float | None:
+            period_start = get_limit_period_start(reset, now)
+            return self.get_period_amount(reset) if seen_at >= period_start + RESET_LAG else 0.0
 
-        return SpendCounters(self.total, counted("daily"), counted("weekly"), counted("monthly"))
+        return SpendCounters(
+            self.total, current_amount("daily"), current_amount("weekly"), current_amount("monthly")
+        )
 
     def __add__(self, other: SpendCounters) -> SpendCounters:
-        """Return both together, as far as they are known."""
-        return self._combine(other, lambda one, two: one if two is None else two + (one or 0.0))
+        """Add the counters. A sum is unknown only if both operands are."""
+        return self._combine(
+            other, lambda left, right: left if right is None else right + (left or 0.0)
+        )
 
     def __sub__(self, other: SpendCounters) -> SpendCounters:
-        """Return how much more it is, as far as it is known."""
-        return self._combine(other, lambda one, two: one if one is None else one - (two or 0.0))
+        """Subtract the counters. An unknown counter stays unknown, and subtracts nothing."""
+        return self._combine(
+            other, lambda left, right: left if left is None else left - (right or 0.0)
+        )
 
     def fieldwise_max(self, other: SpendCounters) -> SpendCounters:
-        """Return the higher of each figure, as far as they are known."""
+        """Return the maximum of each pair of counters, ignoring unknown values."""
         return self._combine(
-            other, lambda *both: max((x for x in both if x is not None), default=None)
+            other,
+            lambda *amounts: max(
+                (amount for amount in amounts if amount is not None), default=None
+            ),
         )
 
     def _combine(
-        self, other: SpendCounters, joined: Callable[[float | None, float | None], float | None]
+        self, other: SpendCounters, operation: Callable[[float | None, float | None], float | None]
     ) -> SpendCounters:
         return SpendCounters(
-            joined(self.total, other.total),
-            joined(self.daily, other.daily),
-            joined(self.weekly, other.weekly),
-            joined(self.monthly, other.monthly),
+            operation(self.total, other.total),
+            operation(self.daily, other.daily),
+            operation(self.weekly, other.weekly),
+            operation(self.monthly, other.monthly),
         )
 
 
@@ -123,11 +134,11 @@ class KeyTag:
 
 @dataclass(frozen=True, slots=True)
 class UnknownSetting:
-    """A field of a key that has a value, and that this version does not know.
+    """A field of a key that has a value, and that this release does not know.
 
     Attributes:
         name: the field's name.
-        flag: its value if that is a boolean. Other values are not kept.
+        flag: the field's value if it is a boolean. Other values are not kept.
     """
 
     name: str
@@ -136,32 +147,32 @@ class UnknownSetting:
 
 @dataclass(frozen=True, slots=True)
 class IssuedKey:
-    """One key as the management API shows it. It never holds the plaintext.
+    """A key as the management API reports it. It never contains the plaintext.
 
     Attributes:
-        hash: 64 lower-case hex digits, the SHA-256 of the plaintext: the key's identity.
-        name: the free text given at creation (ours carry a marker) or in the console.
-        disabled: whether calls with it are refused.
-        created_at: when it was made, or None where the answer did not say.
-        expires_at: when it stops working by itself, or None for never.
-        last_used_at: last recorded use; None means unknown, not unused.
-        never_used: whether OpenRouter says that it was never used, and nothing was spent.
-        usage: total spending including spending on own provider keys, or None where unknown.
-        credits: what was spent of OpenRouter's credits.
-        byok: what was spent on own provider keys ("bring your own key").
-        limit: spending cap; None is unlimited (only meaningful if `limits_known`).
-        limit_remaining: what is left of the cap in its current window.
-        limit_reset: when the cap starts afresh; None is never.
-        include_byok_in_limit: whether spending on own provider keys counts.
-        limits_known: whether the answer held all of the limit fields, well-formed.
-        workspace_id: the workspace it belongs to, or None where unknown.
-        creator_user_id: the member it belongs to, or None.
-        external_user: the partner's customer it is for, or None.
-        label: its beginning and end, with a mask between them, or "".
+        hash: the key's id: the SHA-256 of its plaintext, as 64 lowercase hex digits.
+        name: free text, set at creation or in the console. For rotator's keys it is a `KeyMarker`.
+        disabled: whether OpenRouter rejects the key's requests because it is disabled.
+        created_at: when the key was created, or None if the response did not say.
+        expires_at: when the key expires, or None if it never does.
+        last_used_at: the last recorded use. None means unknown, not unused.
+        never_used: whether OpenRouter reports that the key was never used and has spent nothing.
+        usage: total spending including BYOK, or None if unknown.
+        credits: spending of OpenRouter credits.
+        byok: BYOK spending.
+        limit: the spending limit, or None for unlimited. Only meaningful if `limits_known`.
+        limit_remaining: what is left of the limit in its current period.
+        limit_reset: the limit's period, or None for a lifetime limit.
+        include_byok_in_limit: whether BYOK spending counts against the limit.
+        limits_known: whether the response contained all limit fields in a valid form.
+        workspace_id: the key's workspace, or None if unknown.
+        creator_user_id: the user of the OpenRouter organization who owns the key, or None.
+        external_user: the partner's customer for whom the key was issued, or None.
+        label: the masked key, which shows only its beginning and end, or "".
         updated_at: when a disabled key was last changed, or None.
-        propagation_seconds: in the response to a disable, for how long the key may still be accepted.
-        tags: its tags.
-        unknown_settings: its fields that may be settings of a newer OpenRouter feature.
+        propagation_seconds: in the response to a disable, how long the key may still be accepted.
+        tags: the key's tags.
+        unknown_settings: fields that may be settings of a newer OpenRouter feature.
     """
 
     hash: str
@@ -200,12 +211,12 @@ class IssuedKey:
 
 @dataclass(frozen=True, slots=True)
 class KeyLimit:
-    """What a key may spend.
+    """A key's spending limit.
 
     Attributes:
-        amount: in US dollars; None is unlimited, 0.0 is nothing.
-        reset: when it starts afresh; None is never.
-        include_byok: whether spending on own provider keys counts.
+        amount: the limit in US dollars. None means unlimited, and 0.0 allows no spending.
+        reset: the limit's period, or None for a lifetime limit.
+        include_byok: whether BYOK spending counts against the limit.
     """
 
     amount: float | None
@@ -213,30 +224,30 @@ class KeyLimit:
     include_byok: bool
 
     def matches_key(self, key: IssuedKey) -> bool:
-        """Tell whether a key has this limit. OpenRouter may round it down by up to a cent."""
-        same = (self.reset, self.include_byok) == (key.limit_reset, key.include_byok_in_limit)
-        return same and (self.amount == key.limit or _is_rounded_down(self.amount, key.limit))
+        """Return whether a key has this limit. OpenRouter may round it down by up to a cent."""
+        same_terms = (self.reset, self.include_byok) == (key.limit_reset, key.include_byok_in_limit)
+        return same_terms and (self.amount == key.limit or _is_rounded_down(self.amount, key.limit))
 
 
 def clamp_limit(limit: float | None) -> float | None:
-    """Return a limit, or the highest that OpenRouter takes; None is unlimited."""
+    """Cap a limit at the highest amount that OpenRouter accepts. None (unlimited) stays None."""
     return None if limit is None else min(limit, MAX_LIMIT_USD)
 
 
 @dataclass(frozen=True, slots=True)
 class NewKeySpec:
-    """What the one POST that creates a key asks for; every field is sent as it stands.
+    """The body of the request that creates a key. Every field is sent unchanged.
 
     Attributes:
-        name: carries the marker with the nonce by which a lost key is found again.
-        limit: spending cap in US dollars; None is unlimited, 0.0 is "nothing left".
-        limit_reset: when the cap starts afresh; None is never.
-        include_byok_in_limit: whether spending on own provider keys counts.
-        expires_at: when it stops working by itself (aware, UTC), or None for never.
-        workspace_id: the workspace; None is the account's default workspace.
-        creator_user_id: the member it shall belong to, or None.
-        external_user: the partner's customer it is for, or None.
-        tags: its tags.
+        name: the marker, whose nonce identifies the key if the response is lost.
+        limit: the spending limit in US dollars. None means unlimited, and 0.0 allows no spending.
+        limit_reset: the limit's period, or None for a lifetime limit.
+        include_byok_in_limit: whether BYOK spending counts against the limit.
+        expires_at: when the key expires, or None for no expiry.
+        workspace_id: the workspace, or None for the account's default workspace.
+        creator_user_id: the user of the OpenRouter organization who is to own the key, or None.
+        external_user: the partner's customer for whom the key is issued, or None.
+        tags: the key's tags.
     """
 
     name: str
@@ -264,47 +275,60 @@ def find_lost_settings(old: IssuedKey, new: IssuedKey) -> frozenset[str]:
     return frozenset(lost | {"tags"} if old.tags and not new.tags else lost)
 
 
-def describe_spec_mismatch(new: NewKeySpec, key: IssuedKey) -> str:
-    """Return how a created key differs from what was asked for, or "" where it is as asked.
+def describe_spec_mismatch(spec: NewKeySpec, key: IssuedKey) -> str:
+    """Describe how a created key differs from its specification, or return "" if it matches.
 
-    Only what the answer tells is compared: a workspace or a creator of which nothing was
-    asked may be any. A limit may be rounded down by up to a cent, since what an old key has
-    left is a long number; a higher one would lift a cap.
+    Only fields that the response contains are compared, and the workspace and creator only if they
+    were specified. A limit that is up to a cent lower matches, because OpenRouter may round an
+    amount with many decimals. A higher limit does not, because it would allow more spending than
+    intended.
     """
-    told: list[tuple[str, object, object]] = []
+    comparisons: list[tuple[str, object, object]] = []
     if key.limits_known:
-        limit = new.limit if _is_rounded_down(new.limit, key.limit) else key.limit
-        told.append(("limit", f"{new.limit} {new.limit_reset}", f"{limit} {key.limit_reset}"))
-        told.append(("include_byok_in_limit", new.include_byok_in_limit, key.include_byok_in_limit))
+        limit = spec.limit if _is_rounded_down(spec.limit, key.limit) else key.limit
+        comparisons.append(
+            ("limit", f"{spec.limit} {spec.limit_reset}", f"{limit} {key.limit_reset}")
+        )
+        comparisons.append(
+            ("include_byok_in_limit", spec.include_byok_in_limit, key.include_byok_in_limit)
+        )
     if key.expires_at is not None:
-        told.append(("expires_at", new.expires_at, key.expires_at.replace(microsecond=0)))
-    if key.workspace_id is not None and new.workspace_id is not None:
-        told.append(("workspace_id", new.workspace_id, key.workspace_id))
-    if key.creator_user_id is not None and new.creator_user_id is not None:
-        told.append(("creator_user_id", new.creator_user_id, key.creator_user_id))
+        comparisons.append(("expires_at", spec.expires_at, key.expires_at.replace(microsecond=0)))
+    if key.workspace_id is not None and spec.workspace_id is not None:
+        comparisons.append(("workspace_id", spec.workspace_id, key.workspace_id))
+    if key.creator_user_id is not None and spec.creator_user_id is not None:
+        comparisons.append(("creator_user_id", spec.creator_user_id, key.creator_user_id))
     return "; ".join(
-        f"asked for {name} {asked}, got {got}" for name, asked, got in told if asked != got
+        f"asked for {name} {requested}, got {actual}"
+        for name, requested, actual in comparisons
+        if requested != actual
     )
 
 
-def _is_rounded_down(asked: float | None, got: float | None) -> bool:
-    """Tell whether a limit is the one that was asked for, or up to a cent less."""
-    return asked is not None and got is not None and asked - _CENT <= got <= asked
+def _is_rounded_down(requested: float | None, actual: float | None) -> bool:
+    """Return whether the actual limit equals the requested one, or is at most a cent lower."""
+    return requested is not None and actual is not None and requested - _CENT <= actual <= requested
 
 
-def fill_missing_fields(new: NewKeySpec, key: IssuedKey) -> IssuedKey:
-    """Return a created key with what its answer leaves out as it was asked for."""
+def fill_missing_fields(spec: NewKeySpec, key: IssuedKey) -> IssuedKey:
+    """Return a created key with the requested values in the fields that the response omitted."""
     return replace(
         key,
-        expires_at=key.expires_at or new.expires_at,
-        workspace_id=key.workspace_id or new.workspace_id,
-        creator_user_id=key.creator_user_id or new.creator_user_id,
+        expires_at=key.expires_at or spec.expires_at,
+        workspace_id=key.workspace_id or spec.workspace_id,
+        creator_user_id=key.creator_user_id or spec.creator_user_id,
     )
 
 
 @dataclass(frozen=True, slots=True)
 class Workspace:
-    """A workspace, and whether it logs the input and output of selected keys. No API selects a new one."""
+    """An OpenRouter workspace.
+
+    Attributes:
+        name: the workspace's name.
+        logs_selected_keys: whether input and output are logged for selected keys only. The API
+            offers no way to add a new key to that selection.
+    """
 
     name: str
     logs_selected_keys: bool = False
@@ -312,15 +336,16 @@ class Workspace:
 
 @dataclass(frozen=True, slots=True)
 class KeySelfInfo:
-    """What ``GET /key`` says to a key about itself.
+    """The response to ``GET /key``, which describes the key that made the request.
 
     Attributes:
-        is_management_key: whether it may manage keys (and then cannot do inference).
-        expires_at: when it stops working by itself, or None for never or unknown.
-        label: the masked form that OpenRouter shows, without secret content.
-        exhausted_budget: which budget refuses its calls, other than its own limit; "" if none does.
-        server_time: when OpenRouter answered, by its own clock; None if it does not say.
-        has_guardrail_budget: whether a guardrail or policy of the key itself limits what it spends.
+        is_management_key: whether the key can manage keys. Such a key cannot run inference.
+        expires_at: when the key expires, or None if it never does or that is unknown.
+        label: the masked key, which is safe to display.
+        exhausted_budget: a description of an exhausted budget, other than the key's own limit, that
+            blocks its requests, or "".
+        server_time: the time of the response by OpenRouter's clock, or None if unknown.
+        has_guardrail_budget: whether a guardrail or policy of the key itself limits its spending.
     """
 
     is_management_key: bool
@@ -332,7 +357,7 @@ class KeySelfInfo:
 
 
 def find_invalid_reason(key: IssuedKey | None, now: datetime) -> Reason | None:
-    """Return why OpenRouter would no longer accept a key, or None."""
+    """Return why a key is invalid (deleted if `key` is None, expired or disabled), or None."""
     if key is None:
         return Reason.GONE
     if key.expires_at is not None and key.expires_at <= now:

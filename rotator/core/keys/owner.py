@@ -1,4 +1,4 @@
-"""Whose a key of the account is."""
+"""Attribution of the account's keys to targets and installations."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ from rotator.core.keys.model import IssuedKey
 
 
 class KeyRole(StrEnum):
-    """What a key is to rotator."""
+    """A key's relation to this installation."""
 
     SERVED = "served"
-    """the key of `target`"""
+    """the served key of `target`"""
     OLD = "old"
-    """an earlier key of `target`"""
+    """an old key of `target`"""
     LEFT_BEHIND = "left_behind"
-    """made by rotator, but no target knows it any more"""
+    """created by this installation, but no longer tracked by any target"""
     OF_ANOTHER = "of_another"
-    """made by another installation of rotator, which may serve it"""
+    """created by another rotator installation, which may be serving it"""
     UNKNOWN = "unknown"
 
 
 @dataclass(frozen=True, slots=True)
 class KeyOwner:
-    """Whose key it is.
+    """The target to which a key belongs, and in which role.
 
     Attributes:
-        role: what it is to rotator.
-        target: the target's name; None if the key is unknown.
-        deleted_at: when rotator deleted it, or None.
+        role: the key's relation to this installation.
+        target: the target's name, or None if the key is unknown.
+        deleted_at: when rotator deleted the key, or None.
     """
 
     role: KeyRole
@@ -45,13 +45,13 @@ UNKNOWN_OWNER = KeyOwner(KeyRole.UNKNOWN)
 
 @dataclass(frozen=True, slots=True)
 class KeyOwners:
-    """Which targets the keys of an account belong to.
+    """An index of the owners of the account's keys.
 
     Attributes:
-        known: by hash, the owners that the targets' ledgers and secrets name.
-        unreadable_targets: the targets that could not be read: their keys look unknown.
-        installation: names this installation in the keys that it made.
-        deleted: by hash, whose the keys were that the account has no more.
+        known: the owners according to the targets' ledgers and secrets, by key hash.
+        unreadable_targets: the targets that could not be read, whose keys are missing from `known`.
+        installation: this installation's id, as it appears in the markers of its keys.
+        deleted: the former owners of deleted keys, by key hash.
     """
 
     known: Mapping[str, KeyOwner]
@@ -60,24 +60,27 @@ class KeyOwners:
     deleted: Mapping[str, KeyOwner] = field(default_factory=dict)
 
     def find_owner(self, key: IssuedKey) -> KeyOwner:
-        """Return whose key it is."""
+        """Return a key's owner from the index or, failing that, from the key's marker."""
         if key.hash in self.known:
             return self.known[key.hash]
         marker = parse_marker(key.name)
         if marker is None:
             return UNKNOWN_OWNER
-        ours = marker.installation == self.installation
-        return KeyOwner(KeyRole.LEFT_BEHIND if ours else KeyRole.OF_ANOTHER, marker.target)
+        is_ours = marker.installation == self.installation
+        return KeyOwner(KeyRole.LEFT_BEHIND if is_ours else KeyRole.OF_ANOTHER, marker.target)
 
 
 def infer_owners_from_marker(
     key: IssuedKey, instance: str | None, targets: Collection[str]
 ) -> KeyOwners:
-    """Return what a key's name alone says of its owner, if Vault cannot be asked.
+    """Build an owner index from a key's marker alone, for use when the store is unavailable.
+
+    If the marker names this instance, only the marker's target may be serving the key. Otherwise
+    any target may be.
 
     Args:
-        instance: the configuration's, or None without one.
-        targets: the names of its targets, none of which could be read.
+        instance: the configured instance name, or None if there is no configuration.
+        targets: the names of the configured targets, none of which could be read.
     """
     marker = parse_marker(key.name)
     if marker is None or instance is None or not marker.matches_instance(instance):

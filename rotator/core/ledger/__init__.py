@@ -1,1 +1,1 @@
-"""The ledger: what rotator remembers of a target, how it is stored, and how it changes."""
+"""The ledger, which is the stored state of one target: its model, encoding, edits and history."""

@@ -1,9 +1,11 @@
-"""Ledgers as JSON. A missing field is read as its default, so that a new field needs no migration.
+"""Encoding and decoding of ledgers as JSON.
 
-A field or word that this version does not know is an error: the ledger is left as it is, rather than
-rewritten with a part of it lost. So that older versions are seldom stopped by that, a field that they
-do not know is left out while it has its default. An emergency cannot wait for an upgrade: it reads
-what it understands, and `rotator.core.ledger.unknown_fields` keeps the rest.
+A missing field is decoded as its default, so a new field needs no migration. An unknown field or
+enum value is an error, because rewriting such a ledger would lose what a newer release stored. To
+keep that rare for older releases, a new field is omitted while it has its default.
+
+An emergency cannot wait for an upgrade. It decodes leniently, using the parts that it understands,
+and `rotator.core.ledger.unknown_fields` preserves the rest when the ledger is written.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ from rotator.core.stored import Stored
 from rotator.core.target import DeadlineAction, DrainEvidence, LimitReset
 
 SCHEMA_VERSION = 2
-"""The version of the format. It grows only if a field changes its meaning."""
+"""The version of the ledger format. It is incremented only if a field changes its meaning."""
 
 _REQUIRED_CLAIM_FIELD = {
     ClaimKind.ROTATE: "nonce",
@@ -45,7 +47,7 @@ _REQUIRED_CLAIM_FIELD = {
     ClaimKind.DELETE: "key",
     ClaimKind.FENCE: "op",
 }
-"""What a claim of each kind cannot be settled without."""
+"""For each kind of claim, the field without which the claim could not be recovered."""
 
 _LENIENT_ENUM_FALLBACKS: Mapping[Any, Any] = {
     Reason: Reason.LEDGER_NEWER,
@@ -54,61 +56,64 @@ _LENIENT_ENUM_FALLBACKS: Mapping[Any, Any] = {
     DrainEvidence: DrainEvidence.LAST_USED,
     LimitReset: None,
 }
-"""What an emergency takes an unknown word for. There is nothing for the kind of a claim: that is a
-change in progress, and nobody can finish it who does not know it."""
+"""The values that lenient decoding substitutes for unknown enum values.
+
+`ClaimKind` has no fallback, because an unknown operation in progress cannot be finished safely.
+"""
 
 _SCHEMA_1_CLAIM_TIMEOUT_SECONDS = 300.0
-# Seconds. Its claims did not carry a time-out; this was the default of that version.
+"""The default timeout of release 1, whose claims did not store one."""
 
 _MAX_SAFE_INTEGER = 2**53
-"""The largest whole number that every reader of JSON takes for the same."""
+"""The largest integer that all JSON parsers read exactly."""
 
 _INTERNED_TYPES = frozenset({KeyTerms, RetirementPolicy, SpendCounters})
-"""What is often the same in many ledgers."""
+"""Types whose values are often equal across ledgers, so that sharing instances saves memory."""
 
 _POLICIES_FIELD = "policies"
 """The stored field for the guardrail policies among a key's attachments."""
 
 _JSON_SCALAR_TYPES = frozenset({str, int, float, bool})
-"""Types whose values JSON has too."""
+"""Types that need no conversion for JSON."""
 
 
 class LedgerDecodeError(ValueError):
-    """The document is not a ledger that this version of the program understands.
+    """The document is not a ledger that this release can decode.
 
     Attributes:
-        is_newer_format: whether a newer version wrote it.
+        is_newer_format: whether the document seems to come from a newer release, rather than being
+            damaged.
     """
 
     def __init__(self, detail: str, *, newer: bool = False) -> None:
-        """Keep whether a newer version wrote it."""
         super().__init__(detail)
         self.is_newer_format = newer
 
 
 def encode_ledger(ledger: Ledger) -> dict[str, Any]:
-    """Return the ledger as a JSON object (seconds for durations, RFC 3339 for instants)."""
+    """Return the ledger as a JSON object, with durations in seconds and times in RFC 3339."""
     return {"schema": SCHEMA_VERSION, **_encode_value(ledger)}
 
 
 def decode_ledger(document: Mapping[str, Any], *, lenient: bool = False) -> Ledger:
-    """Return the ledger that a JSON object holds.
+    """Decode a ledger from a JSON object, migrating it from schema 1 if necessary.
 
     Args:
-        document: the object.
-        lenient: whether to pass over what only a newer version knows.
+        lenient: whether to accept a newer schema, skip unknown fields and substitute unknown enum
+            values.
 
     Raises:
-        Undecodable: it is of a newer schema, or not understood whole.
+        LedgerDecodeError: the document is malformed, or has content that this release does not
+            know.
     """
-    found, schema = dict(document), document.get("schema")
+    content, schema = dict(document), document.get("schema")
     if type(schema) is not int or schema < 1:
         raise LedgerDecodeError("no known schema")
     if schema > SCHEMA_VERSION and not lenient:
         raise LedgerDecodeError(f"schema {schema} is newer than {SCHEMA_VERSION}", newer=True)
-    del found["schema"]
-    found = _migrate_schema_1(found) if schema == 1 else found
-    ledger = _build_decoder(Ledger, "ledger", lenient=lenient and schema > 1)(found)
+    del content["schema"]
+    content = _migrate_schema_1(content) if schema == 1 else content
+    ledger = _build_decoder(Ledger, "ledger", lenient=lenient and schema > 1)(content)
     assert isinstance(ledger, Ledger)
     claim = ledger.claim
     if claim is not None and getattr(claim, _REQUIRED_CLAIM_FIELD[claim.kind]) is None:
@@ -118,26 +123,26 @@ def decode_ledger(document: Mapping[str, Any], *, lenient: bool = False) -> Ledg
     return _mark_limits_kept(ledger) if schema == 1 else ledger
 
 
-def _migrate_schema_1(found: dict[str, Any]) -> dict[str, Any]:
-    """Return a ledger of version 1 in today's form; what no longer exists is dropped."""
-    for gone in ("request", "answers"):
-        found.pop(gone, None)
-    if "pending" not in found:
+def _migrate_schema_1(content: dict[str, Any]) -> dict[str, Any]:
+    """Convert a document of schema 1 to the current schema, dropping obsolete fields."""
+    for obsolete in ("request", "answers"):
+        content.pop(obsolete, None)
+    if "pending" not in content:
         raise LedgerDecodeError("ledger lacks pending")
-    claim = found.pop("pending")
+    claim = content.pop("pending")
     if isinstance(claim, Mapping):
         claim = {**claim, "timeout": _SCHEMA_1_CLAIM_TIMEOUT_SECONDS}
-    head = found.pop("audit_head", None)  # it did not say whose it was
+    head = content.pop("audit_head", None)  # schema 1 did not name the audit trail
     if head is not None:
-        found["audit_heads"] = [{"trail": "unnamed", "digest": head}]
+        content["audit_heads"] = [{"trail": "unnamed", "digest": head}]
     for name in ("retiring", "deleted"):
-        if isinstance(found.get(name), list):
-            found[name] = [_migrate_schema_1_retiring_key(each) for each in found[name]]
-    return {**found, "claim": claim}
+        if isinstance(content.get(name), list):
+            content[name] = [_migrate_schema_1_retiring_key(entry) for entry in content[name]]
+    return {**content, "claim": claim}
 
 
 def _migrate_schema_1_retiring_key(entry: Any) -> Any:
-    """Return an old key's entry. In version 1 its `why` also said how it goes."""
+    """Add the fields to a retiring key's entry that schema 1 derived from its `why`."""
     if not isinstance(entry, Mapping):
         return entry
     why, removal = entry.get("why"), RemovalMode.AFTER_GRACE
@@ -154,9 +159,9 @@ def _migrate_schema_1_retiring_key(entry: Any) -> Any:
 
 
 def _mark_limits_kept(ledger: Ledger) -> Ledger:
-    """Let keys that are in use keep their limits. Version 1 gave the configured one to new keys only."""
+    """Exempt existing keys from the target's limit, which release 1 applied only to new keys."""
     served = replace(ledger.served, limit_kept=True) if ledger.served is not None else None
-    retiring = tuple(replace(each, limit_kept=True) for each in ledger.retiring)
+    retiring = tuple(replace(key, limit_kept=True) for key in ledger.retiring)
     return replace(ledger, served=served, retiring=retiring)
 
 
@@ -171,16 +176,19 @@ def _encode_value(value: Any) -> Any:
     if isinstance(value, timedelta):
         return value.total_seconds()
     if isinstance(value, tuple):
-        return [_encode_value(each) for each in value]
-    if isinstance(value, TrackedKey) and (own := filter_policies(value.attached)):
-        # Release 4 rejects unknown kinds in `attached` even in an emergency, but skips unknown fields.
-        rest = tuple(place for place in value.attached if place not in own)
+        return [_encode_value(item) for item in value]
+    if isinstance(value, TrackedKey) and (policies := filter_policies(value.attached)):
+        # Store policies in a field of their own: even in an emergency, release 4 rejects unknown
+        # kinds in `attached`, whereas it skips unknown fields.
+        others = tuple(attachment for attachment in value.attached if attachment not in policies)
         return {
-            **_encode_value(replace(value, attached=rest)),
-            _POLICIES_FIELD: _encode_value(tuple(sorted(own))),
+            **_encode_value(replace(value, attached=others)),
+            _POLICIES_FIELD: _encode_value(tuple(sorted(policies))),
         }
-    kind: Any = type(value)
-    values = ((field, getattr(value, field.attribute)) for field in _get_stored_fields(kind))
+    dataclass_type: Any = type(value)
+    values = (
+        (field, getattr(value, field.attribute)) for field in _get_stored_fields(dataclass_type)
+    )
     return {
         field.stored.name: _encode_value(inner)
         for field, inner in values
@@ -198,169 +206,180 @@ class _StoredField(NamedTuple):
 
 
 @cache
-def _get_stored_fields(kind: Any) -> tuple[_StoredField, ...]:
+def _get_stored_fields(dataclass_type: Any) -> tuple[_StoredField, ...]:
     """Return the fields of a dataclass that is part of a ledger.
 
     Raises:
         TypeError: a field has no `Stored` annotation.
     """
-    hints = typing.get_type_hints(kind, include_extras=True)
+    hints = typing.get_type_hints(dataclass_type, include_extras=True)
     stored_fields = []
-    for field in fields(kind):
+    for field in fields(dataclass_type):
         match typing.get_args(hints[field.name]):
             case (inner, Stored() as stored):
                 stored_fields.append(_StoredField(field.name, inner, field.default, stored))
             case _:
-                raise TypeError(f"{kind.__name__}.{field.name} needs a Stored annotation")
+                raise TypeError(f"{dataclass_type.__name__}.{field.name} needs a Stored annotation")
     return tuple(stored_fields)
 
 
 Decoder = Callable[[Any], Any]
-"""Returns what a JSON value holds, or raises `LedgerDecodeError` with its place."""
+"""Converts a JSON value, or raises `LedgerDecodeError` with the value's location."""
 
 
 @cache
-def _build_decoder(kind: Any, place: str, *, lenient: bool = False) -> Decoder:
-    """Return the decoder of what is annotated as `kind` and found at a place.
+def _build_decoder(annotation: Any, location: str, *, lenient: bool = False) -> Decoder:
+    """Build the decoder for a type annotation.
 
-    A ledger is decoded at every observation: what its types ask for is looked up once.
+    Decoders are cached, because a ledger is decoded at every observation and inspecting types is
+    slow.
+
+    Args:
+        annotation: the type to decode.
+        location: the value's path for error messages, such as ``ledger.served.hash``.
     """
-    origin, inner = typing.get_origin(kind), typing.get_args(kind)
+    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     if origin in (types.UnionType, typing.Union):
-        some = next(each for each in inner if each is not type(None))
-        return _build_optional_decoder(_build_decoder(some, place, lenient=lenient))
+        value_type = next(argument for argument in arguments if argument is not type(None))
+        return _build_optional_decoder(_build_decoder(value_type, location, lenient=lenient))
     if origin is Literal:
-        return _build_enum_decoder(kind, {each: each for each in inner}, place, lenient=lenient)
-    if origin is tuple:
-        return _build_tuple_decoder(_build_decoder(inner[0], f"{place}[]", lenient=lenient), place)
-    if is_dataclass(kind):
-        decode = _build_dataclass_decoder(kind, place, lenient=lenient)
-        is_key = isinstance(kind, type) and issubclass(kind, TrackedKey)
-        return _build_key_decoder(decode, place, lenient=lenient) if is_key else decode
-    if issubclass(kind, Enum):
         return _build_enum_decoder(
-            kind, {each.value: each for each in kind}, place, lenient=lenient
+            annotation, {literal: literal for literal in arguments}, location, lenient=lenient
         )
-    return _build_scalar_decoder(kind, place)
+    if origin is tuple:
+        return _build_tuple_decoder(
+            _build_decoder(arguments[0], f"{location}[]", lenient=lenient), location
+        )
+    if is_dataclass(annotation):
+        decode = _build_dataclass_decoder(annotation, location, lenient=lenient)
+        is_key = isinstance(annotation, type) and issubclass(annotation, TrackedKey)
+        return _build_key_decoder(decode, location, lenient=lenient) if is_key else decode
+    if issubclass(annotation, Enum):
+        return _build_enum_decoder(
+            annotation, {member.value: member for member in annotation}, location, lenient=lenient
+        )
+    return _build_scalar_decoder(annotation, location)
 
 
 def _build_optional_decoder(decode: Decoder) -> Decoder:
-    """Decode null, or what another decoder takes."""
+    """Wrap a decoder so that it decodes null as None."""
     return lambda value: None if value is None else decode(value)
 
 
 def _build_enum_decoder(
-    kind: Any, known: Mapping[str, Any], place: str, *, lenient: bool
+    enum_type: Any, members: Mapping[str, Any], location: str, *, lenient: bool
 ) -> Decoder:
-    """Decode one of a few words. A newer version may know more of them."""
+    """Build a decoder for an enum or `Literal`. An unknown value implies a newer release."""
 
-    def decoded(value: Any) -> Any:
+    def decoder(value: Any) -> Any:
         if not isinstance(value, str) or not value.isidentifier():
-            raise LedgerDecodeError(f"{place} is not a word")
-        if value in known:
-            return known[value]
-        if lenient and kind in _LENIENT_ENUM_FALLBACKS:
-            return _LENIENT_ENUM_FALLBACKS[kind]
-        raise LedgerDecodeError(f"{place} has an unknown word", newer=True)
+            raise LedgerDecodeError(f"{location} is not a word")
+        if value in members:
+            return members[value]
+        if lenient and enum_type in _LENIENT_ENUM_FALLBACKS:
+            return _LENIENT_ENUM_FALLBACKS[enum_type]
+        raise LedgerDecodeError(f"{location} has an unknown word", newer=True)
 
-    return decoded
+    return decoder
 
 
-def _build_tuple_decoder(decode: Decoder, place: str) -> Decoder:
-    """Decode a JSON array as a tuple."""
+def _build_tuple_decoder(decode: Decoder, location: str) -> Decoder:
+    """Build a decoder that converts a JSON array to a tuple, using `decode` for each item."""
 
-    def decoded(value: Any) -> Any:
+    def decoder(value: Any) -> Any:
         if isinstance(value, list):
             return tuple(map(decode, value))
-        raise _build_shape_error(place)
+        raise _build_shape_error(location)
 
-    return decoded
+    return decoder
 
 
-def _build_dataclass_decoder(kind: Any, place: str, *, lenient: bool) -> Decoder:
-    """Decode a JSON object as a dataclass; a field that has a default may be missing."""
-    by_name = {field.stored.name: field for field in _get_stored_fields(kind)}
+def _build_dataclass_decoder(dataclass_type: Any, location: str, *, lenient: bool) -> Decoder:
+    """Build a decoder from a JSON object to a dataclass. Fields with defaults are optional."""
+    by_name = {field.stored.name: field for field in _get_stored_fields(dataclass_type)}
     decoders = {
-        name: _build_decoder(field.annotation, f"{place}.{name}", lenient=lenient)
+        name: _build_decoder(field.annotation, f"{location}.{name}", lenient=lenient)
         for name, field in by_name.items()
     }
-    needed = {name for name, field in by_name.items() if field.default is MISSING}
+    required = {name for name, field in by_name.items() if field.default is MISSING}
 
-    def decoded(value: Any) -> Any:
+    def decoder(value: Any) -> Any:
         if not isinstance(value, Mapping):
-            raise _build_shape_error(place)
+            raise _build_shape_error(location)
         unknown = value.keys() - decoders.keys()
         if unknown and not lenient:
-            raise LedgerDecodeError(f"{place} adds: {_format_field_names(unknown)}", newer=True)
-        if missing := needed - value.keys():
-            raise LedgerDecodeError(f"{place} lacks: {_format_field_names(missing)}")
-        known = ((name, each) for name, each in value.items() if name not in unknown)
-        found = kind(**{by_name[name].attribute: decoders[name](each) for name, each in known})
-        return intern_value(found) if kind in _INTERNED_TYPES else found
+            raise LedgerDecodeError(f"{location} adds: {_format_field_names(unknown)}", newer=True)
+        if missing := required - value.keys():
+            raise LedgerDecodeError(f"{location} lacks: {_format_field_names(missing)}")
+        known = ((name, item) for name, item in value.items() if name not in unknown)
+        instance = dataclass_type(
+            **{by_name[name].attribute: decoders[name](item) for name, item in known}
+        )
+        return intern_value(instance) if dataclass_type in _INTERNED_TYPES else instance
 
-    return decoded
+    return decoder
 
 
-def _build_key_decoder(decode: Decoder, place: str, *, lenient: bool) -> Decoder:
-    """Decode a key, and add its stored guardrail policies to its attachments."""
+def _build_key_decoder(decode: Decoder, location: str, *, lenient: bool) -> Decoder:
+    """Wrap a tracked key's decoder so that it merges the stored `policies` into `attached`."""
     decode_policies = _build_decoder(
-        tuple[Attachment, ...], f"{place}.{_POLICIES_FIELD}", lenient=lenient
+        tuple[Attachment, ...], f"{location}.{_POLICIES_FIELD}", lenient=lenient
     )
 
-    def decoded(value: Any) -> Any:
+    def decoder(value: Any) -> Any:
         if not isinstance(value, Mapping) or _POLICIES_FIELD not in value:
             return decode(value)
         key = decode({name: inner for name, inner in value.items() if name != _POLICIES_FIELD})
         attached = {*key.attached, *decode_policies(value[_POLICIES_FIELD])}
         return replace(key, attached=tuple(sorted(attached)))
 
-    return decoded
+    return decoder
 
 
 def _format_field_names(names: Iterable[object]) -> str:
-    """Return a few names of fields. They may come from a document that is not ours."""
+    """Join field names for an error message, truncated because the document may be arbitrary."""
     return ", ".join(sorted(map(str, names)))[:200]
 
 
-def _build_shape_error(place: str) -> LedgerDecodeError:
-    """Return the error of a value of another shape."""
-    return LedgerDecodeError(f"{place} is not what it should be")
+def _build_shape_error(location: str) -> LedgerDecodeError:
+    """Return the error for a value that is not the expected JSON object or array."""
+    return LedgerDecodeError(f"{location} is not what it should be")
 
 
-def _build_scalar_decoder(kind: type, place: str) -> Decoder:
-    """Decode a JSON scalar; what no plan could reckon with is refused like what is malformed."""
-    decode = _SCALAR_DECODERS[kind]
+def _build_scalar_decoder(scalar_type: type, location: str) -> Decoder:
+    """Build a decoder for a scalar type. It rejects out-of-range values like malformed ones."""
+    decode = _SCALAR_DECODERS[scalar_type]
 
-    def decoded(value: Any) -> Any:
+    def decoder(value: Any) -> Any:
         try:
-            found = decode(value)
+            scalar = decode(value)
         except (ValueError, OverflowError):
-            found = None
-        if found is None:
-            raise LedgerDecodeError(f"{place} is not a {kind.__name__}")
-        return found
+            scalar = None
+        if scalar is None:
+            raise LedgerDecodeError(f"{location} is not a {scalar_type.__name__}")
+        return scalar
 
-    return decoded
+    return decoder
 
 
 def _decode_duration(value: Any) -> timedelta | None:
-    """Return the duration of as many seconds."""
+    """Convert seconds to a duration, or return None if the value is not a number in range."""
     duration = timedelta(seconds=value) if _is_number(value) else None
     return duration if duration is not None and timedelta() <= duration <= MAX_DURATION else None
 
 
 def _decode_float(value: Any) -> float | None:
-    """Return a finite number."""
+    """Return the value as a float, or None if it is not a finite number."""
     return float(value) if _is_number(value) and isfinite(value) else None
 
 
 def _decode_int(value: Any) -> int | None:
-    """Return a whole number that can be a count or a version."""
+    """Return the value if it is a valid count or version number, and None otherwise."""
     return value if type(value) is int and 0 <= value <= _MAX_SAFE_INTEGER else None
 
 
 def _is_number(value: Any) -> bool:
-    """Tell whether a JSON value is a number (JSON booleans are not)."""
+    """Return whether a JSON value is a number, and not a boolean (which subclasses `int`)."""
     return isinstance(value, int | float) and not isinstance(value, bool)
 
 
@@ -372,4 +391,4 @@ _SCALAR_DECODERS: dict[type, Decoder] = {
     str: lambda value: intern_value(value) if type(value) is str else None,
     bool: lambda value: value if type(value) is bool else None,
 }
-"""By type, what makes a value of it from a JSON scalar, or None where that is not one."""
+"""For each scalar type, a function that converts a JSON value, or returns None if it is invalid."""

@@ -1,9 +1,12 @@
-"""Changes of a ledger, each a frozen value with a pure `apply`.
+"""Ledger edits: frozen values whose pure `apply` method returns the changed ledger.
 
-An edit can be applied again to a newer version of the ledger (an operator may have put the
-target on hold meanwhile), so none of them carries a whole ledger. `change` is what the audit
-trail calls it. An edit that ends the claim is written only by the claim's holder, or by the
-process that took the claim over.
+After a check-and-set conflict, an edit is applied again to the newer version of the ledger. An edit
+therefore describes a change instead of carrying a whole ledger, so that it preserves concurrent
+changes such as an operator's hold.
+
+An edit that releases the claim may be written only by the claim's holder, or by the process that
+took the claim over. Each edit's `audit_name` is the released value of `change` in its
+`ledger.change` audit event, and must not change.
 """
 
 from __future__ import annotations
@@ -39,11 +42,11 @@ from rotator.core.target import SecretRef
 
 
 class LedgerEdit(Protocol):
-    """A named pure change of a ledger."""
+    """A named, pure change to a ledger."""
 
     @property
     def audit_name(self) -> str:
-        """What the audit trail calls it."""
+        """The edit's name in the audit trail."""
 
     def apply(self, ledger: Ledger) -> Ledger:
         """Return the changed ledger."""
@@ -52,7 +55,11 @@ class LedgerEdit(Protocol):
 def to_retiring_key(
     served: ServedKey, secret: SecretRef, *, since: datetime, why: Reason
 ) -> RetiringKey:
-    """Return the retiring entry that a served key becomes."""
+    """Convert a served key to a retiring key whose grace period begins at `since`.
+
+    A compromised key is due for immediate removal. A key that stays served at a former path
+    (`Reason.LEFT_BEHIND`) is otherwise never removed.
+    """
     removal = RemovalMode.NEVER if why is Reason.LEFT_BEHIND else RemovalMode.AFTER_GRACE
     if served.compromised:
         why, removal = Reason.COMPROMISED, RemovalMode.AT_ONCE
@@ -62,25 +69,26 @@ def to_retiring_key(
 
 
 def _retire_served_key(ledger: Ledger, *, since: datetime, why: Reason) -> Ledger:
+    """Move the served key, if any, to the retiring keys. A borrowed key is only forgotten."""
     if ledger.served is None:
         return ledger
     if ledger.served.is_read_only:
-        return replace(ledger, served=None)  # its owner looks after it
+        return replace(ledger, served=None)  # the installation that owns the key retires it
     entry = to_retiring_key(ledger.served, ledger.secret, since=since, why=why)
     if ledger.paused is not None and entry.disable_claimed and why is Reason.WITHDRAWN:
-        # It has had its quarantine in the field.
+        # The key was disabled while it was still served, so its quarantine began back then.
         entry = replace(entry, since=min(since, ledger.paused.at), disabled_at=ledger.paused.at)
     return replace(ledger.with_retiring_key(entry), served=None)
 
 
 def retire_withdrawn_key(ledger: Ledger) -> Ledger:
-    """Return the ledger of a paused target as if its field were empty."""
+    """Return a deactivated target's ledger as if its key were removed from the secret."""
     assert ledger.paused is not None
     return _retire_served_key(ledger, since=ledger.paused.at, why=Reason.WITHDRAWN)
 
 
 def _update_retiring_key(ledger: Ledger, key: str, **changes: object) -> Ledger:
-    """Change the entry of a retiring key, if it is still there."""
+    """Set fields of a retiring key. Does nothing if the key is no longer retiring."""
     entry = ledger.find_retiring_key(key)
     return ledger if entry is None else ledger.with_retiring_key(replace(entry, **changes))  # type: ignore[arg-type]
 
@@ -88,7 +96,10 @@ def _update_retiring_key(ledger: Ledger, key: str, **changes: object) -> Ledger:
 _CLEARED_GRACE_FIELDS: Mapping[str, Any] = MappingProxyType(
     {"first_since": None, "secret_recreated": False}
 )
-"""Resets the fields that only matter while a key waits to be disabled. Earlier releases do not know them."""
+"""Defaults of the fields that only matter while a key waits to be disabled.
+
+Earlier releases reject a ledger in which these fields are set, so they are cleared promptly.
+"""
 
 
 def _is_awaiting_disable(entry: RetiringKey) -> bool:
@@ -96,7 +107,7 @@ def _is_awaiting_disable(entry: RetiringKey) -> bool:
 
 
 def _restart_grace(entry: RetiringKey, at: datetime) -> RetiringKey:
-    """Restart a key's grace period because it may have been served until `at`. Its deadline stays."""
+    """Restart the grace period of a key that may have been served until `at`; keep its deadline."""
     if at > entry.since and _is_awaiting_disable(entry):
         entry = replace(entry, first_since=entry.first_since or entry.since)
     return replace(entry, since=max(entry.since, at), quiet_since=None)
@@ -104,13 +115,13 @@ def _restart_grace(entry: RetiringKey, at: datetime) -> RetiringKey:
 
 @dataclass(frozen=True, slots=True)
 class MarkCompromised:
-    """An operator calls keys of the target compromised, so old ones go at once.
+    """Mark the target's keys as leaked.
 
-    A key that was left behind at another path is still served there, and stays. The served key is
-    replaced as soon as the target may have another.
+    Retiring keys become due for immediate removal, except those that are still served at a former
+    path. The served key is replaced as soon as the target may have a new key.
 
     Attributes:
-        all_keys: whether that goes for old keys, too, and not only for the served one.
+        all_keys: whether to mark the retiring keys too, and not only the served key.
     """
 
     audit_name: ClassVar[str] = "leaked"
@@ -127,7 +138,7 @@ class MarkCompromised:
 
 @dataclass(frozen=True, slots=True)
 class MarkKeyCompromised:
-    """One key leaked, so it goes at once, or is replaced if it is served. All others stay as they are."""
+    """Mark one key as leaked, so that it is removed immediately, or replaced if it is served."""
 
     audit_name: ClassVar[str] = "old_key_leaked"
 
@@ -142,7 +153,7 @@ class MarkKeyCompromised:
 
 @dataclass(frozen=True, slots=True)
 class ClearKeyCompromised:
-    """A person wants a leaked key back in another target: here it is an ordinary one again."""
+    """Clear a key's leaked flag, because an operator rolled another target back to that key."""
 
     audit_name: ClassVar[str] = "old_key_wanted"
 
@@ -156,7 +167,7 @@ class ClearKeyCompromised:
 
 
 def _mark_retiring_key_compromised(ledger: Ledger, entry: RetiringKey) -> Ledger:
-    """Let an old key go at once, unless another path still serves it."""
+    """Mark a retiring key for immediate removal, unless it is still served at a former path."""
     if entry.removal is RemovalMode.NEVER:
         return ledger
     return ledger.with_retiring_key(
@@ -164,9 +175,9 @@ def _mark_retiring_key_compromised(ledger: Ledger, entry: RetiringKey) -> Ledger
             entry,
             why=Reason.COMPROMISED,
             removal=RemovalMode.AT_ONCE,
-            never_served=False,  # as one of those a hold would keep it
+            never_served=False,  # a hold would block the removal of a never-served key
             compromised=True,
-            # Do not trust that it was disabled once: a person may have enabled it since.
+            # Disable the key again even if it was disabled: it may have been re-enabled since.
             disabled_at=None,
             enabled_by_hand=False,
             **_CLEARED_GRACE_FIELDS,
@@ -176,12 +187,12 @@ def _mark_retiring_key_compromised(ledger: Ledger, entry: RetiringKey) -> Ledger
 
 @dataclass(frozen=True, slots=True)
 class SetFields:
-    """Fields get other values, and nothing else follows from that.
+    """Set fields of the ledger, or of one retiring key, with no other effect.
 
     Attributes:
-        audit_name: what the audit trail calls it.
-        values: by field.
-        key: hash of the old key whose fields they are; None for those of the ledger.
+        audit_name: the edit's name in the audit trail.
+        values: the new values, by attribute name.
+        key: the hash of the retiring key to change, or None to change the ledger's own fields.
     """
 
     audit_name: str
@@ -195,62 +206,71 @@ class SetFields:
 
 
 REWRITE_UNCHANGED = SetFields("write_again", {})
-"""Vault deletes old versions, and this one would soon be old."""
+"""Rewrite the ledger unchanged, before Vault's `delete_version_after` deletes it."""
 
 CLEAR_FAILURE = SetFields("failure_over", {"failure": None})
-"""Nothing of the last failure is left to be tried again."""
+"""Clear the recorded failure, because there is nothing left to retry."""
 
 CLEAR_LOST_LIMIT = SetFields("forget_lost_limit", {"lost_limit": None})
-"""The target has a limit again, or the loss was reported long enough ago."""
+"""Clear the lost limit, because the target has a limit again or the report is old enough."""
 
 RELEASE_HOLD = SetFields("release", {"hold": None, "put_back": None, "failure": None})
-"""An operator releases the target; past failures and paste-backs are forgotten."""
+"""Release the hold. Also forget the last failure and the last old key that was written back."""
 
 
 def set_failure(failure: FailureRecord) -> SetFields:
-    """Remember a failure; a claim stays until it expires."""
+    """Return an edit that records a failure. Any claim stays in place until it expires."""
     return SetFields("failure", {"failure": failure})
 
 
 def set_unreadable_since(since: datetime | None) -> SetFields:
-    """The secret does not answer although Vault does, or it answers again (None)."""
+    """Return an edit that records since when the secret is unreadable; None clears the record."""
     return SetFields("unread", {"unread_since": since})
 
 
 def set_hold(hold: Hold) -> SetFields:
-    """An operator puts the target on hold."""
+    """Return an edit that puts the target on hold."""
     return SetFields("hold", {"hold": hold})
 
 
 def set_untracked_keys(keys: tuple[str, ...]) -> SetFields:
-    """Remember which working keys have the target's mark, though this ledger never made them."""
+    """Return an edit that records valid keys which have our marker but no entry in this ledger."""
     return SetFields("unexplained", {"unexplained": keys})
 
 
-def record_usage_reading(read: RetiringKey, at: datetime) -> SetFields:
-    """Record a reading of an old key's use, given the entry with that reading."""
-    seen = {"last_used_at": read.last_used_at, "usage": read.usage, "quiet_since": read.quiet_since}
-    return SetFields("look", {"looked_at": at, **seen}, read.hash)
+def record_usage_reading(polled: RetiringKey, at: datetime) -> SetFields:
+    """Return an edit that stores a poll of a retiring key's usage.
+
+    Args:
+        polled: the key's entry, updated with the result of the poll.
+        at: the time of the poll.
+    """
+    usage_fields = {
+        "last_used_at": polled.last_used_at,
+        "usage": polled.usage,
+        "quiet_since": polled.quiet_since,
+    }
+    return SetFields("look", {"looked_at": at, **usage_fields}, polled.hash)
 
 
 def mark_manually_enabled(key: str) -> SetFields:
-    """A person enabled an old key again in its quarantine. It is reported, and not deleted."""
+    """Return an edit for a key that was re-enabled in quarantine: it is reported, not deleted."""
     return SetFields("enabled_by_hand", {"enabled_by_hand": True}, key)
 
 
 def clear_secret_recreated(key: str) -> SetFields:
-    """The old key of a recreated secret has expired, so no application can depend on it."""
+    """Return an edit that allows removing a recreated secret's old key, because it has expired."""
     return SetFields("old_key_expired", {"secret_recreated": False}, key)
 
 
 _MAYBE_SERVED_FIELDS: Mapping[str, Any] = MappingProxyType(
     {"why": Reason.MAYBE_SERVED, "removal": RemovalMode.AFTER_GRACE, "never_served": False}
 )
-"""What makes a key that was given up an old key like any other."""
+"""Field values that give the key of an abandoned attempt a normal grace period."""
 
 
 def mark_maybe_served(key: str) -> SetFields:
-    """An application has used a key that was given up."""
+    """Return an edit that gives an abandoned attempt's key a grace period, because it was used."""
     return SetFields("maybe_served", _MAYBE_SERVED_FIELDS, key)
 
 
@@ -259,14 +279,17 @@ def mark_maybe_served(key: str) -> SetFields:
 
 @dataclass(frozen=True, slots=True)
 class AcquireClaim:
-    """Claim the target for one change.
+    """Lock the target for one operation.
 
-    The keys remember what was begun for them. If the process dies, the next one finishes that. A
-    served key is disabled only if the target is paused.
+    A claim to disable or delete a key also sets a flag on that key, in the same write. The flag
+    outlasts the claim, so that after a crash the next process knows that rotator began the change,
+    and finishes it. A served key is disabled only if the target is deactivated.
 
     Attributes:
-        spending: what the key has spent that is to be deleted. Later nobody can tell.
-        mark_compromised: what an operator says of the keys, if this is an emergency.
+        claim: the claim to record.
+        spending: for a delete, what the key has spent. It is recorded first, because OpenRouter
+            does not report the spending of a deleted key.
+        mark_compromised: in an emergency, the edit that marks the keys as leaked in the same write.
     """
 
     audit_name: ClassVar[str] = "claim"
@@ -282,12 +305,16 @@ class AcquireClaim:
         if self.claim.key is not None and self.claim.kind is ClaimKind.DISABLE:
             if ledger.served is not None and ledger.served.hash == self.claim.key:
                 return replace(ledger, served=replace(ledger.served, disable_claimed=True))
-            works = {"disabled_at": None, "enabled_by_hand": False}  # whatever was remembered
-            return _update_retiring_key(ledger, self.claim.key, disable_claimed=True, **works)
+            # A new disable means that the key works now, whatever was recorded earlier.
+            still_enabled = {"disabled_at": None, "enabled_by_hand": False}
+            return _update_retiring_key(
+                ledger, self.claim.key, disable_claimed=True, **still_enabled
+            )
         if self.claim.key is not None and self.claim.kind is ClaimKind.DELETE:
             entry = ledger.find_retiring_key(self.claim.key)
-            left = entry is not None and entry.is_handed_over_to_peers
-            spending = entry.spending if entry is not None and left else self.spending
+            # What a key spent after it was handed over counts for the other targets.
+            is_handed_over = entry is not None and entry.is_handed_over_to_peers
+            spending = entry.spending if entry is not None and is_handed_over else self.spending
             return _update_retiring_key(
                 ledger, self.claim.key, delete_claimed=True, spending=spending
             )
@@ -296,7 +323,12 @@ class AcquireClaim:
 
 @dataclass(frozen=True, slots=True)
 class RenewClaim:
-    """Base the claim on a newer version of the secret, or write down its key's odd digest."""
+    """Update the claim, which restarts its timeout.
+
+    The edit rebases the claim on a newer version of the secret. It can also record the new key's
+    hash and the SHA-256 of its plaintext if they differ, so that recovery can recognize the key in
+    the secret.
+    """
 
     audit_name: ClassVar[str] = "renew_claim"
 
@@ -320,7 +352,7 @@ class RenewClaim:
 
 @dataclass(frozen=True, slots=True)
 class TakeOverClaim:
-    """Continue another process's claim as its new holder; kind, nonce and op stay."""
+    """Become the holder of another process's claim, keeping its kind, nonce and operation id."""
 
     audit_name: ClassVar[str] = "take_over"
 
@@ -336,11 +368,12 @@ class TakeOverClaim:
 
 @dataclass(frozen=True, slots=True)
 class ReleaseClaim:
-    """End the claim without any other change.
+    """Release the claim without changing any key.
 
     Attributes:
-        failure: what to remember of it.
-        nonce: of an attempt that may still turn out to have made a key.
+        failure: the failure to record, if any.
+        nonce: the nonce of an attempt with an unknown outcome. It is recorded so that a key which
+            appears later is recognized as ours.
     """
 
     audit_name: ClassVar[str] = "drop_claim"
@@ -354,12 +387,12 @@ class ReleaseClaim:
         return replace(ledger, claim=None, failure=self.failure or ledger.failure)
 
 
-# --- which key is served -------------------------------------------------------------------------
+# --- the served key ------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class CreateLedger:
-    """Begin to remember a target, or begin anew after its ledger was lost."""
+    """Create the ledger of a new target, or of a target whose ledger was lost."""
 
     audit_name: ClassVar[str] = "create"
 
@@ -372,12 +405,13 @@ class CreateLedger:
 
 @dataclass(frozen=True, slots=True)
 class PromoteKey:
-    """The new key is served: it becomes so here, the old one retires, the claim ends.
+    """Record that a key was published: serve it, retire its predecessor and release the claim.
 
     Attributes:
         served: the key that is now served.
         why: why its predecessor retires.
-        clears_compromised: whether a person named it who knew that it leaked. Else the ledger's word stays.
+        clears_compromised: whether an operator chose this key while knowing that it had leaked.
+            Otherwise the key keeps the `compromised` flag that it has in the ledger.
     """
 
     audit_name: ClassVar[str] = "promote"
@@ -387,17 +421,19 @@ class PromoteKey:
     clears_compromised: bool = False
 
     def apply(self, ledger: Ledger) -> Ledger:
+        # Take the flag from the ledger that is being edited, not from `self.served`: another
+        # process may have marked the key as leaked since this edit was built.
         leaked = any(
-            x.compromised for x in ledger.list_tracked_keys() if x.hash == self.served.hash
+            key.compromised for key in ledger.list_tracked_keys() if key.hash == self.served.hash
         )
         served = replace(self.served, compromised=leaked and not self.clears_compromised)
         if ledger.served is None and ledger.foreign is None:
-            # Its last key was taken out of the field, and gets its successor only now.
+            # The field was empty, so the previous key only gets its successor now.
             last = ledger.find_last_retired_key()
             if last is not None and last.removal is not RemovalMode.AT_ONCE:
                 # Applications had no other key until now, so the deadline restarts too.
-                afresh = replace(last, since=self.served.published_at, quiet_since=None)
-                ledger = ledger.with_retiring_key(replace(afresh, first_since=None))
+                restarted = replace(last, since=self.served.published_at, quiet_since=None)
+                ledger = ledger.with_retiring_key(replace(restarted, first_since=None))
         if ledger.served is not None and ledger.served.hash != self.served.hash:
             attached = tuple(
                 sorted(merge_attachments(ledger.served.attached, self.served.attached))
@@ -412,19 +448,20 @@ class PromoteKey:
 
 @dataclass(frozen=True, slots=True)
 class RecordSecretDrift:
-    """Somebody else changed the secret: what is served now, and what that means for the rest.
+    """Record that the secret was changed outside rotator, and update the old keys accordingly.
 
     Attributes:
-        served: the key that the value is, or None.
-        foreign: set if the value is not a key of the account.
-        why: why the former served key retires, if it is another.
-        at: when it was noticed.
-        restart_grace_for: hashes of retiring keys that were served in between.
-        put_back: set if a known key was put back.
-        hold: set if that happened twice within one period.
-        nonce: from the served key's marker; it is not abandoned any longer.
-        empty_version: the secret's version, if the field is empty in it; 0 if the secret has no versions.
-        secret_recreated: whether the secret was deleted with all its versions, and has no key since.
+        served: the key that the field now contains, or None.
+        foreign: set if the field contains a value that is not a key of the account.
+        why: why the previously served key retires, if the field no longer contains it.
+        at: when the change was noticed.
+        restart_grace_for: hashes of retiring keys that were served in intermediate versions.
+        put_back: set if an old key was written back into the secret.
+        hold: the hold to set if that happened twice within one rotation period.
+        nonce: the nonce in the served key's marker. It is removed from the abandoned nonces.
+        empty_version: the secret's version if the field is empty; 0 if the secret has no versions.
+        secret_recreated: whether the secret was deleted with all its versions, and has had no key
+            since.
         lost_limit: the limit that the previous key had and the served key lacks, or None.
     """
 
@@ -443,19 +480,21 @@ class RecordSecretDrift:
     lost_limit: LostLimit | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
-        before = ledger.served
-        if before is not None and (self.served is None or self.served.hash != before.hash):
+        previous = ledger.served
+        if previous is not None and (self.served is None or self.served.hash != previous.hash):
             ledger = _retire_served_key(ledger, since=self.at, why=self.why)
         if self.served is not None:
             if self.nonce is not None and not ledger.accounts_for_key(self.served.hash, self.nonce):
-                ledger = replace(ledger, whole_life=False)  # an older ledger was put back
+                # We created this key but have no record of it, so the ledger was restored from a
+                # backup and its spending history is incomplete.
+                ledger = replace(ledger, whole_life=False)
             ledger = ledger.without_retiring_key(self.served.hash)
         for entry in ledger.retiring:
             if entry.hash in self.restart_grace_for:
-                afresh = _restart_grace(entry, self.at)
+                restarted = _restart_grace(entry, self.at)
                 if entry.never_served:
-                    afresh = replace(afresh, **_MAYBE_SERVED_FIELDS)
-                ledger = ledger.with_retiring_key(afresh)
+                    restarted = replace(restarted, **_MAYBE_SERVED_FIELDS)
+                ledger = ledger.with_retiring_key(restarted)
         if self.secret_recreated:
             # Marked before the secret is recreated, so that no crash after the publish can lose it.
             for entry in ledger.retiring:
@@ -468,14 +507,15 @@ class RecordSecretDrift:
             vacant=self.empty_version,
             lost_limit=self.lost_limit or ledger.lost_limit,
             put_back=self.put_back or ledger.put_back,
+            # Keep a hold that is in force: an operator may have set it concurrently.
             hold=ledger.hold if ledger.hold and not ledger.hold.is_expired(self.at) else self.hold,
-            abandoned=tuple(each for each in ledger.abandoned if each != self.nonce),
+            abandoned=tuple(nonce for nonce in ledger.abandoned if nonce != self.nonce),
         )
 
 
 @dataclass(frozen=True, slots=True)
 class RecordPathChange:
-    """The configuration names another path or field; what was served at the old one stays there."""
+    """Record a newly configured path or field. The key at the former one stays served there."""
 
     audit_name: ClassVar[str] = "moved"
 
@@ -487,17 +527,17 @@ class RecordPathChange:
         return replace(ledger, secret=self.secret, foreign=None, vacant=None, put_back=None)
 
 
-# --- keys on their way out -----------------------------------------------------------------------
+# --- retiring keys -------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class AbandonAttempt:
-    """Give up an attempt whose key can never have been served, and its key with it.
+    """Abandon an attempt whose key certainly was never served, and release the claim.
 
     Attributes:
-        nonce: of the attempt.
-        key: its key, if one was made.
-        failure: what to remember of it.
+        nonce: the attempt's nonce.
+        key: the retiring entry for the attempt's key, if a key was created.
+        failure: the failure to record, if any.
     """
 
     audit_name: ClassVar[str] = "abandon"
@@ -517,11 +557,11 @@ class AbandonAttempt:
 
 @dataclass(frozen=True, slots=True)
 class AddRetiringKeys:
-    """Keys that no ledger entry knew get one, with a full grace; the claim ends.
+    """Start retiring keys that the ledger did not track, and release the claim.
 
     Attributes:
-        keys: the new entries.
-        failure: what to remember of it.
+        keys: the new entries, each with a full grace period.
+        failure: the failure to record, if any.
     """
 
     audit_name: ClassVar[str] = "retire_keys"
@@ -537,14 +577,18 @@ class AddRetiringKeys:
 
 
 def _get_remaining_failure(ledger: Ledger, entry: RetiringKey | None) -> FailureRecord | None:
-    """Neither the removal of a failed key nor half an emergency is a success: the back-off stays."""
-    unfinished = ledger.served is not None and ledger.served.compromised
-    return ledger.failure if entry is None or entry.never_served or unfinished else None
+    """Return the failure that stays recorded after a key is disabled or deleted, or None.
+
+    Such a step normally clears the failure and its backoff. It does not if it only cleaned up after
+    a failed rotation, or if a leaked key is still served.
+    """
+    serves_leaked_key = ledger.served is not None and ledger.served.compromised
+    return ledger.failure if entry is None or entry.never_served or serves_leaked_key else None
 
 
 @dataclass(frozen=True, slots=True)
 class RecordKeyDisabled:
-    """A key was disabled, or found so; its quarantine begins, the claim ends."""
+    """Record that a key is disabled, start its quarantine and release the claim."""
 
     audit_name: ClassVar[str] = "disabled"
 
@@ -566,7 +610,10 @@ class RecordKeyDisabled:
 
 @dataclass(frozen=True, slots=True)
 class ClearPendingDisable:
-    """No disable that rotator ever sent can still reach the served key."""
+    """Clear the served key's `disable_claimed` flag, once no disable request can be in flight.
+
+    From then on, a disable of the key counts as manual, and rotator does not undo it.
+    """
 
     audit_name: ClassVar[str] = "no_longer_threatened"
 
@@ -578,10 +625,16 @@ class ClearPendingDisable:
 def _add_deleted_spending(
     ledger: Ledger, spending: SpendingReading, *, counts_against_limit: bool
 ) -> Ledger:
-    """Add what a deleted key had spent."""
+    """Add a deleted key's spending to `deleted_spending`, or to `uncounted` if it was exempt.
+
+    Exempt spending from before the current week and month no longer affects a periodic limit, so it
+    is merged into `deleted_spending`.
+    """
     counted, uncounted, now = ledger.deleted_spending, ledger.uncounted, spending.seen_at
-    began = min(get_limit_period_start("weekly", now), get_limit_period_start("monthly", now))
-    if uncounted is not None and uncounted.seen_at < began:
+    periods_start = min(
+        get_limit_period_start("weekly", now), get_limit_period_start("monthly", now)
+    )
+    if uncounted is not None and uncounted.seen_at < periods_start:
         counted, uncounted = _add_readings(uncounted, counted), None
     if counts_against_limit:
         return replace(
@@ -591,20 +644,21 @@ def _add_deleted_spending(
 
 
 def _add_readings(
-    one: SpendingReading | None, other: SpendingReading | None
+    earlier: SpendingReading | None, later: SpendingReading | None
 ) -> SpendingReading | None:
-    return one + other if one is not None and other is not None else one or other
+    return earlier + later if earlier is not None and later is not None else earlier or later
 
 
 @dataclass(frozen=True, slots=True)
 class RecordKeyDeleted:
-    """A retiring key is gone from OpenRouter; the claim ends.
+    """Record that a retiring key no longer exists at OpenRouter, and release the claim.
 
-    It is remembered for a while: its value may be put back.
+    A key that may have been served stays in `Ledger.deleted` for a while, so that it is recognized
+    if it is written back into the secret.
 
     Attributes:
-        key: its hash.
-        spent: what it had spent when it was last seen, if somebody else deleted it.
+        key: the key's hash.
+        spent: the key's last observed spending, if it was deleted outside rotator.
     """
 
     audit_name: ClassVar[str] = "removed"
@@ -613,7 +667,7 @@ class RecordKeyDeleted:
     spent: SpendingReading | None = None
 
     def apply(self, ledger: Ledger) -> Ledger:
-        entry, deleted = (
+        entry, spent_by_others = (
             ledger.find_retiring_key(self.key),
             ledger.get_deleted_spending(excluding={self.key}),
         )
@@ -621,13 +675,14 @@ class RecordKeyDeleted:
         ledger = replace(ledger.without_retiring_key(self.key), claim=None, failure=failure)
         spent = entry.spending or self.spent if entry is not None else None
         if entry is not None and spent is not None:
-            ledger = replace(ledger, deleted_spending=deleted)
+            ledger = replace(ledger, deleted_spending=spent_by_others)
             ledger = _add_deleted_spending(ledger, spent, counts_against_limit=not entry.limit_kept)
         elif entry is not None and not entry.never_served:
-            ledger = replace(ledger, whole_life=False)  # somebody else deleted it
+            # The key was deleted outside rotator, and its spending is unknown.
+            ledger = replace(ledger, whole_life=False)
         if entry is None or entry.never_served:
             return ledger
-        others = tuple(each for each in ledger.deleted if each.hash != self.key)
+        others = tuple(key for key in ledger.deleted if key.hash != self.key)
         entry = replace(
             entry, limit_kept=False, elsewhere=(), spending=spent, **_CLEARED_GRACE_FIELDS
         )
@@ -636,7 +691,10 @@ class RecordKeyDeleted:
 
 @dataclass(frozen=True, slots=True)
 class MarkLeftBehind:
-    """A retiring key is still served at a path that is no longer configured: leave it alone."""
+    """Exempt a retiring key from removal because it is still served, and release the claim.
+
+    This happens when the key is at a path that is no longer configured.
+    """
 
     audit_name: ClassVar[str] = "left_behind"
 
@@ -655,7 +713,7 @@ class MarkLeftBehind:
 
 @dataclass(frozen=True, slots=True)
 class RecordOtherRefs:
-    """Other fields hold a key of the target. They may leave the configuration."""
+    """Record the other secret fields that contain a key, in case they leave the configuration."""
 
     audit_name: ClassVar[str] = "held_elsewhere"
 
@@ -671,14 +729,15 @@ class RecordOtherRefs:
 
 @dataclass(frozen=True, slots=True)
 class RestartGrace:
-    """A retiring key may have been served again for a while; the claim ends.
+    """Restart the grace period of a key that may have been served again, and release the claim.
 
-    The operator who rolled back wanted the key to work and may have enabled it, so neither an
-    earlier disable nor an earlier reason to hurry counts any longer. But one that leaked goes at once.
+    The operator who rolled back wanted the key to work and may have enabled it. So an earlier
+    disable is forgotten, and so is an earlier request for immediate removal, unless the key has
+    leaked.
 
     Attributes:
-        keeps_deadline: whether the cause is a write to the secret instead of a rollback. Such writes
-            can repeat forever, so they do not postpone the drain deadline.
+        keeps_deadline: whether the cause is a write to the secret instead of a rollback. Such
+            writes can repeat forever, so they do not postpone the drain deadline.
     """
 
     audit_name: ClassVar[str] = "grace_afresh"
@@ -693,15 +752,15 @@ class RestartGrace:
         entry = ledger.find_retiring_key(self.key)
         if entry is None:
             return ledger
-        hurried = entry.removal is RemovalMode.AT_ONCE and not entry.compromised
+        cancels_immediate_removal = entry.removal is RemovalMode.AT_ONCE and not entry.compromised
         first_since = _restart_grace(entry, self.at).first_since if self.keeps_deadline else None
         return ledger.with_retiring_key(
             replace(
                 entry,
                 since=self.at,
                 first_since=first_since,
-                why=Reason.MAYBE_SERVED if hurried else entry.why,
-                removal=RemovalMode.AFTER_GRACE if hurried else entry.removal,
+                why=Reason.MAYBE_SERVED if cancels_immediate_removal else entry.why,
+                removal=RemovalMode.AFTER_GRACE if cancels_immediate_removal else entry.removal,
                 never_served=False,
                 quiet_since=None,
                 disabled_at=None,
@@ -710,16 +769,18 @@ class RestartGrace:
         )
 
 
-# --- what operators say ----------------------------------------------------------------------------
+# --- deactivation, hooks, limits and operator commands -------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class SetDeactivation:
-    """From now on no key of the target may work, or they may again (None). Only that ends a lock.
+    """Deactivate the target, or reactivate it. Only a reactivation clears a lock.
 
     Attributes:
-        deactivation: why not, or None.
-        already_disabled: hashes of keys that rotator disabled for it before it could write that down.
+        deactivation: the new deactivation, or None to let the keys work again.
+        already_disabled: hashes of keys that rotator disabled for this deactivation before it could
+            write the ledger. Unless that is recorded, the served key would look manually disabled,
+            and a resume would not enable it.
     """
 
     audit_name: ClassVar[str] = "paused"
@@ -730,15 +791,16 @@ class SetDeactivation:
     def apply(self, ledger: Ledger) -> Ledger:
         if ledger.served is not None and ledger.served.hash in self.already_disabled:
             ledger = replace(ledger, served=replace(ledger.served, disable_claimed=True))
-        paused, before = self.deactivation, ledger.paused
-        if paused is not None and before is not None and before.locked:
-            paused = replace(paused, locked=True)
-        return replace(ledger, paused=paused)
+        deactivation, previous = self.deactivation, ledger.paused
+        # Keep the lock, which another process may have set since this edit was built.
+        if deactivation is not None and previous is not None and previous.locked:
+            deactivation = replace(deactivation, locked=True)
+        return replace(ledger, paused=deactivation)
 
 
 @dataclass(frozen=True, slots=True)
 class RecordHooksRun:
-    """The hooks ran for a served key."""
+    """Record that the `published` hooks ran for a served key, and clear any hook failure."""
 
     audit_name: ClassVar[str] = "announced"
 
@@ -752,12 +814,14 @@ class RecordHooksRun:
 
 @dataclass(frozen=True, slots=True)
 class RecordAttachments:
-    """The served key is attached to what the old one was, for which applications could not wait.
+    """Record the served key's attachments and guardrail. Does nothing if another key is served.
 
-    Or it has another guardrail, because the configuration names another one.
+    This follows attaching a key that had to be published first, or applying a newly configured
+    guardrail.
 
     Attributes:
-        is_pending: the change is about to begin, and the key counts as unguarded until it is complete.
+        is_pending: the change is about to begin, and the key counts as unguarded until it is
+            complete.
     """
 
     audit_name: ClassVar[str] = "guarded"
@@ -771,16 +835,18 @@ class RecordAttachments:
         served, failure = ledger.served, ledger.failure
         if served is None or served.hash != self.key:
             return ledger
-        late = failure is not None and failure.reason is Reason.UNGUARDED and not self.is_pending
+        resolves_failure = (
+            failure is not None and failure.reason is Reason.UNGUARDED and not self.is_pending
+        )
         served = replace(
             served, attached=self.attachments, guardrail=self.guardrail, unguarded=self.is_pending
         )
-        return replace(ledger, served=served, failure=None if late else failure)
+        return replace(ledger, served=served, failure=None if resolves_failure else failure)
 
 
 @dataclass(frozen=True, slots=True)
 class RecordLimitWarning:
-    """The target nears its limit."""
+    """Record a warning that the target is approaching or has reached its limit."""
 
     audit_name: ClassVar[str] = "warned"
 
@@ -792,7 +858,7 @@ class RecordLimitWarning:
 
 @dataclass(frozen=True, slots=True)
 class RecordByokWarning:
-    """Credits plus BYOK spending exceeded the target's limit, which does not count BYOK."""
+    """Record a warning that credits plus BYOK spending exceeded a limit that excludes BYOK."""
 
     audit_name: ClassVar[str] = "byok_warned"
 
@@ -804,7 +870,7 @@ class RecordByokWarning:
 
 @dataclass(frozen=True, slots=True)
 class RecordKeyTerms:
-    """The served key's own limit was changed at OpenRouter."""
+    """Record that the served key's own limit was changed at OpenRouter."""
 
     audit_name: ClassVar[str] = "terms_seen"
 
@@ -819,7 +885,7 @@ class RecordKeyTerms:
 
 @dataclass(frozen=True, slots=True)
 class MarkLostLimitReported:
-    """A lost limit is reported."""
+    """Record that the lost limit was reported, so that it is reported only once."""
 
     audit_name: ClassVar[str] = "report_lost_limit"
 
@@ -833,9 +899,9 @@ class MarkLostLimitReported:
 
 @dataclass(frozen=True, slots=True)
 class ForceRetireKeys:
-    """An operator retires old keys now, used or not.
+    """Mark retiring keys for immediate removal at an operator's request, even if they are in use.
 
-    One that a person had enabled again is disabled once more, and its quarantine starts anew.
+    A key that was re-enabled manually is disabled again, and its quarantine restarts.
     """
 
     audit_name: ClassVar[str] = "retire"
@@ -849,7 +915,7 @@ class ForceRetireKeys:
                     entry,
                     why=Reason.RETIRED,
                     removal=RemovalMode.AT_ONCE,
-                    never_served=False,  # as one of those a hold would keep it
+                    never_served=False,  # a hold would block the removal of a never-served key
                     enabled_by_hand=False,
                     disabled_at=None if entry.enabled_by_hand else entry.disabled_at,
                     **_CLEARED_GRACE_FIELDS,
@@ -860,7 +926,7 @@ class ForceRetireKeys:
 
 @dataclass(frozen=True, slots=True)
 class AdoptServedKey:
-    """An operator takes a key under management as it is: its age counts from now."""
+    """Adopt the served key at an operator's request: the schedule counts its age from `at`."""
 
     audit_name: ClassVar[str] = "adopt"
 
@@ -869,5 +935,5 @@ class AdoptServedKey:
 
     def apply(self, ledger: Ledger) -> Ledger:
         if ledger.served is None or ledger.served.hash != self.key:
-            return ledger  # another key is served by now
+            return ledger  # the key was replaced concurrently
         return replace(ledger, served=replace(ledger.served, due_from=self.at))

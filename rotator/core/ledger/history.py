@@ -1,7 +1,8 @@
-"""What happened to a target, in few sentences, and what its ledger knows of that.
+"""History entries for `rotator history`, and their extraction from ledgers.
 
-The audit trail says more (`rotator.adapters.audit.history`). But it lacks when a key was last used, and
-which key a new one replaced if that came before the trail's first line.
+The audit trail is the main source of history (see `rotator.adapters.audit.history`). A ledger adds
+what the trail lacks: when a key was last used, and which key a new key replaced if the old key
+predates the trail.
 """
 
 from __future__ import annotations
@@ -14,18 +15,18 @@ from enum import StrEnum
 from rotator.core.ledger.model import Ledger, RetiringKey
 
 _CLOCK_TOLERANCE = timedelta(minutes=5)
-"""How far the clocks of Vault and of the trail may differ."""
+"""The largest expected difference between Vault's clock and the audit trail's timestamps."""
 
 
 class HistoryEntryKind(StrEnum):
-    """What kind of thing happened."""
+    """The kind of event that a history entry describes."""
 
     SERVED = "served"
-    """a new key, or an older one again"""
+    """a new key was published, or an old key was restored by a rollback"""
     PUT_BACK = "put_back"
-    """somebody wrote an older key into the secret"""
+    """an old key was written back into the secret outside rotator"""
     CHANGED = "changed"
-    """somebody wrote another key into the secret"""
+    """a different key was written into the secret outside rotator"""
     WITHDRAWN = "withdrawn"
     """the key was removed from the secret"""
     DISABLED = "disabled"
@@ -39,25 +40,26 @@ class HistoryEntryKind(StrEnum):
     KNOWN = "known"
     """rotator saw the target for the first time"""
     DAEMON = "daemon"
-    """it started or stopped"""
+    """the daemon started or stopped"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryEntry:
-    """One thing that happened.
+    """One event in the history of a target or of the account.
 
     Attributes:
-        at: when.
-        what: its kind.
-        sentence: what to tell people, without any time.
-        target: to which target, or None if it concerns the account.
-        key: hash of the key that it is about, of a replacement the new one.
-        old_key: hash of the key that was replaced.
-        reason: its code, which a newer version may have written.
-        by: who asked for it.
-        times: how often it happened in a row.
-        until: when it last did, if that was more than once.
-        last_used_at: when an old key was last used, as far as is known.
+        at: when the event happened.
+        what: the kind of event.
+        sentence: the description to display, without a timestamp.
+        target: the target's name, or None if the event concerns the account.
+        key: the hash of the affected key. For a replacement, this is the new key.
+        old_key: the hash of the key that was replaced.
+        reason: the reason code. It is a string because a newer release may have written an unknown
+            code.
+        by: the operator who requested the change.
+        times: how often the event happened in a row.
+        until: the time of the last repetition, if there was one.
+        last_used_at: the latest known use of an old key.
     """
 
     at: datetime
@@ -74,7 +76,7 @@ class HistoryEntry:
 
 
 def format_short_hash(key: str | None) -> str:
-    """Return how a key's hash begins, which is enough to name it in a command."""
+    """Return the first 12 digits of a hash, which commands accept, or "a key" if it is unknown."""
     return key[:12] if key else "a key"
 
 
@@ -86,40 +88,49 @@ def format_replacement(old: str | None, new: str | None) -> str:
 
 
 def list_old_keys(ledger: Ledger) -> tuple[RetiringKey, ...]:
-    """Return the old keys that a ledger still knows, in the order in which they were replaced."""
-    known = {each.hash: each for each in (*ledger.deleted, *ledger.retiring)}
-    return tuple(sorted(known.values(), key=lambda each: each.since))
+    """Return a ledger's retiring and deleted keys, in the order in which they were replaced."""
+    by_hash = {key.hash: key for key in (*ledger.deleted, *ledger.retiring)}
+    return tuple(sorted(by_hash.values(), key=lambda key: key.since))
 
 
 def find_key_replaced_near(ledger: Ledger, at: datetime) -> str | None:
-    """Return the key that was replaced at some time, if the ledger still knows it."""
-    near = {abs(each.since - at): each.hash for each in list_old_keys(ledger)}
-    least = min(near, default=None)
-    return near[least] if least is not None and least <= _CLOCK_TOLERANCE else None
+    """Return the hash of the old key that was replaced within minutes of `at`, or None."""
+    by_distance = {abs(key.since - at): key.hash for key in list_old_keys(ledger)}
+    closest = min(by_distance, default=None)
+    return by_distance[closest] if closest is not None and closest <= _CLOCK_TOLERANCE else None
 
 
 def build_ledger_history(target: str, versions: Iterable[Ledger]) -> list[HistoryEntry]:
-    """Return what versions of a target's ledger tell, the oldest version first."""
-    found: dict[tuple[HistoryEntryKind, datetime], HistoryEntry] = {}
-    for entry in (each for ledger in versions for each in _extract_history_entries(ledger)):
-        before = found.get((entry.what, entry.at))
-        if before is None or entry.key is not None or before.key is None:
-            found[entry.what, entry.at] = replace(entry, target=target)
-    return sorted(found.values(), key=lambda each: each.at)
+    """Return a target's history in chronological order, from versions of its ledger (oldest first).
+
+    If several versions describe the same event, the latest wins, unless only an earlier version
+    names the key.
+    """
+    entries: dict[tuple[HistoryEntryKind, datetime], HistoryEntry] = {}
+    for entry in (
+        extracted for ledger in versions for extracted in _extract_history_entries(ledger)
+    ):
+        previous = entries.get((entry.what, entry.at))
+        if previous is None or entry.key is not None or previous.key is None:
+            entries[entry.what, entry.at] = replace(entry, target=target)
+    return sorted(entries.values(), key=lambda entry: entry.at)
 
 
 def _extract_history_entries(ledger: Ledger) -> Iterator[HistoryEntry]:
-    """Yield only what one version is sure of: an old key does not say which one took its place."""
+    """Yield the events that one version of a ledger shows.
+
+    An old key's entry does not name its successor, so only the latest replacement names both keys.
+    """
     yield HistoryEntry(
         at=ledger.first_seen,
         what=HistoryEntryKind.KNOWN,
         sentence="rotator saw it for the first time",
     )
-    before: dict[datetime, str] = {}
+    replaced_at: dict[datetime, str] = {}
     for key in list_old_keys(ledger):
         if key.never_served:
             continue
-        before[key.since] = key.hash
+        replaced_at[key.since] = key.hash
         sentence = f"key {format_short_hash(key.hash)} went out of use. {key.why.meaning}".rstrip(
             "."
         )
@@ -135,7 +146,7 @@ def _extract_history_entries(ledger: Ledger) -> Iterator[HistoryEntry]:
                 last_used_at=key.last_used_at,
             )
     if (served := ledger.served) is not None:
-        old = before.get(served.published_at)
+        old = replaced_at.get(served.published_at)
         keys = format_replacement(old, served.hash)
         sentence = f"replaced: {keys}" if old else f"now serves {keys}"
         at = served.published_at

@@ -1,12 +1,13 @@
-"""The ledger: what rotator remembers of one target, as frozen values.
+"""The ledger: the stored state of one target, as frozen dataclasses.
 
-One document per target in Vault, written only by check-and-set. It never holds plaintext, and
-it is compared with Vault's secret and OpenRouter's keys before it is believed. All instants
-are aware and in UTC.
+Each target has one ledger document, which is only ever written with check-and-set. A ledger never
+contains a key's plaintext. It can be out of date, so the planner compares it with the secret and
+with OpenRouter's keys before acting on it. All times are timezone-aware and in UTC.
 
-`rotator.core.ledger.codec` turns it into JSON. Each field has an explicit stored name. A new field needs
-`omit_if_default=True` and a default that means "as before", so that older releases can still read
-the ledgers of all targets that do not use it. Stored names and defaults never change.
+`rotator.core.ledger.codec` converts a ledger to and from JSON, using each field's explicit stored
+name. A new field needs `omit_if_default=True` and a default that means the previous behavior, so
+that older releases can still read the ledgers of all targets that do not use the field. Stored
+names and defaults never change, which is why some fields keep unusual names.
 """
 
 from __future__ import annotations
@@ -24,20 +25,25 @@ from rotator.core.stored import Stored
 from rotator.core.target import DeadlineAction, DrainEvidence, LimitReset, RotationPolicy, SecretRef
 
 MAX_ABANDONED_NONCES = 20
-"""How many abandoned nonces are remembered."""
+"""Maximum length of `Ledger.abandoned`. The oldest nonces are dropped first."""
 
 MAX_DELETED_KEYS = 5
-"""How many deleted predecessors are remembered."""
+"""Maximum length of `Ledger.deleted`. The oldest entries are dropped first."""
 
 MAX_AUDIT_HEADS = 4
-"""Of how many audit trails the last head is remembered."""
+"""Maximum number of audit trails whose latest line a ledger records."""
 
 MAX_OTHER_REFS = 20
-"""How many other fields are remembered that hold the same key."""
+"""Maximum length of `TrackedKey.elsewhere`."""
 
 
 class ClaimKind(StrEnum):
-    """What a claim is for."""
+    """The operation that a claim covers.
+
+    `FENCE` covers writes to the secret that publish no key: removing the key from its field, or
+    rewriting the secret unchanged. Such a rewrite (a fence) advances the secret's version, so that
+    a delayed check-and-set write from an earlier attempt fails.
+    """
 
     ROTATE = "rotate"
     ROLLBACK = "rollback"
@@ -48,12 +54,12 @@ class ClaimKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class LostLimit:
-    """A served key's own limit, which the key that was served next does not have.
+    """A limit that was set on the served key itself, and that the next served key lacks.
 
     Attributes:
         key: hash of the key that had the limit.
-        limit: in US dollars.
-        reset: how often the limit reset, None for never.
+        limit: the amount in US dollars.
+        reset: the limit's period, or None for a lifetime limit.
         reported_at: when the loss was reported, or None if the report is pending.
     """
 
@@ -65,24 +71,33 @@ class LostLimit:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """The one change in progress: written before anything is done, ended by its outcome.
+    """A lock on a target with a timeout, and the record of the operation in progress.
+
+    A process writes the claim with check-and-set before it changes a key or the secret, and removes
+    it when it records the outcome. If the process dies, the claim expires, and another process uses
+    these fields to find out what happened and to finish or abandon the operation.
 
     Attributes:
-        kind: what it is for.
-        op: random hex; the ``op`` of all its audit events begins with it.
-        holder: the process that holds it.
-        started_at: when the holder took it, by its own clock.
-        timeout: after which it counts as an accident, if its holder wrote nothing since.
-        reason: why.
-        base_version: the secret's version on which the change is based.
-        base_created_time: when Vault wrote that version, None for version 0.
-        nonce: of the key to be created (kind rotate).
-        key: hash of the key that it is about (kinds rollback, disable, delete), or of
-            the created key where its hash is not its plaintext's SHA-256.
-        value_sha256: of the created key's plaintext, only where it differs from its hash.
-        workspace: the workspace in which a key is created, None for the default one.
-        written_at: when its holder last wrote it, by Vault's clock. None means: in this very
-            version of the ledger. An edit by somebody else sets it, so that the claim ages on.
+        kind: the operation.
+        op: a random hex id. The ``op`` of every audit event of the operation begins with it.
+        holder: the id of the process that holds the claim.
+        started_at: when the holder acquired the claim, by the holder's clock.
+        timeout: how long after the holder's last write the claim expires.
+        reason: why the operation was started.
+        base_version: the version of the secret on which the operation is based. A publish uses it
+            for check-and-set.
+        base_created_time: when Vault wrote that version, or None for version 0. Version numbers
+            restart when a secret is recreated, so the number alone does not identify a version.
+        nonce: for a rotation, the nonce in the new key's name. Recovery finds the key by it if the
+            response to the create request was lost.
+        key: for a rollback, disable or delete, the hash of the affected key. For a rotation, the
+            new key's hash, but only if it is not the SHA-256 of the key's plaintext.
+        value_sha256: the SHA-256 of the new key's plaintext, only if it differs from the key's
+            hash.
+        workspace: the workspace in which the key is created, or None for the default workspace.
+        written_at: when the holder last wrote the claim, by Vault's clock. None means that the
+            holder wrote this version of the ledger. Another process that edits the ledger fills it
+            in, so that its edit does not extend the claim.
         lost_limit: the limit that the target loses if the claimed key is served, or None.
     """
 
@@ -102,20 +117,20 @@ class Claim:
     lost_limit: Annotated[LostLimit | None, Stored("lost_limit", omit_if_default=True)] = None
 
     def is_based_on(self, version: int, created_time: datetime | None) -> bool:
-        """Tell whether a version of the secret is the one that the change is based on."""
+        """Return whether the given version of the secret is the claim's base version."""
         return (version, created_time) == (self.base_version, self.base_created_time)
 
 
 @dataclass(frozen=True, slots=True)
 class KeyTerms:
-    """What a key was made with, remembered for the day on which it can no longer be asked.
+    """A key's settings, recorded so that a successor can inherit them after the key is deleted.
 
     Attributes:
-        limit: spending cap in US dollars, None for unlimited.
-        limit_reset: when the cap starts afresh, None for never.
-        include_byok_in_limit: whether spending on own provider keys counts.
-        creator_user_id: the member it belongs to, or None.
-        tags: its tags.
+        limit: the spending limit in US dollars, or None for unlimited.
+        limit_reset: the limit's period, or None for a lifetime limit.
+        include_byok_in_limit: whether BYOK spending counts against the limit.
+        creator_user_id: the user of the OpenRouter organization who owns the key, or None.
+        tags: the key's tags.
     """
 
     limit: Annotated[float | None, Stored("limit")]
@@ -127,12 +142,12 @@ class KeyTerms:
 
 @dataclass(frozen=True, slots=True)
 class SpendingReading:
-    """What one or more keys had spent when OpenRouter last showed them.
+    """The spending counters of one key, or their sum over several keys, at a point in time.
 
     Attributes:
-        seen_at: when that was. `Spent.current` tells what counts later.
-        credits: of OpenRouter's credits.
-        byok: on own provider keys.
+        seen_at: when OpenRouter reported the counters. Use `without_past_periods` for a later time.
+        credits: spending of OpenRouter credits.
+        byok: spending through the account's own provider keys ("bring your own key").
     """
 
     seen_at: Annotated[datetime, Stored("seen_at")]
@@ -140,7 +155,7 @@ class SpendingReading:
     byok: Annotated[SpendCounters, Stored("byok")]
 
     def without_past_periods(self, now: datetime) -> SpendingReading:
-        """Return what of it counts now."""
+        """Return the reading as of `now`, with the counters of periods that have ended at zero."""
         seen_at = self.seen_at
         return SpendingReading(
             now,
@@ -149,61 +164,71 @@ class SpendingReading:
         )
 
     def __add__(self, later: SpendingReading) -> SpendingReading:
-        """Return it together with what was seen later."""
-        mine = self.without_past_periods(later.seen_at)
-        return SpendingReading(later.seen_at, mine.credits + later.credits, mine.byok + later.byok)
+        """Return the sum of this reading and a later one, as of the later reading's time."""
+        earlier = self.without_past_periods(later.seen_at)
+        return SpendingReading(
+            later.seen_at, earlier.credits + later.credits, earlier.byok + later.byok
+        )
 
     def __sub__(self, before: SpendingReading) -> SpendingReading:
-        """Return what was spent since an earlier look."""
-        former = before.without_past_periods(self.seen_at)
-        return SpendingReading(self.seen_at, self.credits - former.credits, self.byok - former.byok)
+        """Return what was spent between an earlier reading and this one."""
+        earlier = before.without_past_periods(self.seen_at)
+        return SpendingReading(
+            self.seen_at, self.credits - earlier.credits, self.byok - earlier.byok
+        )
 
     def fieldwise_max(self, later: SpendingReading) -> SpendingReading:
-        """Return the higher of each figure, where some keys are missing in what was seen later."""
-        mine = self.without_past_periods(later.seen_at)
+        """Return the maximum of each counter, for a later reading that may lack some keys."""
+        earlier = self.without_past_periods(later.seen_at)
         credits_, byok = (
-            mine.credits.fieldwise_max(later.credits),
-            mine.byok.fieldwise_max(later.byok),
+            earlier.credits.fieldwise_max(later.credits),
+            earlier.byok.fieldwise_max(later.byok),
         )
         return SpendingReading(later.seen_at, credits_, byok)
 
 
 class RemovalMode(StrEnum):
-    """How a retiring key goes."""
+    """When a retiring key may be disabled."""
 
     AFTER_GRACE = "after_grace"
     """After its grace period, once it is no longer used."""
     AT_ONCE = "at_once"
-    """Now, used or not."""
+    """Immediately, even if it is still in use."""
     NEVER = "never"
-    """Not at all: it is served at a path that the configuration no longer names."""
+    """Never, because it is still served at a path that is no longer configured."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrackedKey:
-    """What the ledger knows of every key, served or retiring.
+    """The fields that a ledger stores for every key, whether served or retiring.
 
     Attributes:
-        hash: its identity at OpenRouter.
-        value_sha256: of its plaintext; the same, unless OpenRouter says otherwise.
-        minted_by_us: whether rotator made it. Others are disabled only once they are unused.
-        workspace: its workspace, None for the default one or unknown.
-        minted_at: when it was made, by OpenRouter's clock; None if unknown.
-        expires_at: when it stops working by itself, None for never.
-        terms: what it was made with, None if unknown.
-        disable_claimed: whether a disable was ever claimed for it.
-        delete_claimed: whether a delete was ever claimed for it.
-        compromised: whether an operator called it compromised.
-        limit_kept: whether it has a limit of its own until it is gone, and what it spends does not
-            count against the target's. So it is with keys of release 1, which limited only new ones,
-            and with those that had spent the target's limit before rotator took them over.
-        lifetime_kept: whether its successors live as long as it does (`rotator.core.model.expiry`).
-        temporary: whether release 3 said that access ends with it.
-        elsewhere: other fields that held it, so that they are found when the configuration no longer
-            names them.
-        attached: what rotator, or its successor's rotation, knew it to be attached to, for the day on
-            which OpenRouter cannot tell. The codec stores guardrail policies apart, as `policies`.
-        guardrail: which one was configured when that was last applied to it.
+        hash: the key's id at OpenRouter.
+        value_sha256: the SHA-256 of the key's plaintext. It normally equals `hash`.
+        minted_by_us: whether rotator created the key. Other keys are disabled only once they are
+            unused.
+        workspace: the key's workspace, or None if that is the default workspace or unknown.
+        minted_at: when the key was created, by OpenRouter's clock, or None if unknown.
+        expires_at: when the key expires, or None if it never does.
+        terms: the key's limit and other settings, or None if unknown.
+        disable_claimed: whether rotator acquired a claim to disable the key. The flag is written
+            before the request is sent, so that rotator's own disable is not taken for a manual one
+            after a crash.
+        delete_claimed: the same for deleting the key.
+        compromised: whether an operator reported the key as leaked.
+        limit_kept: whether the key is exempt from the target's limit: rotator leaves the key's own
+            limit unchanged and does not count its spending. This applies to keys from release 1,
+            which limited only new keys, and to keys that had spent the target's limit before they
+            were adopted.
+        lifetime_kept: whether successors inherit the key's lifetime, that is, the time from its
+            creation to its expiry (see `rotator.core.model.expiry`).
+        temporary: whether release 3 recorded that the target's access ends when this key expires.
+        elsewhere: other secret fields in which this key was seen. They are recorded so that they
+            can still be checked after they are removed from the configuration.
+        attached: the key's last known attachments (guardrail, policies, allowlists), for use when
+            OpenRouter no longer reports them. The codec stores guardrail policies separately, as
+            `policies`.
+        guardrail: the configured guardrail that was last applied to the key, or None.
     """
 
     hash: Annotated[str, Stored("hash")]
@@ -225,28 +250,33 @@ class TrackedKey:
 
     @property
     def has_removal_claim(self) -> bool:
-        """Whether rotator itself may have switched it off."""
+        """Whether rotator itself may have disabled or deleted the key."""
         return self.disable_claimed or self.delete_claimed
 
     def get_common_fields(self) -> dict[str, Any]:
-        """Return what stays true of the key when it begins to be served, or ceases to be."""
-        return {each.name: getattr(self, each.name) for each in fields(TrackedKey)}
+        """Return the `TrackedKey` fields by name, to convert between served and retiring keys."""
+        return {field.name: getattr(self, field.name) for field in fields(TrackedKey)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServedKey(TrackedKey):
-    """The key that the target serves, as last read.
+    """The key that the target's secret contained when it was last read or written.
 
     Attributes:
-        minted_at: when it was made.
-        claimed_at: when the rotation that made it was claimed, None if rotator did not make it.
-        published_at: when it became served, by Vault's clock.
-        due_from: from when its age counts: published by rotator, made by others, or put back.
-        secret_version: the secret's version in which it was last seen.
+        minted_at: when the key was created. For a served key, this is always known.
+        claimed_at: when the rotation that created the key acquired its claim, or None if the key
+            did not come from such a rotation.
+        published_at: when the key was written to the secret, by Vault's clock.
+        due_from: the time from which the rotation schedule measures the key's age. It is the
+            publish time for a key that rotator created, and the creation time for a key that it
+            found in the secret. It is reset when an operator writes the key to the secret or adopts
+            it.
+        secret_version: the latest version of the secret in which the key was seen.
         secret_created_time: when Vault wrote that version.
-        borrowed: whether it belongs to another installation, such as the one of which this is a copy. It
-            is replaced, and nothing else is done to it.
-        unguarded: whether it may still lack some of that, because applications could not wait for it.
+        borrowed: whether the key belongs to another installation, such as the original of which
+            this installation is a copy. rotator replaces the key, but does not modify it.
+        unguarded: whether the key may still lack some of the attachments in `attached`, for example
+            because it was published in an emergency, before they could be made.
     """
 
     minted_at: Annotated[datetime, Stored("minted_at")]
@@ -260,36 +290,40 @@ class ServedKey(TrackedKey):
 
     @property
     def is_read_only(self) -> bool:
-        """Whether nothing may be done to the key. One that leaked is disabled, whosesoever it is."""
+        """Whether the key belongs to another installation. A leaked key is disabled regardless."""
         return self.borrowed and not self.compromised
 
     @property
     def effective_minted_at(self) -> datetime:
-        """When it was made. Of our own keys Vault's clock tells, since OpenRouter's may be wrong."""
+        """The creation time. For our own keys it is Vault's, as OpenRouter's clock may be wrong."""
         return self.minted_at if self.claimed_at is None else self.published_at
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetiringKey(TrackedKey):
-    """A key on its way out, with a clock of its own.
+    """An old key that is waiting to be disabled and deleted, with its own timers.
 
     Attributes:
-        secret: where it was served.
-        since: when its grace period began.
-        why: why it is retiring, for people.
-        removal: how it goes.
-        never_served: whether it can never have been served. It is deleted without quarantine.
-        looked_at: when its use was last looked at.
-        last_used_at: its latest known use, as OpenRouter reported it or as growing spending proved it.
-        usage: its total spending at the latest reading, in US dollars.
-        quiet_since: the first reading with that total, or None if that was before its grace period.
-        disabled_at: when it was disabled; its quarantine counts from there.
-        enabled_by_hand: whether it was seen enabled again in its quarantine.
-        spending: what it had spent when its delete was claimed, or when the target left it to others.
-        first_since: when its first grace period began, if a write to the secret restarted the grace
+        secret: the secret field in which the key was served.
+        since: when the key's grace period began.
+        why: why the key is retiring, for display. `removal` decides when it is disabled.
+        removal: when the key may be disabled.
+        never_served: whether the key is from an abandoned attempt and certainly was never
+            published. Such a key is deleted without quarantine.
+        looked_at: when the key's usage was last polled.
+        last_used_at: the latest known use, as reported by OpenRouter or inferred from increased
+            spending.
+        usage: the key's total spending at the latest poll, in US dollars.
+        quiet_since: the time of the first poll that showed this total, or None if that was before
+            the grace period.
+        disabled_at: when the key was disabled, which starts its quarantine.
+        enabled_by_hand: whether the key was re-enabled outside rotator during its quarantine.
+        spending: the key's spending when its deletion was claimed, or when this target stopped
+            serving it while other targets continued to.
+        first_since: when the first grace period began, if a write to the secret restarted the grace
             period. Cleared when the key is disabled.
-        secret_recreated: whether its secret was deleted with all its versions. The secret may have
-            been moved, so the key is not disabled until an operator retires it.
+        secret_recreated: whether the key's secret was deleted with all its versions. The secret may
+            have been moved, so the key is not disabled until an operator retires it.
     """
 
     secret: Annotated[SecretRef, Stored("secret")]
@@ -313,20 +347,22 @@ class RetiringKey(TrackedKey):
 
     @property
     def is_handed_over_to_peers(self) -> bool:
-        """Whether other targets go on with the key, and what they spend is no longer this one's."""
+        """Whether other targets kept serving the key, so its later spending counts for them."""
         return self.spending is not None and not self.delete_claimed
 
 
 @dataclass(frozen=True, slots=True)
 class ForeignValue:
-    """A value that no key of the account explains; nothing of the value is kept.
+    """A record that the secret field contains something other than a key of this account.
+
+    No part of the value is stored, because it may be a secret.
 
     Attributes:
-        secret_version: the secret's version in which it was seen.
+        secret_version: the version of the secret in which the value was seen.
         secret_created_time: when Vault wrote that version.
-        since: when it was first seen.
-        several: whether it has several keys.
-        manages: whether it is a management key.
+        since: when the value was first seen.
+        several: whether the value contains more than one key.
+        manages: whether the value is a management key.
     """
 
     secret_version: Annotated[int, Stored("secret_version")]
@@ -338,11 +374,11 @@ class ForeignValue:
 
 @dataclass(frozen=True, slots=True)
 class PutBackRecord:
-    """A known key's value was put back by hand.
+    """A record that an old key was written back into the secret outside rotator.
 
     Attributes:
-        hash: of that key.
-        at: when it was noticed.
+        hash: the hash of that key.
+        at: when rotator noticed the write.
     """
 
     hash: Annotated[str, Stored("hash")]
@@ -351,14 +387,15 @@ class PutBackRecord:
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """Scheduled rotation, disable and delete are stopped.
+    """A pause of scheduled rotation, disabling and deletion. The target's keys keep working.
 
     Attributes:
-        reason: held (by an operator) or contested.
-        why: the operator's words, or a sentence of ours.
-        by: who, or the program itself.
-        at: since when.
-        until: when it ends by itself, or None if only a release ends it.
+        reason: `HELD` if an operator set the hold, or `CONTESTED` if rotator set it because old
+            keys were written back into the secret twice within one rotation period.
+        why: the explanation that the operator or rotator gave.
+        by: the operator who set the hold, or "rotator".
+        at: when the hold began.
+        until: when the hold expires, or None if it lasts until it is released.
     """
 
     reason: Annotated[Reason, Stored("reason")]
@@ -368,20 +405,21 @@ class Hold:
     until: Annotated[datetime | None, Stored("until")] = None
 
     def is_expired(self, now: datetime) -> bool:
-        """Tell whether it has ended by itself."""
+        """Return whether the hold has an end time that has passed."""
         return self.until is not None and self.until <= now
 
 
 @dataclass(frozen=True, slots=True)
 class Deactivation:
-    """No key of the target may work, whatever else happens to it.
+    """A record that the target's keys must not work. It overrides rotation and holds.
 
     Attributes:
-        why: suspended, ended, or over the limit. Then old keys stay on, but can spend nothing.
-        at: since when; once the served key was disabled, since then.
-        by: who suspended the target by hand, "" if its settings did. They count again once they say the
-            same.
-        locked: whether only that person's word counts, whatever the settings say.
+        why: `SUSPENDED`, `ENDED` or `OVER_LIMIT`. With `OVER_LIMIT`, old keys stay enabled, but
+            their limits let them spend nothing.
+        at: when the deactivation began. It moves to the time at which the served key is disabled.
+        by: the operator who suspended the target manually, or "" if its settings did. A manual
+            suspension overrides the settings until they also say that access is stopped.
+        locked: whether only an operator can end the suspension, whatever the settings say.
     """
 
     why: Annotated[Reason, Stored("why")]
@@ -392,14 +430,14 @@ class Deactivation:
 
 @dataclass(frozen=True, slots=True)
 class LimitWarning:
-    """The last warning that the target nears its limit.
+    """A recorded warning that the target has spent a certain share of its limit.
 
     Attributes:
-        share: of the limit that was spent, in percent.
-        spent: in US dollars.
-        limit: in US dollars.
-        reset: how often it starts afresh, None for never.
-        since: when it last did.
+        share: the highest warning threshold that was reached, in percent of the limit.
+        spent: the amount spent, in US dollars.
+        limit: the limit, in US dollars.
+        reset: the limit's period, or None for a lifetime limit.
+        since: the start of the period that the warning is about, or None for a lifetime limit.
     """
 
     share: Annotated[int, Stored("share")]
@@ -411,14 +449,14 @@ class LimitWarning:
 
 @dataclass(frozen=True, slots=True)
 class FailureRecord:
-    """The last failure, kept so that a restart neither forgets nor storms.
+    """The latest failure, stored so that it is still reported and backed off after a restart.
 
     Attributes:
-        reason: a stable code.
-        detail: one line of cause, without secrets.
-        since: when the present run of failures began.
-        count: how many there were in a row.
-        next_try: when it is tried again.
+        reason: the failure's stable code.
+        detail: the cause in one line, without secrets.
+        since: when the current series of failures began.
+        count: the number of consecutive failures.
+        next_try: the earliest time for the next attempt.
     """
 
     reason: Annotated[Reason, Stored("reason")]
@@ -430,15 +468,15 @@ class FailureRecord:
 
 @dataclass(frozen=True, slots=True)
 class RetirementPolicy:
-    """The policy's durations last in force, for the day on which the target is no longer configured.
+    """The policy's settings for old keys, stored so that they outlast the target's configuration.
 
     Attributes:
-        grace: how long after the publish consumers may still use the old key.
-        quiet_for: how long ago its last use must be.
-        deadline: how long after the grace period to wait for that.
-        then: what happens after the deadline.
-        evidence: what counts as proof.
-        quarantine: how long a disabled key is kept.
+        grace: how long after a publish applications may still use the old key.
+        quiet_for: how long the old key must be unused before it is disabled.
+        deadline: how long after the grace period to wait for the key to become unused.
+        then: what to do with a key that is still in use after the deadline.
+        evidence: what counts as proof that a key is unused.
+        quarantine: how long a disabled key is kept before it is deleted.
     """
 
     grace: Annotated[timedelta, Stored("grace")]
@@ -450,7 +488,7 @@ class RetirementPolicy:
 
     @classmethod
     def from_policy(cls, policy: RotationPolicy) -> RetirementPolicy:
-        """Return the durations of a policy."""
+        """Extract the settings for old keys from a rotation policy."""
         return cls(
             grace=policy.grace,
             quiet_for=policy.drain.quiet_for,
@@ -463,11 +501,14 @@ class RetirementPolicy:
 
 @dataclass(frozen=True, slots=True)
 class AuditHead:
-    """The last line of an audit trail, when a process wrote to the ledger.
+    """The latest line of an audit trail at the time of a ledger write.
+
+    Because it is stored outside the trail, `rotator audit verify` can detect a truncated or
+    rewritten trail.
 
     Attributes:
-        trail: the trail's name. Each host's file is a trail of its own.
-        digest: the line's SHA-256, as hex.
+        trail: the audit trail's name. Each host writes its own trail.
+        digest: the line's SHA-256, in hex.
     """
 
     trail: Annotated[str, Stored("trail")]
@@ -476,41 +517,53 @@ class AuditHead:
 
 @dataclass(frozen=True, slots=True)
 class Ledger:
-    """All that is remembered of one target.
+    """The stored state of one target.
 
     Attributes:
-        secret: path and field last in force.
-        policy: durations last in force.
-        first_seen: when the target was first seen.
-        claim: the change in progress, or None. It has no default, and so is always written: a
-            missing one that was read as "none" would let two processes act at once.
-        audit_heads: the head of each audit trail that recorded changes, the latest at the end.
-        served: the key that is served, or None.
-        foreign: set where the field holds a value that no key explains.
-        vacant: the secret's version in which an active target's field was seen to be empty, or None.
-        retiring: predecessors, each with its own clock.
-        abandoned: the last nonces whose key can never have been served. A "?" is before those of which
-            nobody knows if they made a key, or if it was served.
-        deleted: the last predecessors that are gone; one whose value is put back all the
-            same is a served key that is dead, and no foreign value.
-        deleted_spending: what deleted keys of the target had spent.
-        uncounted: the same of keys whose own limit was kept. It is apart until every limit has started
-            again, and then a part of that.
-        unread_since: since when Vault answers, but not for the secret, by Vault's clock; None if all is well.
-        whole_life: whether that is all: rotator made the first key, and deleted all that are gone.
-        put_back: the last paste-back of a known key.
-        hold: set while the target is held.
-        paused: set while no key of the target may work.
-        warned: the last warning that the target nears its limit, or None.
-        byok_warned: the last warning that credits plus BYOK spending exceeded a limit that excludes
-            BYOK, or None. Its `spent` is the sum of both.
+        secret: the target's most recently configured path and field.
+        policy: the most recently configured settings for old keys.
+        first_seen: when this ledger was created.
+        claim: the operation in progress, or None. The field has no default, so a document without
+            it is invalid: reading a missing claim as "none" would let two processes act
+            concurrently.
+        audit_heads: the head of each audit trail that recorded changes, the most recent last.
+        served: the key that the secret field contains, or None.
+        foreign: set while the field contains a value that is not a key of the account.
+        retiring: the old keys that are not deleted yet.
+        abandoned: the nonces of recent attempts to create a key that were given up. A key with such
+            a nonce was never served. A leading "?" marks an attempt with an unknown outcome: it may
+            have created a key, and that key may have been served.
+        deleted: the most recently deleted old keys. If one is written back into the secret, it is
+            recognized as an invalid served key instead of a foreign value.
+        deleted_spending: the combined spending of the target's deleted keys.
+        whole_life: whether the spending history is complete, as a lifetime limit requires. That is
+            so if rotator created the target's first key and recorded the spending of every deleted
+            key.
+        put_back: the last time that an old key was written back into the secret outside rotator. A
+            second such write within one rotation period puts the target on hold.
+        hold: set while rotation is paused. The keys keep working.
+        paused: set while the target is deactivated, so that its keys must not work. This is not a
+            hold.
+        warned: the latest warning that the target is approaching its limit, or None.
+        failure: the latest failure, or None after a success.
+        announced: the hash of the last served key for which the `published` hooks need not run
+            again. They are due while it differs from the served key's hash. It is "" before the
+            first key, and None in a ledger from before hooks existed.
+        vacant: the version of the secret in which an active target's field was seen to be empty, or
+            None.
+        uncounted: the combined spending of deleted keys that were exempt from the target's limit
+            (`TrackedKey.limit_kept`). It is moved to `deleted_spending` once every limit period has
+            reset.
+        unread_since: since when the secret has been unreadable although Vault responds, by Vault's
+            clock. None while the secret is readable.
+        unexplained: the hashes of untracked keys: valid keys with this target's marker that this
+            ledger has no record of. Either a copy of this installation created them, or this ledger
+            was restored from a backup that is older than they are.
+        installation: the id of a copied installation that has taken over this ledger
+            (`fork_for_copy`), or "" in an original installation.
+        byok_warned: the latest warning that credits plus BYOK spending exceeded a limit that
+            excludes BYOK, or None. Its `spent` is the sum of both.
         lost_limit: a limit that was recently lost because a key without one is served, or None.
-        failure: the last failure, or None after a success.
-        announced: hash of the last served key for which the hooks ran, "" if there was none, None
-            if there were no hooks.
-        unexplained: hashes of working keys that have this target's mark, though this ledger never
-            made them. A copy of it did, or it is from a backup that was older than they are.
-        installation: the id of the installation if that is a copy, and has made this ledger its own.
     """
 
     secret: Annotated[SecretRef, Stored("secret")]
@@ -540,33 +593,39 @@ class Ledger:
     lost_limit: Annotated[LostLimit | None, Stored("lost_limit", omit_if_default=True)] = None
 
     def get_deleted_spending(self, excluding: Container[str]) -> SpendingReading | None:
-        """Return what deleted keys had spent, without those that came back and count by themselves."""
-        found = self.deleted_spending
-        for each in self.deleted:
-            if found is not None and each.spending is not None and each.hash in excluding:
-                found -= each.spending
-        return found
+        """Return the combined spending of deleted keys, or None if none is recorded.
+
+        Args:
+            excluding: hashes of keys to subtract, because they are tracked again and counted
+                separately.
+        """
+        total = self.deleted_spending
+        for key in self.deleted:
+            if total is not None and key.spending is not None and key.hash in excluding:
+                total -= key.spending
+        return total
 
     def get_last_observed_version(self) -> int | None:
-        """Return the secret's version that was last seen, or None if the ledger does not say."""
-        known = self.served or self.foreign
-        return known.secret_version if known is not None else self.vacant
+        """Return the last observed version of the secret, or None if the ledger records none."""
+        content = self.served or self.foreign
+        return content.secret_version if content is not None else self.vacant
 
     def find_last_retired_key(self) -> RetiringKey | None:
-        """Return the retiring key that was served last, or None."""
-        former = (each for each in self.retiring if not each.never_served)
+        """Return the retiring key that was served most recently, or None."""
+        once_served = (key for key in self.retiring if not key.never_served)
         return max(
-            former, key=lambda each: (each.since, each.minted_at or each.since), default=None
+            once_served, key=lambda key: (key.since, key.minted_at or key.since), default=None
         )
 
     def list_tracked_keys(self) -> tuple[ServedKey | RetiringKey, ...]:
-        """Return the served key and the retiring ones."""
+        """Return the served key, if any, followed by the retiring keys."""
         return (*((self.served,) if self.served is not None else ()), *self.retiring)
 
     def fork_for_copy(self, installation: str) -> Ledger:
-        """Return what a copy of the installation takes over: the served key, until it has its own.
+        """Return the ledger with which a copied installation starts.
 
-        All old keys, and what is being done to them, are the original's matter.
+        The copy borrows the served key until it has created its own. Old keys, the claim and all
+        other state are dropped, because the original installation remains responsible for them.
         """
         served = self.served
         if served is not None:
@@ -590,49 +649,47 @@ class Ledger:
         )
 
     def has_ended(self) -> bool:
-        """Tell whether the target has ended: nobody needs its old keys."""
+        """Return whether the target's access has ended, so that its old keys are not needed."""
         return self.paused is not None and self.paused.why is Reason.ENDED
 
     def is_suspended_or_ended(self) -> bool:
-        """Tell whether the target is suspended or has ended, so that all its keys are off."""
+        """Return whether the target is suspended or ended, so that all its keys get disabled."""
         return self.paused is not None and self.paused.why is not Reason.OVER_LIMIT
 
     def find_retiring_key(self, key_hash: str) -> RetiringKey | None:
         """Return the retiring key with the given hash, or None."""
-        return next((each for each in self.retiring if each.hash == key_hash), None)
+        return next((key for key in self.retiring if key.hash == key_hash), None)
 
     def with_audit_head(self, head: AuditHead) -> Ledger:
-        """Return a copy that remembers the new head of an audit trail."""
-        others = tuple(each for each in self.audit_heads if each.trail != head.trail)
+        """Return a copy that records a new head for one audit trail."""
+        others = tuple(recorded for recorded in self.audit_heads if recorded.trail != head.trail)
         return replace(self, audit_heads=(*others, head)[-MAX_AUDIT_HEADS:])
 
     def with_retiring_key(self, entry: RetiringKey) -> Ledger:
-        """Return a copy in which the entry replaces the one of its hash, or is added."""
+        """Return a copy with this retiring key added, replacing any entry with the same hash."""
         if self.find_retiring_key(entry.hash) is None:
             return replace(self, retiring=(*self.retiring, entry))
-        kept = tuple(entry if each.hash == entry.hash else each for each in self.retiring)
-        return replace(self, retiring=kept)
+        updated = tuple(entry if key.hash == entry.hash else key for key in self.retiring)
+        return replace(self, retiring=updated)
 
     def without_retiring_key(self, key_hash: str) -> Ledger:
-        """Return a copy without the retiring key of that hash."""
-        return replace(
-            self, retiring=tuple(each for each in self.retiring if each.hash != key_hash)
-        )
+        """Return a copy without the retiring key that has the given hash."""
+        return replace(self, retiring=tuple(key for key in self.retiring if key.hash != key_hash))
 
     def with_abandoned_nonce(self, nonce: str) -> Ledger:
-        """Return a copy that remembers how an attempt to make a key was named."""
-        others = tuple(each for each in self.abandoned if each != nonce)
+        """Return a copy that records the nonce of an abandoned attempt to create a key."""
+        others = tuple(recorded for recorded in self.abandoned if recorded != nonce)
         return replace(self, abandoned=(*others, nonce)[-MAX_ABANDONED_NONCES:])
 
     def accounts_for_key(self, key_hash: str, nonce: str) -> bool:
-        """Tell whether a key of this name may come from an attempt that was claimed here."""
-        nonces = {each.removeprefix("?") for each in self.abandoned}
+        """Return whether a key is tracked, recently deleted or from an abandoned attempt."""
+        nonces = {recorded.removeprefix("?") for recorded in self.abandoned}
         return (
             nonce in nonces
             or self.tracks_key(key_hash)
-            or key_hash in {d.hash for d in self.deleted}
+            or key_hash in {key.hash for key in self.deleted}
         )
 
     def tracks_key(self, key_hash: str) -> bool:
-        """Tell whether the key is served or retiring here."""
-        return any(each.hash == key_hash for each in self.list_tracked_keys())
+        """Return whether the key is served or retiring in this ledger."""
+        return any(key.hash == key_hash for key in self.list_tracked_keys())

@@ -1,4 +1,4 @@
-"""Our own changes in a document into which a newer version may have written more than we know."""
+"""Editing of a ledger document without losing the fields that a newer release added."""
 
 from __future__ import annotations
 
@@ -7,43 +7,48 @@ from typing import Any
 
 
 def merge_preserving_unknown_fields(document: Any, before: Any, after: Any) -> Any:
-    """Return a document with this version's changes.
+    """Apply the difference between `before` and `after` to a stored document (a three-way merge).
 
-    What this version does not know stays, at every depth; only what belongs to a key that leaves
-    goes with it.
+    Unknown fields are preserved at every depth. Only those in the entry of a key that is removed or
+    replaced are dropped, together with that entry.
 
     Args:
-        document: as it is stored.
-        before: what this version read from it, as it would write that.
-        after: the same with the changes.
+        document: the stored JSON value.
+        before: the same value after this release decoded and re-encoded it.
+        after: `before` with the edit applied.
     """
     if before == after:
         return document
     if isinstance(before, list) and isinstance(after, list):
-        parts = tuple(zip(before, document, strict=False))
-        return [_merge_list_item(parts, each) for each in after]
-    both = isinstance(before, Mapping) and isinstance(after, Mapping)
-    if not both or _get_key_hash(before) != _get_key_hash(after):
+        pairs = tuple(zip(before, document, strict=False))
+        return [_merge_list_item(pairs, item) for item in after]
+    are_objects = isinstance(before, Mapping) and isinstance(after, Mapping)
+    if not are_objects or _get_key_hash(before) != _get_key_hash(after):
         return after
-    stays = {name: each for name, each in document.items() if name in after or name not in before}
+    kept = {name: value for name, value in document.items() if name in after or name not in before}
     changes = {
-        name: merge_preserving_unknown_fields(document.get(name), before.get(name), each)
-        for name, each in after.items()
-        if name not in before or each != before[name]
+        name: merge_preserving_unknown_fields(document.get(name), before.get(name), value)
+        for name, value in after.items()
+        if name not in before or value != before[name]
     }
-    return {**stays, **changes}
+    return {**kept, **changes}
 
 
-def _merge_list_item(parts: tuple[tuple[Any, Any], ...], after: Any) -> Any:
-    """Return an element of a list, merged with what was stored of it before, if it was there."""
-    key = _get_key_hash(after)
-    for before, document in parts:
-        if before == after or (key is not None and _get_key_hash(before) == key):
+def _merge_list_item(pairs: tuple[tuple[Any, Any], ...], after: Any) -> Any:
+    """Merge a list item with its stored counterpart, which is found by equality or by key hash.
+
+    Args:
+        pairs: each item of the list before the edit, as (re-encoded, stored).
+        after: the item after the edit. It is returned unchanged if it is new.
+    """
+    key_hash = _get_key_hash(after)
+    for before, document in pairs:
+        if before == after or (key_hash is not None and _get_key_hash(before) == key_hash):
             return merge_preserving_unknown_fields(document, before, after)
     return after
 
 
-def _get_key_hash(part: Any) -> str | None:
-    """Return the hash of the key that a part of a ledger is about, or None."""
-    found = part.get("hash") if isinstance(part, Mapping) else None
-    return found if isinstance(found, str) else None
+def _get_key_hash(value: Any) -> str | None:
+    """Return the `hash` field of a key's JSON entry, or None for any other value."""
+    key_hash = value.get("hash") if isinstance(value, Mapping) else None
+    return key_hash if isinstance(key_hash, str) else None

@@ -1,1 +1,1 @@
-"""Days, windows and schedules."""
+"""Rotation schedules, windows, blackouts, durations and timestamps."""

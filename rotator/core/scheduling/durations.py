@@ -1,7 +1,7 @@
-"""Durations as the operator writes them: a number and a unit, or several in a row.
+"""Parsing and formatting of durations such as ``90s`` or ``1h30m``.
 
-The notation is that of Vault and Prometheus with days and weeks added. A month and a
-year have no fixed length and are not units here.
+The notation is that of Vault and Prometheus, with days and weeks. Months and years are not units,
+because they have no fixed length.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from decimal import Decimal
 from itertools import pairwise
 
 DURATION_SYNTAX = "a number and one of ms, s, m, h, d, w, as in 90s, 1.5h or 1h30m"
-"""What `parse_duration` accepts, for messages."""
+"""A description of what `parse_duration` accepts, for error messages."""
 
 MAX_DURATION = timedelta(days=36500)
-"""The longest duration that is accepted; beyond it, sums with a date could overflow."""
+"""The longest accepted duration. Adding a longer one to a date could overflow."""
 
 _MICROSECOND = timedelta(microseconds=1)
 _MICROSECONDS_PER_UNIT = {
@@ -31,13 +31,13 @@ _COMPONENT_REGEX = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,12})?)(ms|[smhdw])")
 
 
 def parse_duration(text: str) -> timedelta:
-    """Return the duration that a text such as ``90s``, ``1.5h`` or ``1h30m`` names.
+    """Parse a duration such as ``90s``, ``1.5h`` or ``1h30m``.
 
-    Each unit may stand once, the larger before the smaller. Zero is a duration
-    (``0s``); a sign, a blank and a number without a unit are errors.
+    Each unit may appear once, in descending order. ``0s`` is valid. A sign, whitespace and a number
+    without a unit are invalid.
 
     Raises:
-        ValueError: the text is not a duration; the message says what is.
+        ValueError: the text is not a valid duration. The message describes the expected form.
     """
     parts = list(_COMPONENT_REGEX.finditer(text))
     if not parts or "".join(part.group() for part in parts) != text:
@@ -54,10 +54,10 @@ def parse_duration(text: str) -> timedelta:
 
 
 def format_duration(duration: timedelta) -> str:
-    """Return a duration in the notation of `parse_duration`, days being the largest unit.
+    """Format a duration in the notation of `parse_duration`, with days as the largest unit.
 
-    What is not negative is read back as the same duration. A negative one, which
-    only a display meets, begins with a minus sign.
+    A non-negative duration parses back to the same value. A negative one, which is only ever
+    displayed, gets a minus sign.
     """
     if duration < timedelta():
         return f"-{format_duration(-duration)}"

@@ -1,10 +1,12 @@
-"""When a target is due, computed from stored facts and the policy alone.
+"""Computation of when a target's key is due for rotation, from stored facts and its policy.
 
-Nothing here depends on when the process started, so a restart neither resets nor
-repeats anything, and nothing is drawn at random: a target's offset comes from a hash
-of its name. One function answers both "when" and "is it due" (`compute_scheduled_rotation`).
+Nothing depends on when the process started, so a restart neither postpones nor repeats a rotation.
+Nothing is random either: a target's jitter comes from a hash of its name.
+`compute_scheduled_rotation` answers both "when is it due" and "is it due now", so the two cannot
+disagree.
 
-All instants are aware and in UTC; `now` is always an argument.
+An opening is a time inside a rotation window and outside all blackouts. All times are
+timezone-aware and in UTC, and `now` is always an argument.
 """
 
 from __future__ import annotations
@@ -29,16 +31,16 @@ from rotator.core.scheduling.windows import (
 from rotator.core.target import RotationPolicy
 
 BACKOFF_BASE = timedelta(seconds=30)
-"""The wait after a first failure, before its jitter is taken off."""
+"""The delay after a first failure, before jitter is subtracted."""
 
 BACKOFF_CAP = timedelta(hours=1)
-"""The longest wait after a failure."""
+"""The longest delay after a failure."""
 
 _MICROSECOND = timedelta(microseconds=1)
 
-# Questions about a cron expression as a whole are answered from a fixed stretch of time, so that
-# the answer does not change from day to day. It begins with a leap year, and its size is more
-# than the minutes of a day, so that all times of at least one day are in it.
+# Properties of a cron expression as a whole, such as its longest gap, are computed from a fixed
+# sample of its times, so that they do not change from day to day. The sample begins with a leap
+# year, and has more entries than a day has minutes, so that it covers at least one whole day.
 _SAMPLE_START = datetime(2024, 1, 1, tzinfo=UTC)
 _SAMPLE_END = datetime(2032, 1, 1, tzinfo=UTC)
 _SAMPLE_SIZE = 1500
@@ -47,9 +49,9 @@ _SAMPLE_MIDNIGHTS = 400
 
 @dataclass(frozen=True, slots=True)
 class RotationDue:
-    """From when a key may be replaced, and why.
+    """The earliest time at which a key may be replaced, and the reason.
 
-    It is due now if `at` is not after now.
+    The key is due if `at` is not after the current time.
     """
 
     at: datetime
@@ -65,81 +67,82 @@ def compute_scheduled_rotation(
     first_seen: datetime | None,
     adopt_over: timedelta,
 ) -> RotationDue:
-    """Return from when the served key of a target may be replaced by schedule.
+    """Return when the schedule allows a target's served key to be replaced.
 
-    The answer's `at` is not after `now` exactly where the rotation may start now. Where
-    an opening was missed, it names the next one, so it never invites a start outside a
-    window. It says nothing of keys that are dead, expiring or compromised, which
-    override every schedule.
+    The result's `at` is at or before `now` exactly if the rotation may start now. If an opening was
+    missed, the result is the next opening, so that a rotation never starts outside a window. The
+    exception is `max_age`, which overrides windows but not blackouts. Invalid, expiring and
+    compromised keys override the schedule, and are not handled here.
 
     Args:
-        name: the target's name, from whose hash its offset comes.
-        due_from: from when the served key's age counts.
-        first_seen: when the target was first observed; None where its key was rotated since,
-            and was not adopted.
-        adopt_over: the time over which targets first seen overdue are spread.
+        name: the target's name, which determines its jitter.
+        due_from: the time from which the served key's age is measured.
+        first_seen: when the target was first observed, or None if its key was rotated since then
+            instead of being adopted.
+        adopt_over: the period over which to spread targets that were already overdue when first
+            seen.
 
     Raises:
-        ValueError: the policy leaves no opening, or its cron expression no time; the
-            configuration's check refuses both.
+        ValueError: the policy has no opening, or its cron expression never matches. Configuration
+            validation rejects both.
     """
-    since, why = _compute_nominal_due_time(policy, name, due_from)
-    oldest = None if policy.max_age is None else due_from + policy.max_age
-    ripe = since if oldest is None else min(since, oldest)
-    # What was ripe by then was made before: jitter is shorter than the period.
-    if first_seen is not None and ripe <= first_seen:
-        since, why = first_seen + compute_stable_jitter(name, adopt_over), Reason.ADOPTED
-        if oldest is not None:
-            # Even a key past its greatest age waits for its turn, and for the first window
-            # after it. Only when that was missed are windows passed over.
-            oldest = max(oldest, find_next_opening(policy, since))
+    due_at, reason = _compute_nominal_due_time(policy, name, due_from)
+    max_age_at = None if policy.max_age is None else due_from + policy.max_age
+    earliest_due = due_at if max_age_at is None else min(due_at, max_age_at)
+    # Jitter is shorter than the period, so a key that was due by `first_seen` predates it, and was
+    # adopted. Spread such keys, so that they are not all rotated on the first run.
+    if first_seen is not None and earliest_due <= first_seen:
+        due_at, reason = first_seen + compute_stable_jitter(name, adopt_over), Reason.ADOPTED
+        if max_age_at is not None:
+            # Even a key past `max_age` waits for its turn, and for the first window after that.
+            # Windows are overridden only if that window is missed.
+            max_age_at = max(max_age_at, find_next_opening(policy, due_at))
     due = RotationDue(
-        _find_current_or_next_opening(partial(find_next_opening, policy), since, now), why
+        _find_current_or_next_opening(partial(find_next_opening, policy), due_at, now), reason
     )
-    if oldest is None:
+    if max_age_at is None:
         return due
-    last_resort = _find_current_or_next_opening(partial(skip_blackouts, policy), oldest, now)
-    if last_resort < due.at:
-        return RotationDue(last_resort, Reason.MAX_AGE)
+    forced_at = _find_current_or_next_opening(partial(skip_blackouts, policy), max_age_at, now)
+    if forced_at < due.at:
+        return RotationDue(forced_at, Reason.MAX_AGE)
     return due
 
 
 def get_min_rotation_age(policy: RotationPolicy) -> timedelta:
-    """Return the least age at which any schedule of the policy replaces a key."""
-    lives = [policy.min_age, policy.max_age]
+    """Return the lowest age at which the policy's schedule may replace a key."""
+    ages = [policy.min_age, policy.max_age]
     if policy.every is not None:
-        lives.append(policy.every - policy.jitter)
-    return min(each for each in lives if each is not None)
+        ages.append(policy.every - policy.jitter)
+    return min(age for age in ages if age is not None)
 
 
 def compute_stable_jitter(name: str, within: timedelta) -> timedelta:
-    """Return a target's own share of a duration: at least zero, less than `within`.
+    """Return a deterministic offset for a name: at least zero, and less than `within`.
 
-    It comes from the SHA-256 of the name, so it is the same in every process and for
-    ever, and the offsets of many targets are spread evenly.
+    The offset comes from the name's SHA-256, so it is the same in every process, and the offsets of
+    many targets are evenly distributed.
     """
     share = int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])
     return (within // _MICROSECOND * share >> 64) * _MICROSECOND
 
 
 def compute_backoff(count: int, name: str, *, cap: timedelta = BACKOFF_CAP) -> timedelta:
-    """Return how long to wait after the `count`-th failure in a row.
+    """Return the delay before a retry after `count` consecutive failures, or zero for none.
 
-    It doubles with each failure up to `cap`; up to half of it is taken off again by a
-    hash of name and count, so that targets that failed together do not return
-    together. A count below 1 waits not at all.
+    The delay doubles with each failure, up to `cap`. A jitter of up to half of it is subtracted,
+    derived from the name and the count, so that targets that failed together do not retry together.
     """
     if count < 1:
         return timedelta()
-    full = min(cap, BACKOFF_BASE * (1 << min(count - 1, 20)))
-    return full - compute_stable_jitter(f"{name} {count}", full / 2)
+    delay = min(cap, BACKOFF_BASE * (1 << min(count - 1, 20)))
+    return delay - compute_stable_jitter(f"{name} {count}", delay / 2)
 
 
 def get_rotation_period(policy: RotationPolicy) -> timedelta:
-    """Return the nominal time from one rotation to the next: `every`, or the shortest cron gap.
+    """Return the nominal time between rotations: `every`, or the shortest gap between cron times.
 
     Raises:
-        ValueError: the cron expression is none, or names no time.
+        ValueError: the cron expression is invalid or never matches.
     """
     if policy.every is not None:
         return policy.every
@@ -148,47 +151,47 @@ def get_rotation_period(policy: RotationPolicy) -> timedelta:
 
 @lru_cache(maxsize=256)
 def compute_max_rotation_interval(policy: RotationPolicy) -> timedelta:
-    """Return the longest time for which a key stays served while all goes well.
+    """Return the longest time for which a key stays served if no rotation fails.
 
-    Counted from the making of a key to the rotation that replaces it, with jitter,
-    cron times skipped for `min_age`, windows and blackouts; `max_age` shortens it.
-    Cron times are followed through a sample of years, blackouts as they stand.
+    The time runs from a key's creation to its replacement. It includes jitter, cron times skipped
+    because of `min_age`, and waiting for windows and blackouts, and `max_age` caps it. Cron times
+    are evaluated over a fixed sample of years, and blackouts on their configured dates.
 
     Raises:
-        ValueError: the cron expression never comes true, or there is no opening.
+        ValueError: the cron expression never matches, or the policy has no opening.
     """
-    closed = compute_max_closed_duration(policy)
+    max_closed = compute_max_closed_duration(policy)
     if policy.every is not None:
-        longest = policy.every + closed
+        longest = policy.every + max_closed
     else:
         longest = _compute_max_cron_interval(policy) + policy.min_age
     if policy.max_age is None:
         return longest
-    unwindowed = compute_max_closed_duration(replace(policy, windows=()))
-    return min(longest, policy.max_age + unwindowed)
+    max_blackout = compute_max_closed_duration(replace(policy, windows=()))
+    return min(longest, policy.max_age + max_blackout)
 
 
 def find_next_cron_time(policy: RotationPolicy, after: datetime) -> datetime:
-    """Return the first time after an instant that the policy's cron expression names.
+    """Return the first time strictly after `after` that matches the policy's cron expression.
 
-    The semantics are Debian cron's. Where both day fields are restricted, either may
-    match. A time in the hour that the clock skips comes when the clock is put
-    forward, and one in the hour that is repeated comes once; with a star in the
-    minute or hour field the wall clock is followed as it is.
+    The semantics are those of Debian cron. If both day fields are restricted, either may match.
+    When daylight saving time skips an hour, a time in that hour fires at the transition. When it
+    repeats an hour, a time in that hour fires once. With a wildcard in the minute or hour field,
+    the expression simply follows the wall clock.
 
     Raises:
-        ValueError: the expression is none, or names no time in fifty years.
+        ValueError: the expression is invalid, or does not match within fifty years.
     """
-    for found in _iter_cron_times(policy.cron or "", policy.timezone, after):
-        return found
+    for cron_time in _iter_cron_times(policy.cron or "", policy.timezone, after):
+        return cron_time
     raise ValueError(f"cron {policy.cron!r} never comes")
 
 
 def sample_cron_times(policy: RotationPolicy) -> tuple[datetime, ...]:
-    """Return cron times of a fixed stretch of years, at least two and in order.
+    """Return the policy's cron times in the fixed sample period: at least two, in ascending order.
 
     Raises:
-        ValueError: the expression is none, or does not come twice in fifty years.
+        ValueError: the expression is invalid, or does not match twice within fifty years.
     """
     return _sample_cron_expression(policy.cron or "", policy.timezone)
 
@@ -196,36 +199,43 @@ def sample_cron_times(policy: RotationPolicy) -> tuple[datetime, ...]:
 def _compute_nominal_due_time(
     policy: RotationPolicy, name: str, due_from: datetime
 ) -> tuple[datetime, Reason]:
-    """Return the instant that the schedule names, before windows, blackouts and adoption."""
-    shift = compute_stable_jitter(name, policy.jitter)
+    """Return the due time and reason from `every` or `cron` and jitter, ignoring everything else.
+
+    Windows, blackouts, `max_age` and adoption are applied by the caller.
+    """
+    jitter = compute_stable_jitter(name, policy.jitter)
     if policy.every is not None and policy.spread:
-        # Each target has a moment of its own in every period. The first key is replaced when that
-        # comes first, and all later ones when they are as old as `every`.
-        soonest = due_from + policy.min_age
-        moment = _SAMPLE_START + compute_stable_jitter(name, policy.every)
-        return soonest + (moment - soonest) % policy.every, Reason.EVERY
+        # Each target has its own fixed slot in every period. Its first key is replaced at the next
+        # slot, which may come before the key is `every` old. Later keys last a full period.
+        earliest = due_from + policy.min_age
+        slot = _SAMPLE_START + compute_stable_jitter(name, policy.every)
+        return earliest + (slot - earliest) % policy.every, Reason.EVERY
     if policy.every is not None:
-        return due_from + policy.every - shift, Reason.EVERY
-    young_until = due_from + max(policy.min_age, _MICROSECOND)
-    return find_next_cron_time(policy, young_until - _MICROSECOND) + shift, Reason.CRON
+        return due_from + policy.every - jitter, Reason.EVERY
+    min_age_at = due_from + max(policy.min_age, _MICROSECOND)
+    return find_next_cron_time(policy, min_age_at - _MICROSECOND) + jitter, Reason.CRON
 
 
 def _compute_max_cron_interval(policy: RotationPolicy) -> timedelta:
-    """Return the longest time between rotations of a cron policy, but for `min_age`."""
+    """Return the longest time between rotations under a cron policy, not counting `min_age`."""
     gaps = list(pairwise(sample_cron_times(policy)))
     longest = max(
         find_next_opening(policy, later + policy.jitter) - earlier for earlier, later in gaps
     )
-    dense = _find_midnight_gaps(policy.cron or "", policy.timezone)
-    if policy.blackouts or dense:
-        plain = max(later - earlier for earlier, later in (*gaps, *dense))
-        longest = max(longest, plain + policy.jitter + compute_max_closed_duration(policy))
+    midnight_gaps = _find_midnight_gaps(policy.cron or "", policy.timezone)
+    if policy.blackouts or midnight_gaps:
+        longest_gap = max(later - earlier for earlier, later in (*gaps, *midnight_gaps))
+        longest = max(longest, longest_gap + policy.jitter + compute_max_closed_duration(policy))
     return longest
 
 
 @lru_cache(maxsize=256)
 def _find_midnight_gaps(expression: str, zone: ZoneInfo) -> tuple[tuple[datetime, datetime], ...]:
-    """Return the gaps over each midnight of a year, where the sample is too short to have them."""
+    """Return the gaps between cron times that span each midnight of a year.
+
+    For a frequent expression, the sample covers only a short time, and misses long gaps such as
+    weekends. Returns nothing if the sample already covers more than a year.
+    """
     sample = _sample_cron_expression(expression, zone)
     if len(sample) < _SAMPLE_SIZE or sample[-1] - sample[0] > timedelta(days=_SAMPLE_MIDNIGHTS):
         return ()
@@ -239,22 +249,26 @@ def _find_midnight_gaps(expression: str, zone: ZoneInfo) -> tuple[tuple[datetime
 
 
 def _find_current_or_next_opening(
-    opens: Callable[[datetime], datetime], since: datetime, now: datetime
+    find_opening: Callable[[datetime], datetime], since: datetime, now: datetime
 ) -> datetime:
-    """Return the opening for something due since an instant, or the next one if it was missed."""
-    opening = opens(since)
+    """Return the first opening at or after `since`, or the next one if that has closed by `now`.
+
+    Args:
+        find_opening: returns the first allowed time at or after its argument.
+    """
+    opening = find_opening(since)
     if opening <= now:
-        current = opens(now)
+        current = find_opening(now)
         if current > now:
             return current
     return opening
 
 
 def _iter_cron_times(expression: str, zone: ZoneInfo, after: datetime) -> Iterator[datetime]:
-    """Yield the times of a cron expression after an instant, ascending and each once.
+    """Yield the times after `after` that match a cron expression, in strictly ascending order.
 
     Raises:
-        ValueError: the expression is none.
+        ValueError: the expression is invalid.
     """
     if len(expression.split()) != 5:
         raise ValueError("a cron expression has five fields: minute hour day month weekday")
@@ -264,20 +278,21 @@ def _iter_cron_times(expression: str, zone: ZoneInfo, after: datetime) -> Iterat
     except (CronSimError, ValueError) as error:
         raise ValueError(f"{error} in cron {expression!r}") from None
     last = after
-    for found in times:
-        moment = found.astimezone(UTC)
-        if moment > last:  # in the repeated hour the library's first answer may lie before `after`
-            last = moment
-            yield moment
+    for local_time in times:
+        cron_time = local_time.astimezone(UTC)
+        # In the hour that daylight saving time repeats, cronsim's first result may precede `after`.
+        if cron_time > last:
+            last = cron_time
+            yield cron_time
 
 
 @lru_cache(maxsize=256)
 def _sample_cron_expression(expression: str, zone: ZoneInfo) -> tuple[datetime, ...]:
-    found: list[datetime] = []
-    for moment in _iter_cron_times(expression, zone, _SAMPLE_START - _MICROSECOND):
-        if len(found) >= 2 and (moment > _SAMPLE_END or len(found) == _SAMPLE_SIZE):
+    sample: list[datetime] = []
+    for cron_time in _iter_cron_times(expression, zone, _SAMPLE_START - _MICROSECOND):
+        if len(sample) >= 2 and (cron_time > _SAMPLE_END or len(sample) == _SAMPLE_SIZE):
             break
-        found.append(moment)
-    if len(found) < 2:
+        sample.append(cron_time)
+    if len(sample) < 2:
         raise ValueError(f"cron {expression!r} does not come twice in fifty years")
-    return tuple(found)
+    return tuple(sample)

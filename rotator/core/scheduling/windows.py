@@ -1,13 +1,13 @@
-"""When work may start: weekly windows and blackouts, in the wall time of one zone.
+"""Rotation windows and blackouts, evaluated in the wall-clock time of the policy's time zone.
 
-A window opens the first time that the wall clock reaches its start and closes the
-first time that it reaches its end. So on the day on which summer time ends, a window
-that reaches across the repeated hour is an hour longer, and one within that hour is
-open once; on the day on which it begins, a window loses what of it falls into the
-missing hour, perhaps all. A blackout reaches from the first midnight of its first day
-to that of the day after its last. A blackout always beats a window.
+A window opens the first time that the wall clock reaches its start, and closes the first time that
+the clock reaches its end. So when daylight saving time ends, a window that spans the repeated hour
+is an hour longer, and a window within that hour opens once. When daylight saving time begins, a
+window loses the part that falls in the skipped hour, which may be all of it.
 
-All instants are aware and in UTC.
+A blackout lasts from the start of its first day to the end of its last day, and always overrides a
+window. An opening is a time inside a window and outside all blackouts. All times are timezone-aware
+and in UTC.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 from rotator.core.target import Blackout, RotationPolicy, RotationWindow
 
 SEARCH_HORIZON = timedelta(days=5 * 366)
-"""How far ahead an opening is searched."""
+"""How far ahead to search for an opening."""
 
 _DAY = timedelta(days=1)
 _SECOND = timedelta(seconds=1)
@@ -27,31 +27,31 @@ _MINUTES_PER_DAY = 24 * 60
 
 
 def wall_time_to_utc(zone: ZoneInfo, day: date, minutes: int = 0) -> datetime:
-    """Return the first instant at which the zone's wall clock shows that time or a later one.
+    """Return the first UTC time at which the zone's wall clock shows the given time or later.
 
     Args:
-        minutes: minutes after its midnight by the wall clock, 1440 being the next midnight.
+        minutes: wall-clock minutes after the day's midnight. 1440 is the next midnight.
     """
     days, minutes = divmod(minutes, _MINUTES_PER_DAY)
     wall = datetime.combine(day + days * _DAY, time(*divmod(minutes, 60)))
-    found = wall.replace(tzinfo=zone, fold=0).astimezone(UTC)
-    # Only a time that the wall clock skips is earlier in its second reading. The two lie on either
-    # side of the moment at which the clock is put forward then, which is the instant to be found.
-    before = wall.replace(tzinfo=zone, fold=1).astimezone(UTC)
-    while found - before > _SECOND:
-        middle = before + (found - before) // 2 // _SECOND * _SECOND
+    upper = wall.replace(tzinfo=zone, fold=0).astimezone(UTC)
+    # `fold=1` gives an earlier time only if the wall clock skips this time. The two bounds then lie
+    # on either side of the transition, which the binary search finds.
+    lower = wall.replace(tzinfo=zone, fold=1).astimezone(UTC)
+    while upper - lower > _SECOND:
+        middle = lower + (upper - lower) // 2 // _SECOND * _SECOND
         if middle.astimezone(zone).replace(tzinfo=None) < wall:
-            before = middle
+            lower = middle
         else:
-            found = middle
-    return found
+            upper = middle
+    return upper
 
 
 def find_next_opening(policy: RotationPolicy, at: datetime) -> datetime:
-    """Return the first instant, `at` or later, inside a window and outside all blackouts.
+    """Return the first time at or after `at` that is inside a window and outside all blackouts.
 
     Raises:
-        ValueError: there is none within five years.
+        ValueError: there is no such time within five years.
     """
     limit = at + SEARCH_HORIZON
     while at <= limit:
@@ -63,28 +63,30 @@ def find_next_opening(policy: RotationPolicy, at: datetime) -> datetime:
 
 
 def is_window_open(policy: RotationPolicy, at: datetime) -> bool:
-    """Tell whether an instant lies inside a window and outside all blackouts."""
+    """Return whether a time is inside a window and outside all blackouts."""
     return find_next_opening(policy, at) == at
 
 
 def skip_blackouts(policy: RotationPolicy, at: datetime) -> datetime:
-    """Return the first instant, `at` or later, outside all blackouts, whatever the windows."""
-    for start, end in sorted(get_blackout_interval(policy, each) for each in policy.blackouts):
+    """Return the first time at or after `at` that is outside all blackouts, ignoring windows."""
+    for start, end in sorted(
+        get_blackout_interval(policy, blackout) for blackout in policy.blackouts
+    ):
         if start <= at < end:
             at = end
     return at
 
 
 def get_blackout_interval(policy: RotationPolicy, blackout: Blackout) -> tuple[datetime, datetime]:
-    """Return the instants at which a blackout begins and ends; the end is not included."""
+    """Return a blackout's start and its exclusive end, in UTC."""
     zone = policy.timezone
     return wall_time_to_utc(zone, blackout.first), wall_time_to_utc(zone, blackout.last + _DAY)
 
 
 def iter_window_intervals(policy: RotationPolicy, day: date) -> Iterator[tuple[datetime, datetime]]:
-    """Yield begin and end (not included) of each window that opens on a calendar day.
+    """Yield the start and the exclusive end of each window that opens on a calendar day.
 
-    A window that the missing hour swallows whole is left out.
+    A window that lies entirely in an hour skipped by daylight saving time is omitted.
     """
     for window in policy.windows:
         if day.weekday() in window.days:
@@ -95,14 +97,13 @@ def iter_window_intervals(policy: RotationPolicy, day: date) -> Iterator[tuple[d
 
 
 def compute_max_closed_duration(policy: RotationPolicy) -> timedelta:
-    """Return the longest time for which windows and blackouts stay closed in one piece.
+    """Return the longest continuous time during which windows and blackouts allow no rotation.
 
-    Windows are followed through a year and through the weeks around each blackout.
-    Blackouts that touch, or have no window between them, are one piece: it is measured
-    from the first of them.
+    Windows are evaluated over one year, and over the weeks around each blackout. Blackouts that
+    touch, or have no window between them, count as one.
 
     Raises:
-        ValueError: there is no opening within five years of the closing.
+        ValueError: there is no opening within five years after a blackout begins.
     """
     longest = timedelta()
     if policy.windows:
@@ -120,15 +121,15 @@ def _get_window_end_minutes(window: RotationWindow) -> int:
 
 
 def _find_next_window_time(policy: RotationPolicy, at: datetime) -> datetime:
-    """Return the first instant, `at` or later, inside a window, whatever the blackouts."""
+    """Return the first time at or after `at` that is inside a window, ignoring blackouts."""
     if not policy.windows:
         return at
     today = at.astimezone(policy.timezone).date()
-    # From yesterday, whose window may run past midnight, through a week in which a window may
-    # fall into the missing hour, to the end of the week after it.
-    for ahead in range(-1, 16):
-        spans = iter_window_intervals(policy, today + ahead * _DAY)
-        openings = [max(at, start) for start, end in spans if at < end]
+    # Start with yesterday, whose window may run past midnight. Search two weeks, because daylight
+    # saving time may skip this week's only window.
+    for days_ahead in range(-1, 16):
+        intervals = iter_window_intervals(policy, today + days_ahead * _DAY)
+        openings = [max(at, start) for start, end in intervals if at < end]
         if openings:
             return min(openings)
     raise ValueError("windows leave no opening within two weeks")
@@ -149,11 +150,11 @@ def _compute_max_window_gap(policy: RotationPolicy) -> timedelta:
 
 
 def _find_last_window_end(policy: RotationPolicy, midnight: datetime) -> datetime:
-    """Return up to when a window was open last before a midnight; that itself at most."""
+    """Return the end of the last window that opened before a midnight, capped at that midnight."""
     day = midnight.astimezone(policy.timezone).date()
-    for back in range(1, 17):
-        spans = iter_window_intervals(policy, day - back * _DAY)
-        ends = [min(midnight, end) for _, end in spans]  # a window may run past midnight
+    for days_back in range(1, 17):
+        intervals = iter_window_intervals(policy, day - days_back * _DAY)
+        ends = [min(midnight, end) for _, end in intervals]  # a window may run past midnight
         if ends:
             return max(ends)
     raise ValueError("windows leave no opening within two weeks")

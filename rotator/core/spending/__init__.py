@@ -1,1 +1,1 @@
-"""What keys spend, and what they may."""
+"""Spending: limits, warnings, usage accounting and the account's credit balance."""

@@ -1,4 +1,4 @@
-"""A program that runs away at night: a target spends far more today than on the days before."""
+"""Detection of spend anomalies: a target spends far more today than on previous days."""
 
 from __future__ import annotations
 
@@ -12,49 +12,61 @@ from rotator.core.target import LimitReset
 
 _ANOMALY_FACTOR = 5
 _MIN_ANOMALY_USD = 20.0
-"""US dollars of one day. Less is no disaster, however little it was before."""
+"""Daily spending below this amount is never an anomaly, however low the baseline is."""
 
 _MIN_BASELINE_DAYS = 3
-"""From so many days of a month on, they say what is usual. Before, the last month counts, too."""
+"""Full days that this month needs to serve as a baseline. Until then, last month is used too."""
 
 _DAYS_PER_MONTH = 30
 
 
 def needs_last_month(at: datetime) -> bool:
-    """Tell whether this month has too few days to show what is usual."""
+    """Return whether this month is too young to give a baseline without last month's usage."""
     return _count_elapsed_days("monthly", at) < _MIN_BASELINE_DAYS
 
 
 def _count_elapsed_days(reset: LimitReset, at: datetime) -> int:
+    """Return the number of full days since the current week or month began."""
     return (get_limit_period_start("daily", at) - get_limit_period_start(reset, at)).days
 
 
 def find_spend_anomalies(
-    books: UsageSnapshot, last_month: PeriodUsage | None, *, only_byok: bool = False
+    usage: UsageSnapshot, last_month: PeriodUsage | None, *, only_byok: bool = False
 ) -> dict[str, str]:
-    """Return what targets spent today that never spent that much, by name.
+    """Return a description for each target whose spending today is far above its baseline.
 
-    Usual is the most of what a day cost this week, this month and last month, as far as that is known.
+    The baseline is the highest daily average of this week, this month and last month, excluding
+    today. A target without any of these has no anomaly.
 
     Args:
         only_byok: count only BYOK spending, because a limit bounds the rest.
     """
-    found: dict[str, str] = {}
-    week, month = (
-        _count_elapsed_days("weekly", books.observed_at),
-        _count_elapsed_days("monthly", books.observed_at),
+    anomalies: dict[str, str] = {}
+    days_this_week, days_this_month = (
+        _count_elapsed_days("weekly", usage.observed_at),
+        _count_elapsed_days("monthly", usage.observed_at),
     )
-    for name in books.targets:
-        seen = books.get_target_spending(name)
-        spent = seen.byok if only_byok else seen.credits + seen.byok
+    for name in usage.targets:
+        reading = usage.get_target_spending(name)
+        spent = reading.byok if only_byok else reading.credits + reading.byok
         today = spent.daily or 0.0
-        before = [((spent.weekly or 0.0) - today, week), ((spent.monthly or 0.0) - today, month)]
+        periods = [
+            ((spent.weekly or 0.0) - today, days_this_week),
+            ((spent.monthly or 0.0) - today, days_this_month),
+        ]
         if last_month is not None:
-            last = last_month.targets.get(name, SpendAmount())
-            before.append((last.byok if only_byok else last.credits + last.byok, _DAYS_PER_MONTH))
-        usual = max((amount / days for amount, days in before if days), default=inf)
-        if today >= _MIN_ANOMALY_USD and today > _ANOMALY_FACTOR * usual:
-            found[name] = (
-                f"has spent {format_money(today)} today, and about {format_money(usual)} a day before"
+            spent_last_month = last_month.targets.get(name, SpendAmount())
+            periods.append(
+                (
+                    spent_last_month.byok
+                    if only_byok
+                    else spent_last_month.credits + spent_last_month.byok,
+                    _DAYS_PER_MONTH,
+                )
             )
-    return found
+        baseline = max((amount / days for amount, days in periods if days), default=inf)
+        if today >= _MIN_ANOMALY_USD and today > _ANOMALY_FACTOR * baseline:
+            anomalies[name] = (
+                f"has spent {format_money(today)} today, and about {format_money(baseline)} a day before"
+            )
+    return anomalies

@@ -1,7 +1,8 @@
 """Warnings about BYOK spending (the account's own provider keys) that a limit does not count.
 
-OpenRouter leaves BYOK out of a key's limit unless `include_byok_in_limit` is set, so a target with a
-limit can still spend any amount. The ledger records the warning, so that it is given once per period.
+OpenRouter leaves BYOK out of a key's limit unless `include_byok_in_limit` is set, so a target with
+a limit can still spend any amount. The ledger records the warning, so that it is given once per
+period.
 """
 
 from __future__ import annotations
@@ -23,28 +24,28 @@ _CLEAR_WARNING = edits.SetFields("byok_warning_over", {"byok_warned": None})
 
 
 def plan_byok_warning(snapshot: Snapshot) -> Plan | None:
-    """Plan a warning if credits plus BYOK spending exceed the limit for the first time in a period."""
+    """Plan a warning when credits plus BYOK spending first exceed the limit in a period."""
     if snapshot.listing is None or snapshot.request is not None or not snapshot.may_read_values:
         return None
     warning, previous = _detect_excess(snapshot), snapshot.ledger.byok_warned
     if warning is None:
-        # Earlier releases leave a target alone while its ledger has this field.
-        is_over = previous is not None and _get_current_warning(snapshot) is None
-        return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(_CLEAR_WARNING)) if is_over else None
+        # Clear an outdated warning, because earlier releases skip a target whose ledger has one.
+        is_outdated = previous is not None and _get_current_warning(snapshot) is None
+        return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(_CLEAR_WARNING)) if is_outdated else None
     if previous is not None and (previous.since, previous.limit) == (warning.since, warning.limit):
         return None
     return Plan(Reason.BYOK_OVER_LIMIT, UpdateLedger(edits.RecordByokWarning(warning)))
 
 
 def check_byok_over_limit(snapshot: Snapshot) -> Finding | None:
-    """Report that credits plus BYOK spending exceed a limit that does not count BYOK."""
+    """Return a finding if credits plus BYOK spending exceed a limit that does not count BYOK."""
     is_observed = get_observed_served_key(snapshot) is not None
     warning = _detect_excess(snapshot) if is_observed else _get_current_warning(snapshot)
     return _build_finding(warning) if warning is not None else None
 
 
 def build_byok_alerts(snapshot: Snapshot) -> dict[str, str]:
-    """Return the notification for the recorded warning, under a name that lasts for its period."""
+    """Return the alert for the recorded warning, under a name that is stable for its period."""
     warning = _get_current_warning(snapshot)
     if warning is None:
         return {}
@@ -64,7 +65,7 @@ def _build_finding(warning: LimitWarning) -> Finding:
 
 
 def _get_current_warning(snapshot: Snapshot) -> LimitWarning | None:
-    """Return the recorded warning, unless its period is over or the configuration has addressed it."""
+    """Return the recorded warning, unless its period is over or the configuration addresses it."""
     ledger = snapshot.observed_ledger.ledger
     warning = ledger.byok_warned if ledger is not None else None
     counts_byok = has_configured_limit(snapshot) and snapshot.target.key.include_byok_in_limit
@@ -74,6 +75,7 @@ def _get_current_warning(snapshot: Snapshot) -> LimitWarning | None:
 
 
 def _detect_excess(snapshot: Snapshot) -> LimitWarning | None:
+    """Return a warning if the observed spending including BYOK exceeds the limit, or None."""
     budget = (
         get_effective_budget(snapshot) if get_observed_served_key(snapshot) is not None else None
     )

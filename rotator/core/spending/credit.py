@@ -1,4 +1,4 @@
-"""How long the credit lasts that the account bought."""
+"""The account's credit balance, and a forecast of when it runs out."""
 
 from __future__ import annotations
 
@@ -14,33 +14,36 @@ _MAX_FORECAST_DAYS = 3650.0
 _DAYS_PER_WEEK = 7
 
 
-def compute_daily_spend(books: UsageSnapshot, last_week: PeriodUsage | None) -> float:
-    """Return what all keys spent in a day, in US dollars, on average of the last seven days.
+def compute_daily_spend(usage: UsageSnapshot, last_week: PeriodUsage | None) -> float:
+    """Return the account's average daily spending over the last seven days, in US dollars.
 
-    Of the days before Monday, the average of that week counts; nothing, if nobody kept its books.
+    Days before Monday are estimated from last week's average, or count as zero if `last_week` is
+    None.
     """
     this_week = fsum(
-        books.get_target_spending(name).credits.weekly or 0.0 for name in books.targets
+        usage.get_target_spending(name).credits.weekly or 0.0 for name in usage.targets
     )
-    days = (books.observed_at - get_limit_period_start("weekly", books.observed_at)) / timedelta(
-        days=1
-    )
-    before = 0.0
+    days_elapsed = (
+        usage.observed_at - get_limit_period_start("weekly", usage.observed_at)
+    ) / timedelta(days=1)
+    spent_last_week = 0.0
     if last_week is not None:
-        before = fsum(
-            each.credits for each in (*last_week.targets.values(), last_week.unmanaged_keys)
+        spent_last_week = fsum(
+            amount.credits for amount in (*last_week.targets.values(), last_week.unmanaged_keys)
         )
-    return (this_week + before * (_DAYS_PER_WEEK - days) / _DAYS_PER_WEEK) / _DAYS_PER_WEEK
+    return (
+        this_week + spent_last_week * (_DAYS_PER_WEEK - days_elapsed) / _DAYS_PER_WEEK
+    ) / _DAYS_PER_WEEK
 
 
 @dataclass(frozen=True, slots=True)
 class CreditBalance:
-    """What was left of the credit at one time.
+    """The account's remaining credits at a point in time.
 
     Attributes:
-        observed_at: when that was.
-        remaining: in US dollars.
-        daily_spend: what all keys spend in a day.
+        observed_at: when the balance was read.
+        remaining: the balance in US dollars.
+        daily_spend: the average daily spending of all keys.
     """
 
     observed_at: datetime
@@ -49,12 +52,12 @@ class CreditBalance:
 
     @property
     def is_exhausted(self) -> bool:
-        """Tell whether not even a cent is left. OpenRouter then refuses all calls (HTTP 402)."""
+        """Whether less than a cent is left. OpenRouter then rejects all requests with HTTP 402."""
         return self.remaining < 0.01
 
     @property
     def runs_out_at(self) -> datetime | None:
-        """Return when it ends at this pace, or None for never."""
+        """When the credits run out at the current rate, or None if nothing is being spent."""
         if self.is_exhausted:
             return self.observed_at
         if not self.daily_spend:
@@ -64,7 +67,7 @@ class CreditBalance:
         )
 
     def build_alerts(self) -> dict[str, str]:
-        """Return what a person should know, under the name of its kind."""
+        """Return an alert if credits are exhausted ("ended") or run out within a week ("ends")."""
         if self.is_exhausted:
             text = "The account's credits are exhausted, so OpenRouter rejects all requests: buy credits"
             return {"ended": text}

@@ -1,22 +1,24 @@
-"""What each key of a target may spend: a limit belongs to the target, not to the key.
+"""Enforcement of a target's spending limit across all of its keys.
 
-OpenRouter counts and resets the limit of each key by itself, so with a second key a target could
-spend twice its limit. This rule has a bound, and needs few changes:
+OpenRouter counts and resets each key's limit separately, so a target with two valid keys could
+spend twice its limit. These rules bound the overspend while needing few writes:
 
-* every working key has the target's whole limit;
-* once all keys of the target, deleted ones too, have together spent it since the last reset, each
-  working key's limit becomes what that key has spent itself, so it can spend no more;
-* after the next reset each has the whole limit again.
+* Every valid key has the target's whole limit.
+* Once the target's keys, including deleted ones, have together spent the limit in the current
+  period, each valid key's limit is lowered to what that key has spent, so that it can spend no
+  more.
+* After the next reset, each key gets the whole limit again.
 
-A limit that is never reset is for life. Then a new key gets only what is left of it.
+With a lifetime limit, which never resets, a new key gets only what is left.
 
-Limits that rotator computes are rounded down to whole cents, so that OpenRouter has no reason to round
-them up. Configured and inherited limits are sent unchanged.
+Limits that rotator computes are rounded down to whole cents, so that OpenRouter has no reason to
+round them up. Configured and inherited limits are sent unchanged.
 
-Keys that release 1 served keep the limits that they have, and count for nothing here.
+Keys marked `limit_kept`, such as those from release 1, keep their own limits, and their spending is
+not counted.
 
-If no limit is configured, the served key's own limit is reported (`get_effective_budget`), but rotator
-neither changes that limit nor disables a key for it.
+If no limit is configured, the served key's own limit is reported (`get_effective_budget`), but
+rotator neither changes that limit nor disables a key for it.
 """
 
 from __future__ import annotations
@@ -46,14 +48,14 @@ _AMOUNT_DECIMALS = 9
 
 def floor_to_cents(amount: float) -> float:
     """Round an amount down to whole cents, but not below zero. 7.699999999999999 counts as 7.70."""
-    if amount <= 0 or amount > MAX_LIMIT_USD:  # a higher one is never sent
+    if amount <= 0 or amount > MAX_LIMIT_USD:  # an amount above the maximum is never sent
         return max(0.0, amount)
     exact = Decimal(f"{amount:.{_AMOUNT_DECIMALS}f}")
     return float(exact.quantize(Decimal("0.01"), ROUND_FLOOR))
 
 
 def compute_remaining_limit(limit: float, spent: float) -> float:
-    """Return what is left of a limit in whole cents, or the unchanged limit if nothing was spent."""
+    """Return what is left of a limit in whole cents, or the exact limit if nothing was spent."""
     return limit if round(spent, _AMOUNT_DECIMALS) <= 0 else floor_to_cents(limit - spent)
 
 
@@ -66,12 +68,12 @@ def get_key_remaining_limit(key: IssuedKey) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """A target's limit, and what its keys have spent of it since the last reset.
+    """A target's limit, and what its keys have spent against it in the current period.
 
     Attributes:
-        limit: what the target may spend.
-        spent_by_key: by hash, what each key spent; None if OpenRouter does not say.
-        spent_by_deleted_keys: what deleted keys spent; None if that is unknown.
+        limit: the target's limit.
+        spent_by_key: each key's spending by hash, or None if OpenRouter did not report it.
+        spent_by_deleted_keys: the spending of deleted keys, or None if it is unknown.
         uncounted_byok: BYOK spending in the same period that the limit does not count.
         served_is_exhausted: whether the served key was seen to have nothing left of its own limit.
     """
@@ -89,19 +91,19 @@ class Budget:
 
     @property
     def total_spent(self) -> float:
-        """What was spent, as far as it is known; the same whatever the order of the keys."""
+        """The sum of all known spending. `fsum` makes it independent of the order of the keys."""
         return fsum(
-            each
-            for each in (self.spent_by_deleted_keys, *self.spent_by_key.values())
-            if each is not None
+            amount
+            for amount in (self.spent_by_deleted_keys, *self.spent_by_key.values())
+            if amount is not None
         )
 
     def is_spending_known(self) -> bool:
-        """Tell whether that is all that was spent."""
+        """Return whether the spending of every key is known, so that `total_spent` is complete."""
         return None not in (self.spent_by_deleted_keys, *self.spent_by_key.values())
 
     def is_exhausted(self) -> bool:
-        """Return whether the limit is reached, or all that is left is a fraction that no key gets."""
+        """Return whether the limit is reached, or only an unusable fraction of a cent is left."""
         if self.total_spent >= self.limit_amount:
             return True
         return (
@@ -110,7 +112,7 @@ class Budget:
         )
 
     def rejects_requests(self) -> bool:
-        """Return whether the limit is spent, or the served key has nothing left and will get no more."""
+        """Return whether the limit is reached, or the served key is exhausted and stays so."""
         is_never_raised = self.limit.reset is None and not self.is_spending_known()
         return self.is_exhausted() or (self.served_is_exhausted and is_never_raised)
 
@@ -121,7 +123,10 @@ class Budget:
         )
 
     def compute_new_key_limit(self) -> KeyLimit:
-        """Return the limit of a key that is made now. If nothing is left it is 0, and not null."""
+        """Return a new key's limit: the whole of a periodic limit, or the rest of a lifetime one.
+
+        An exhausted budget gives a limit of 0, never None, which would mean unlimited.
+        """
         if self.is_exhausted():
             return self._build_limit(0.0)
         return self._build_limit(
@@ -131,35 +136,39 @@ class Budget:
         )
 
     def compute_key_limit(self, key: IssuedKey) -> KeyLimit:
-        """Return the limit that a working key should have: the one that it has, if that will do."""
-        present = inf if key.limit is None else key.limit
-        own, least, most = (
+        """Return the limit that a valid key should have.
+
+        The key's current limit is clamped to the acceptable range, so that no write is needed if it
+        is already within that range.
+        """
+        current = inf if key.limit is None else key.limit
+        spent_by_key, lowest, highest = (
             self.spent_by_key.get(key.hash) or 0.0,
             self.limit_amount,
             self.limit_amount,
         )
         if self.is_exhausted():
-            least, most = 0.0, min(self.limit_amount, floor_to_cents(own))
-            if present <= min(self.limit_amount, own):
-                most = present  # it is stopped already
+            lowest, highest = 0.0, min(self.limit_amount, floor_to_cents(spent_by_key))
+            if current <= min(self.limit_amount, spent_by_key):
+                highest = current  # the key already cannot spend any more
         elif not self.is_spending_known():
-            least = 0.0  # the limit may be spent, so it is not raised
+            lowest = 0.0  # the budget may be exhausted, so do not raise the key's limit
         elif self.limit.reset is None:
-            least = compute_remaining_limit(self.limit_amount, self.total_spent - own)
-        limit = self._build_limit(min(max(present, least), most))
-        # OpenRouter may have taken a higher one in former times. That key keeps it.
+            lowest = compute_remaining_limit(self.limit_amount, self.total_spent - spent_by_key)
+        limit = self._build_limit(min(max(current, lowest), highest))
+        # A key may have a limit above OpenRouter's current maximum. Clamp only when changing it.
         return limit if limit.matches_key(key) else replace(limit, amount=clamp_limit(limit.amount))
 
     def _build_limit(self, amount: float) -> KeyLimit:
-        some = None if amount == inf else amount
-        return KeyLimit(some, self.limit.reset, self.limit.include_byok)
+        finite_amount = None if amount == inf else amount
+        return KeyLimit(finite_amount, self.limit.reset, self.limit.include_byok)
 
 
 def count_against_limit(limit: KeyLimit, spent: SpendingReading | IssuedKey) -> float | None:
-    """Return what of some spending counts against a limit, or None if that is unknown."""
-    own = spent.credits.get_period_amount(limit.reset)
-    byok = spent.byok.get_period_amount(limit.reset) if limit.include_byok else 0.0
-    return None if own is None or byok is None else own + byok
+    """Return the part of some spending that counts against a limit, or None if it is unknown."""
+    credit_amount = spent.credits.get_period_amount(limit.reset)
+    byok_amount = spent.byok.get_period_amount(limit.reset) if limit.include_byok else 0.0
+    return None if credit_amount is None or byok_amount is None else credit_amount + byok_amount
 
 
 def _get_uncounted_byok(limit: KeyLimit, spent: SpendingReading) -> float:
@@ -172,103 +181,128 @@ def build_configured_budget(
     """Return a target's budget, or None if its configuration sets no limit.
 
     Args:
-        inherit_from: the key, or its terms, from which the target has what its configuration leaves out.
+        inherit_from: the key, or its recorded terms, that supplies the limit's period and BYOK
+            setting if the configuration omits them.
     """
     settings, ledger, now = snapshot.target.key, snapshot.ledger, snapshot.earliest_now
     if settings.limit is None or not snapshot.target.is_configured:
         return None
     limit = _resolve_limit(settings, inherit_from)
+    # A reading from just after a reset may still show the previous period's spending.
     reliable_from = get_limit_period_start(limit.reset, now) + RESET_LAG
 
-    def since_reset(seen: SpendingReading) -> float | None:
-        return count_against_limit(limit, seen) if seen.seen_at >= reliable_from else 0.0
+    def since_reset(reading: SpendingReading) -> float | None:
+        return count_against_limit(limit, reading) if reading.seen_at >= reliable_from else 0.0
 
     keys = (
-        (each, get_key_spending(snapshot, each))
-        for each in ledger.list_tracked_keys()
-        if not each.limit_kept
+        (key, get_key_spending(snapshot, key))
+        for key in ledger.list_tracked_keys()
+        if not key.limit_kept
     )
-    readings = {key.hash: seen for key, seen in keys if seen is not None}
-    spent = {key_hash: since_reset(seen) for key_hash, seen in readings.items()}
-    gone = ledger.get_deleted_spending(excluding=spent)
-    current = (
-        seen for seen in (*readings.values(), gone) if seen and seen.seen_at >= reliable_from
+    readings = {key.hash: reading for key, reading in keys if reading is not None}
+    spent = {key_hash: since_reset(reading) for key_hash, reading in readings.items()}
+    deleted_spending = ledger.get_deleted_spending(excluding=spent)
+    current_readings = (
+        reading
+        for reading in (*readings.values(), deleted_spending)
+        if reading and reading.seen_at >= reliable_from
     )
-    byok = fsum(_get_uncounted_byok(limit, seen) for seen in current)
+    byok = fsum(_get_uncounted_byok(limit, reading) for reading in current_readings)
     served = get_observed_served_key(snapshot)
-    exhausted = served is not None and served.hash in spent and served.is_limit_exhausted
+    is_served_exhausted = served is not None and served.hash in spent and served.is_limit_exhausted
     if limit.reset is None and not ledger.whole_life:
-        return Budget(limit, spent, None, byok, exhausted)
-    return Budget(limit, spent, since_reset(gone) if gone is not None else 0.0, byok, exhausted)
+        return Budget(limit, spent, None, byok, is_served_exhausted)
+    return Budget(
+        limit,
+        spent,
+        since_reset(deleted_spending) if deleted_spending is not None else 0.0,
+        byok,
+        is_served_exhausted,
+    )
 
 
 def request_budget_lookups(snapshot: Snapshot, old: IssuedKey | None) -> tuple[NeedKeyLookup, ...]:
-    """Return the keys to ask for, so that a limit that they spent together does not begin anew.
+    """Return the key lookups that are needed to compute the budget before creating a key.
 
-    Only if the old key's own was lowered: else it was not spent at the last look.
+    Without them, a new key would get the whole limit although the target's keys have spent it
+    together. They are needed only if the old key's limit was lowered, because otherwise the budget
+    was not exhausted when it was last checked.
     """
     budget = build_configured_budget(snapshot, old)
     if old is None or old.limit is None or budget is None:
         return ()
     if budget.limit.reset is None or old.limit >= budget.limit_amount:
         return ()
-    keys = (each.hash for each in snapshot.ledger.list_tracked_keys() if not each.limit_kept)
-    return tuple(NeedKeyLookup(each) for each in keys if snapshot.find_lookup(each) is None)
+    key_hashes = (key.hash for key in snapshot.ledger.list_tracked_keys() if not key.limit_kept)
+    return tuple(
+        NeedKeyLookup(key_hash) for key_hash in key_hashes if snapshot.find_lookup(key_hash) is None
+    )
 
 
-def get_key_spending(snapshot: Snapshot, known: ServedKey | RetiringKey) -> SpendingReading | None:
-    """Return what a key has spent while the target had it, as far as that was seen."""
-    if isinstance(known, RetiringKey) and known.is_handed_over_to_peers:
-        return known.spending
-    look = snapshot.find_lookup(known.hash)
-    if look is None or look.key is None:
-        return snapshot.last_spending.get(known.hash)
+def get_key_spending(snapshot: Snapshot, key: ServedKey | RetiringKey) -> SpendingReading | None:
+    """Return a key's latest known spending while it belonged to the target, or None if unknown."""
+    if isinstance(key, RetiringKey) and key.is_handed_over_to_peers:
+        return key.spending
+    lookup = snapshot.find_lookup(key.hash)
+    if lookup is None or lookup.key is None:
+        return snapshot.last_spending.get(key.hash)
     listed_at = snapshot.listing.started_at if snapshot.listing is not None else snapshot.now
-    seen_at = snapshot.earliest_now - (snapshot.now - listed_at)  # by the clock that judges limits
-    return SpendingReading(seen_at, look.key.credits, look.key.byok)
+    # Express the listing's time in `earliest_now`, the clock that decides when a limit resets.
+    seen_at = snapshot.earliest_now - (snapshot.now - listed_at)
+    return SpendingReading(seen_at, lookup.key.credits, lookup.key.byok)
 
 
 def record_handover_spending(snapshot: Snapshot, before: Ledger, after: Ledger) -> Ledger:
-    """Note what the served key had spent, if a change leaves it to other targets that serve it, too."""
+    """Record the spending of a key that an edit retires while other targets continue to serve it.
+
+    Whatever the key spends later counts for those targets only.
+
+    Args:
+        before: the ledger before the edit.
+        after: the ledger after the edit. It is returned unchanged if no key is handed over.
+    """
     served = before.served
-    left = after.find_retiring_key(served.hash) if served is not None else None
-    if served is None or left is None or not snapshot.served_by_peers.get(served.hash):
+    retiring = after.find_retiring_key(served.hash) if served is not None else None
+    if served is None or retiring is None or not snapshot.served_by_peers.get(served.hash):
         return after
-    return after.with_retiring_key(replace(left, spending=get_key_spending(snapshot, served)))
+    return after.with_retiring_key(replace(retiring, spending=get_key_spending(snapshot, served)))
 
 
-def _resolve_limit(settings: KeySettings, like: IssuedKey | KeyTerms | None) -> KeyLimit:
-    byok = settings.include_byok_in_limit
-    if like is not None and byok is None:
-        byok = like.include_byok_in_limit
-    reset = settings.resolve_limit_reset(like.limit_reset if like is not None else None)
-    return KeyLimit(None if settings.limit == inf else settings.limit, reset, byok or False)
+def _resolve_limit(settings: KeySettings, inherit_from: IssuedKey | KeyTerms | None) -> KeyLimit:
+    """Return the configured limit, inheriting the period and BYOK setting if they are not set."""
+    include_byok = settings.include_byok_in_limit
+    if inherit_from is not None and include_byok is None:
+        include_byok = inherit_from.include_byok_in_limit
+    reset = settings.resolve_limit_reset(
+        inherit_from.limit_reset if inherit_from is not None else None
+    )
+    return KeyLimit(None if settings.limit == inf else settings.limit, reset, include_byok or False)
 
 
 def has_spent_limit(settings: KeySettings, key: IssuedKey) -> bool:
-    """Tell whether a key has spent alone what is configured for its target."""
+    """Return whether one key alone has spent the target's configured limit."""
     if settings.limit is None:
         return False
     return (count_against_limit(_resolve_limit(settings, key), key) or 0.0) >= settings.limit
 
 
 def get_enforced_budget(snapshot: Snapshot) -> Budget | None:
-    """Return the budget of the served key and all others, or None if it is not limited by it."""
+    """Return the configured budget, or None if there is none or the served key is exempt."""
     served = snapshot.ledger.served
     if served is not None and served.limit_kept:
         return None
-    look = snapshot.find_lookup(served.hash) if served is not None else None
-    return build_configured_budget(snapshot, look.key if look is not None else None)
+    lookup = snapshot.find_lookup(served.hash) if served is not None else None
+    return build_configured_budget(snapshot, lookup.key if lookup is not None else None)
 
 
 def get_observed_served_key(snapshot: Snapshot) -> IssuedKey | None:
-    """Return the served key as OpenRouter showed it, or None if it was not looked up or is gone."""
-    look = snapshot.find_lookup(snapshot.served.hash) if snapshot.served is not None else None
-    return look.key if look is not None else None
+    """Return the served key as OpenRouter reported it; None if deleted or not looked up."""
+    lookup = snapshot.find_lookup(snapshot.served.hash) if snapshot.served is not None else None
+    return lookup.key if lookup is not None else None
 
 
 def build_served_key_budget(snapshot: Snapshot) -> Budget | None:
-    """Return the limit that the served key has at OpenRouter, and what that key has spent of it."""
+    """Return a budget from the served key's own limit and spending, or None if it has no limit."""
     key, now = get_observed_served_key(snapshot), snapshot.earliest_now
     if snapshot.served is None or key is None or key.limit is None or not key.limits_known:
         return None
@@ -299,9 +333,11 @@ def get_effective_budget(snapshot: Snapshot) -> Budget | None:
 
 
 def should_deactivate_for_limit(snapshot: Snapshot) -> bool:
-    """Tell whether the target's key must be off because the target has spent its limit.
+    """Return whether `over_limit = "disable"` requires the served key to be disabled now.
 
-    It is switched off by what a listing shows, and on by the clock, or by a listing of all keys.
+    Deactivating needs a key listing which shows that the limit is reached. Reactivating needs
+    either a reset of the limit, or a listing that covers all of the target's keys and shows budget
+    left, so that missing data never re-enables a key.
     """
     ledger, settings = snapshot.ledger, snapshot.target.key
     if settings.over_limit is not OverLimitAction.DISABLE:
@@ -309,49 +345,51 @@ def should_deactivate_for_limit(snapshot: Snapshot) -> bool:
     budget = get_enforced_budget(snapshot)
     if budget is None:
         return False
-    paused = ledger.paused
-    if paused is None or paused.why is not Reason.OVER_LIMIT:
+    deactivation = ledger.paused
+    if deactivation is None or deactivation.why is not Reason.OVER_LIMIT:
         return snapshot.listing is not None and budget.rejects_requests()
-    if paused.at < get_limit_period_start(budget.limit.reset, snapshot.earliest_now):
+    if deactivation.at < get_limit_period_start(budget.limit.reset, snapshot.earliest_now):
         return False
-    all_seen = all(
-        snapshot.find_lookup(each.hash) is not None for each in ledger.list_tracked_keys()
+    are_all_observed = all(
+        snapshot.find_lookup(key.hash) is not None for key in ledger.list_tracked_keys()
     )
-    return budget.rejects_requests() or snapshot.listing is None or not all_seen
+    return budget.rejects_requests() or snapshot.listing is None or not are_all_observed
 
 
 def plan_limits(snapshot: Snapshot) -> Plan | None:
-    """Plan to set the limit of a working key that has another than it should have.
+    """Plan to correct the limit of one enabled key, or return None if none needs it.
 
-    No key is asked for only to find out: the daemon makes a listing anyway. The smallest limit comes
-    first: its key is the one that is refused.
+    Keys are not looked up only to check their limits, because the daemon lists all keys anyway. The
+    key with the lowest limit is corrected first, because its requests are the first to be rejected.
     """
     ledger = snapshot.ledger
-    keys = (each.hash for each in ledger.list_tracked_keys() if not each.limit_kept)
-    looks = {each: snapshot.find_lookup(each) for each in keys}
-    if snapshot.request is not None or (snapshot.listing is None and None in looks.values()):
+    key_hashes = (key.hash for key in ledger.list_tracked_keys() if not key.limit_kept)
+    lookups = {key_hash: snapshot.find_lookup(key_hash) for key_hash in key_hashes}
+    if snapshot.request is not None or (snapshot.listing is None and None in lookups.values()):
         return None
     if ledger.failure is not None and ledger.failure.reason is Reason.LIMIT_NOT_SET:
-        return None  # everything else comes first, until that failure is over
+        return None  # do not let a failing limit update block the target's other work
     budget = get_enforced_budget(snapshot)
     if budget is None:
         return None
-    working = [
-        look.key
-        for key_hash, look in looks.items()
-        if look is not None and look.key is not None and not look.key.disabled
-        if look.key.limits_known and not snapshot.served_by_peers.get(key_hash)
+    adjustable = [
+        lookup.key
+        for key_hash, lookup in lookups.items()
+        if lookup is not None and lookup.key is not None and not lookup.key.disabled
+        if lookup.key.limits_known and not snapshot.served_by_peers.get(key_hash)
         if not (
             ledger.find_retiring_key(key_hash) and snapshot.unmanaged_refs.get(key_hash)
-        )  # an old key that others use
+        )  # an old key that is still in use outside this configuration
     ]
-    for key in sorted(working, key=lambda each: inf if each.limit is None else each.limit):
+    for key in sorted(adjustable, key=lambda key: inf if key.limit is None else key.limit):
         limit = budget.compute_key_limit(key)
         if limit.matches_key(key):
             continue
         reason = Reason.LIMIT_SPENT if budget.is_exhausted() else Reason.LIMIT_DIFFERS
-        unseen = tuple(NeedKeyLookup(each) for each, look in looks.items() if look is None)
-        if unseen:
-            return Plan(reason, needs=unseen)
+        missing_lookups = tuple(
+            NeedKeyLookup(key_hash) for key_hash, lookup in lookups.items() if lookup is None
+        )
+        if missing_lookups:
+            return Plan(reason, needs=missing_lookups)
         return Plan(reason, SetKeyLimit(key.hash, limit), urgent=budget.is_exhausted())
     return None

@@ -1,6 +1,6 @@
-"""Warnings that a target nears its limit: once for each share of it, until the limit resets.
+"""Warnings that a target is approaching its limit, given once per threshold and period.
 
-The ledger says what was warned of, so that neither a restart nor a cron job repeats it.
+The ledger records the last warning, so that neither a restart nor a cron job repeats it.
 """
 
 from __future__ import annotations
@@ -31,22 +31,24 @@ from rotator.core.spending.usage import Allowance
 from rotator.core.target import LimitReset
 
 WARNING_THRESHOLDS_PERCENT = (50, 75, 90, 100)
-"""Percent of a limit. If several are passed at once, only the highest is worth a warning."""
+"""Thresholds in percent of a limit. Of several crossed together, only the highest is reported."""
 
 _CLEAR_WARNING = edits.SetFields("warning_over", {"warned": None})
 
 
 @dataclass(frozen=True, slots=True)
 class BudgetUsage:
-    """What a target spends, and how near it is to its limit.
+    """A target's spending and remaining budget, for display.
 
     Attributes:
-        spent_this_month: in this month, in US dollars of OpenRouter's credits, as the books say.
-        spent_against_limit: what counts against its limit since that last started again.
-        limit: in US dollars, None for none.
-        reset: how often that resets, None for never.
-        remaining: what the served key can still spend until then: infinite without a limit, 0 if it is off.
-        resets_at: when the limit resets next, None for never.
+        spent_this_month: credits spent in this calendar month, in US dollars, from the usage
+            snapshot.
+        spent_against_limit: the spending that counts against the limit in its current period.
+        limit: the limit in US dollars, or None for no limit.
+        reset: the limit's period, or None for a lifetime limit.
+        remaining: what the served key can still spend in this period. It is infinite without a
+            limit, and 0 if the key is invalid.
+        resets_at: when the limit next resets, or None if it never does.
         uncounted_byok: BYOK spending since the last reset that the limit does not count.
         is_exhausted: whether the limit is reached, which it can be with less than a cent left.
     """
@@ -62,7 +64,7 @@ class BudgetUsage:
 
     @property
     def spent_fraction(self) -> float:
-        """How much of the limit is spent: 1.0 is all of it, 0.0 also means no limit."""
+        """The spent share of the limit, where 1.0 is all of it. It is 0.0 without a limit."""
         return (
             max(self.spent_against_limit / self.limit, float(self.is_exhausted))
             if self.limit
@@ -80,32 +82,35 @@ class BudgetUsage:
 
 
 def compute_budget_usage(snapshot: Snapshot) -> BudgetUsage:
-    """Return what a target spends, as the listing in the snapshot shows it."""
+    """Compute a target's budget usage from the snapshot's key listing.
+
+    `spent_this_month` is left at 0 for the caller to fill in.
+    """
     listing, budget = snapshot.listing, get_effective_budget(snapshot)
     assert listing is not None
     served = snapshot.ledger.served
     key = listing.keys.get(served.hash) if served is not None else None
-    left = 0.0 if find_invalid_reason(key, snapshot.earliest_now) is not None else inf
+    remaining = 0.0 if find_invalid_reason(key, snapshot.earliest_now) is not None else inf
     if key is not None and key.limit is not None:
-        left = min(left, max(0.0, key.limit_remaining or 0.0))
+        remaining = min(remaining, max(0.0, key.limit_remaining or 0.0))
     if budget is None or budget.limit_amount == inf:
-        return BudgetUsage(remaining=left)
-    left = min(left, max(0.0, budget.limit_amount - budget.total_spent))
+        return BudgetUsage(remaining=remaining)
+    remaining = min(remaining, max(0.0, budget.limit_amount - budget.total_spent))
     reset = budget.limit.reset
-    ends = get_limit_period_end(reset, snapshot.earliest_now)
+    resets_at = get_limit_period_end(reset, snapshot.earliest_now)
     byok, is_spent = budget.uncounted_byok, budget.is_exhausted()
     return BudgetUsage(
-        0.0, budget.total_spent, budget.limit_amount, reset, left, ends, byok, is_spent
+        0.0, budget.total_spent, budget.limit_amount, reset, remaining, resets_at, byok, is_spent
     )
 
 
 def describe_exhausted_limit(snapshot: Snapshot) -> str:
-    """Say until when calls are refused because the target has spent its limit; "" if it has not."""
+    """Describe an exhausted limit and when it resets, or return "" if it is not exhausted."""
     budget, now = get_effective_budget(snapshot), snapshot.earliest_now
     if budget is None or not budget.is_exhausted():
         return ""
-    refused = format_until_reset(get_limit_period_end(budget.limit.reset, now))
-    return f"has spent {format_money(budget.total_spent)} of {format_money(budget.limit_amount)}: refused {refused}"
+    until = format_until_reset(get_limit_period_end(budget.limit.reset, now))
+    return f"has spent {format_money(budget.total_spent)} of {format_money(budget.limit_amount)}: refused {until}"
 
 
 def get_current_period_start(snapshot: Snapshot, reset: LimitReset | None) -> datetime | None:
@@ -114,19 +119,20 @@ def get_current_period_start(snapshot: Snapshot, reset: LimitReset | None) -> da
 
 
 def is_warning_current(snapshot: Snapshot, warning: LimitWarning) -> bool:
-    """Return whether a warning is about the current period and, if one is configured, the current limit."""
+    """Return whether a warning is about the current period, and the configured limit if any."""
     if has_configured_limit(snapshot) and warning.limit != snapshot.target.key.limit:
         return False
     return warning.since == get_current_period_start(snapshot, warning.reset)
 
 
 def plan_limit_warning(snapshot: Snapshot) -> Plan | None:
-    """Plan a warning if the target has spent a higher share of its limit than the last one said."""
+    """Plan to record a warning for a newly crossed threshold, or to clear an outdated warning."""
     if snapshot.listing is None or snapshot.request is not None or not snapshot.may_read_values:
-        return None  # `status` shows what else there is
+        return None  # a pending warning must not hide what else `status` has to show
     previous, warning = snapshot.ledger.warned, _build_observed_warning(snapshot)
     if previous is not None and _is_warning_outdated(snapshot, previous):
-        # The listing may be older than the warning, which another process may have recorded.
+        # Look the key up again before clearing the warning: another process may have recorded the
+        # warning after this listing was fetched.
         served = snapshot.served
         if served is not None and served.hash not in snapshot.lookups:
             return Plan(Reason.LIMIT_DIFFERS, needs=(NeedKeyLookup(served.hash),))
@@ -137,28 +143,29 @@ def plan_limit_warning(snapshot: Snapshot) -> Plan | None:
 
 
 def _build_observed_warning(snapshot: Snapshot) -> LimitWarning | None:
-    """Return the warning for the highest share that the observed spending has reached, if any."""
+    """Return the warning for the highest threshold that observed spending has reached, if any."""
     budget = get_effective_budget(snapshot)
-    # A configured limit of 0 is deliberate. A key's own may be what is left of a lifetime limit.
+    # A configured limit of 0 is deliberate and needs no warning. A key's own limit of 0 does,
+    # because it may be what is left of a lifetime limit.
     if budget is None or (budget.limit_amount == 0 and has_configured_limit(snapshot)):
         return None
     reached = budget.limit_amount if budget.is_exhausted() else budget.total_spent
-    passed = [
+    crossed = [
         share
         for share in WARNING_THRESHOLDS_PERCENT
         if reached * 100 >= budget.limit_amount * share
     ]
-    if not passed:
+    if not crossed:
         return None
     reset = budget.limit.reset
     spent = round(budget.total_spent, 2)
     return LimitWarning(
-        max(passed), spent, budget.limit_amount, reset, get_current_period_start(snapshot, reset)
+        max(crossed), spent, budget.limit_amount, reset, get_current_period_start(snapshot, reset)
     )
 
 
 def _covers_warning(warning: LimitWarning, other: LimitWarning) -> bool:
-    """Return whether a warning is about the same limit and period as another, and at least as high."""
+    """Return whether `warning` has the limit and period of `other`, and is at least as high."""
     same_limit = (warning.since, warning.limit) == (other.since, other.limit)
     return same_limit and warning.share >= other.share
 
@@ -166,8 +173,8 @@ def _covers_warning(warning: LimitWarning, other: LimitWarning) -> bool:
 def _is_warning_outdated(snapshot: Snapshot, warning: LimitWarning) -> bool:
     """Return whether the served key contradicts a current warning about its own limit.
 
-    That happens when the limit is changed in OpenRouter's console, or when a new key is served, because
-    only a configured limit is shared across a rotation.
+    That happens when the limit is changed in OpenRouter's console, or when a new key is served,
+    because only a configured limit is shared across a rotation.
     """
     if has_configured_limit(snapshot) or get_observed_served_key(snapshot) is None:
         return False
@@ -178,7 +185,7 @@ def _is_warning_outdated(snapshot: Snapshot, warning: LimitWarning) -> bool:
 
 
 def get_current_warning(snapshot: Snapshot) -> LimitWarning | None:
-    """Return the last warning if the limit is still the same, and has not started again."""
+    """Return the recorded warning, unless the limit has changed or reset since."""
     ledger = snapshot.observed_ledger.ledger
     warning = ledger.warned if ledger is not None else None
     if (
@@ -191,10 +198,10 @@ def get_current_warning(snapshot: Snapshot) -> LimitWarning | None:
 
 
 def check_limit_exhausted(snapshot: Snapshot) -> Finding | None:
-    """Report that requests are rejected because a limit is reached.
+    """Return a finding if requests are rejected because a limit is reached.
 
-    The served key's own figures count even before a warning is recorded. The recorded warning counts
-    too, because most passes of a daemon do not look the key up.
+    The served key's own figures count even before a warning is recorded. The recorded warning
+    counts too, because most reconciles in the daemon do not look the key up.
     """
     ledger = snapshot.observed_ledger.ledger
     if (

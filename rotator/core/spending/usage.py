@@ -1,13 +1,14 @@
-"""What targets spend: now, and in weeks and months that are over.
+"""Usage accounting: what each target has spent, currently and in completed weeks and months.
 
-OpenRouter shows of each key what it ever spent, and what it spent in the current day, week and month.
-The books keep the last figures of each key. What it spent since then counts for the target that had
-the key at that time, once, however many others have it too. So nothing is forgotten or counted twice
-if a key is deleted, replaced, shared or moved.
+For each key, OpenRouter reports the total spending and the spending in the current day, week and
+month. A `UsageSnapshot` keeps each key's last reading. The increase since that reading is
+attributed once, to the target that had the key at the time, even if other targets share the key. So
+nothing is lost or counted twice when a key is deleted, replaced, shared or moved.
 
-A week or month that is over is told from two looks, one before its end and one after:
-what the first look showed, and what was spent between them, less what belongs to the new window.
-It does not matter when these looks were, or what was rotated or deleted in between.
+A completed week or month is computed from two snapshots, one from before its end and one from
+after: the period's spending in the first, plus the spending between the two, minus what belongs to
+the new period. The result does not depend on when the snapshots were taken, or on which keys were
+rotated or deleted in between.
 """
 
 from __future__ import annotations
@@ -36,34 +37,34 @@ _REPORT_DECIMALS = 6
 """Decimals in reports."""
 
 _STORED_DECIMALS = 9
-"""Decimals in the books: more than in reports, so that rounding errors do not add up over keys."""
+"""Decimals in a usage snapshot. More than in reports, so that rounding errors do not add up."""
 
 _LEGACY_DECIMALS = 4
 """Decimals of the stored figures that earlier releases read and write."""
 
 UNMANAGED_KEYS_TARGET = ""
-"""Stands for a target's name where the account's other keys are meant."""
+"""The pseudo target name for the spending of keys that belong to no target."""
 
 _CLOCK_TOLERANCE = timedelta(minutes=5)
-"""By how much our clock may be ahead of OpenRouter's."""
+"""How far our clock may be ahead of OpenRouter's."""
 
 _HASH_PREFIX_CHARS = 16
-"""Digits by which the books know a key's hash."""
+"""Length of the hash prefix that identifies a key in a usage snapshot."""
 
 
 def is_near_daily_reset(at: datetime) -> bool:
-    """Tell whether figures may be of the day before, or by OpenRouter's clock of the next one."""
+    """Return whether `at` is so close to midnight UTC that counters may belong to another day."""
     today = get_limit_period_start("daily", at)
     return not today + RESET_LAG <= at <= today + timedelta(days=1) - RESET_LAG
 
 
 @dataclass(frozen=True, slots=True)
 class SpendAmount:
-    """US dollars.
+    """An amount spent, in US dollars.
 
     Attributes:
-        credits: of OpenRouter's credits.
-        byok: on own provider keys.
+        credits: spending of OpenRouter credits.
+        byok: spending through the account's own provider keys.
     """
 
     credits: float = 0.0
@@ -75,14 +76,15 @@ class SpendAmount:
 
 @dataclass(frozen=True, slots=True)
 class PeriodUsage:
-    """A week or month that is over.
+    """The spending in a completed week or month.
 
     Attributes:
-        started_at: when the first day began that is counted.
-        ended_at: when it was over.
-        targets: what each target spent that spent something.
-        unmanaged_keys: what the account's other keys spent.
-        undercounted_targets: the targets of which a key was gone before all that it spent was seen.
+        started_at: the start of the first day that is counted.
+        ended_at: the end of the period.
+        targets: the spending by target. Targets that spent nothing are omitted.
+        unmanaged_keys: the spending of keys that belong to no target.
+        undercounted_targets: targets whose figure is a lower bound, because one of their keys was
+            deleted before its final spending was read.
     """
 
     started_at: datetime
@@ -95,7 +97,9 @@ class PeriodUsage:
         document: dict[str, Any] = {
             "from": self.started_at.isoformat(),
             "to": self.ended_at.isoformat(),
-            "targets": {name: [each.credits, each.byok] for name, each in self.targets.items()},
+            "targets": {
+                name: [amount.credits, amount.byok] for name, amount in self.targets.items()
+            },
         }
         if self.unmanaged_keys != SpendAmount():
             document["others"] = [self.unmanaged_keys.credits, self.unmanaged_keys.byok]
@@ -105,24 +109,26 @@ class PeriodUsage:
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> PeriodUsage:
-        """Read what `to_json` returned; raises ValueError, TypeError or KeyError for anything else."""
+        """Decode the output of `to_json`. Raises ValueError, TypeError or KeyError if invalid."""
         targets = {
-            str(name): SpendAmount(*map(float, each[:2]))
-            for name, each in document["targets"].items()
+            str(name): SpendAmount(*map(float, amounts[:2]))
+            for name, amounts in document["targets"].items()
         }
-        began, ended = (datetime.fromisoformat(document[name]) for name in ("from", "to"))
-        others = SpendAmount(*map(float, document.get("others", ())[:2]))
-        return cls(began, ended, targets, others, frozenset(document.get("at_least", ())))
+        started_at, ended_at = (datetime.fromisoformat(document[name]) for name in ("from", "to"))
+        unmanaged = SpendAmount(*map(float, document.get("others", ())[:2]))
+        return cls(
+            started_at, ended_at, targets, unmanaged, frozenset(document.get("at_least", ()))
+        )
 
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
-    """What a customer may see of a limit. Programs of others read its JSON form.
+    """A limit and the spending against it, as shown to a customer. Its JSON form is a public API.
 
     Attributes:
-        spent: in US dollars, since the limit last started again.
-        limit: in US dollars.
-        resets_at: when it resets next, None for never.
+        spent: the spending in the limit's current period, in US dollars.
+        limit: the limit in US dollars.
+        resets_at: when the limit next resets, or None if it never does.
     """
 
     spent: float
@@ -131,7 +137,7 @@ class Allowance:
 
     @property
     def spent_fraction(self) -> float | None:
-        """How much of the limit is spent: 1.0 is all of it, None that there was nothing to spend."""
+        """The spent share of the limit, where 1.0 is all of it, or None if the limit is 0."""
         return round(self.spent / self.limit, 4) if self.limit else None
 
     def to_json(self) -> dict[str, Any]:
@@ -143,20 +149,21 @@ class Allowance:
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> Allowance:
-        """Read what `to_json` returned; raises ValueError, TypeError or KeyError for anything else."""
+        """Decode the output of `to_json`. Raises ValueError, TypeError or KeyError if invalid."""
         until = document["until"]
-        ends = datetime.fromisoformat(until) if until is not None else None
-        return cls(float(document["spent"]), float(document["limit"]), ends)
+        resets_at = datetime.fromisoformat(until) if until is not None else None
+        return cls(float(document["spent"]), float(document["limit"]), resets_at)
 
 
 @dataclass(frozen=True, slots=True)
 class KeyUsage:
-    """What a key had spent when it was last seen.
+    """The last reading of one key in a usage snapshot.
 
     Attributes:
-        target: for which it counts what the key spends next.
-        spent: its figures.
-        is_final: whether it could spend no more.
+        target: the target to which the key's further spending is attributed.
+        spent: the key's counters at that reading.
+        is_final: whether the key could spend no more, because it was invalid or about to be
+            deleted.
     """
 
     target: str
@@ -166,14 +173,16 @@ class KeyUsage:
 
 @dataclass(frozen=True, slots=True)
 class UsageSnapshot:
-    """What each target had spent at one time.
+    """The cumulative spending of every target and key at a point in time.
 
     Attributes:
-        observed_at: when that was.
-        targets: by name. One that has spent nothing since is here as it was then.
-        allowances: by name, those of the targets that have a limit and could be read then.
-        keys: by the beginning of their hashes, all keys of the account.
-        attributed_to: by name, the targets whose key counts for another one, and which that is.
+        observed_at: when the keys were listed.
+        targets: the spending by target name. An entry is updated only when the target spends
+            something, so read it with `get_target_spending`.
+        allowances: the allowance of each target that has a limit and was readable, by name.
+        keys: the last reading of each key of the account, by hash prefix.
+        attributed_to: for each target that shares its served key, the other target to which that
+            key's spending is attributed.
     """
 
     observed_at: datetime
@@ -183,51 +192,63 @@ class UsageSnapshot:
     attributed_to: Mapping[str, str] = field(default_factory=dict)
 
     def get_target_spending(self, target: str) -> SpendingReading:
-        """Return what a target had spent."""
-        found = self.targets.get(target)
+        """Return a target's spending as of `observed_at`, or zero for an unknown target."""
+        reading = self.targets.get(target)
         return (
             SpendingReading(self.observed_at, _ZERO_SPEND, _ZERO_SPEND)
-            if found is None
-            else found.without_past_periods(self.observed_at)
+            if reading is None
+            else reading.without_past_periods(self.observed_at)
         )
 
     def get_key_usage(self, key_hash: str) -> KeyUsage | None:
-        """Return what a key had spent when it was last seen, or None if it never was."""
+        """Return a key's last reading, or None if the snapshot has none."""
         return self.keys.get(key_hash[:_HASH_PREFIX_CHARS])
 
     def find_targets_sharing_key(self, target: str) -> frozenset[str]:
         """Return the other targets that serve the same key."""
         owner = self.attributed_to.get(target, target)
-        return frozenset({owner, *(x for x, y in self.attributed_to.items() if y == owner)}) - {
-            target
-        }
+        return frozenset(
+            {
+                owner,
+                *(name for name, attributed in self.attributed_to.items() if attributed == owner),
+            }
+        ) - {target}
 
     def find_undercounted_targets(self, since: datetime) -> frozenset[str]:
-        """Return the targets that may have spent more since some time: a key was gone before all was seen."""
+        """Return the targets that may have spent more than is recorded since the given time.
+
+        These are the targets with a key that could still spend at its last reading, and has
+        disappeared since.
+        """
         return frozenset(
-            each.target
-            for each in self.keys.values()
-            if not each.is_final and since <= each.spent.seen_at != self.observed_at
+            key.target
+            for key in self.keys.values()
+            if not key.is_final and since <= key.spent.seen_at != self.observed_at
         )
 
     def with_unobserved_keys(self, ledgers: Mapping[str, Ledger]) -> UsageSnapshot:
-        """Return the books, for a report, with keys that were gone before anybody saw what they spent.
+        """Return a copy with zero readings for keys that ledgers know but no listing showed.
 
-        To limits, what these spent must stay unknown.
+        A report then marks their targets as undercounted. Do not use the copy for limits, for which
+        the spending of these keys must stay unknown instead of zero.
         """
-        unseen = {
-            each.hash[:_HASH_PREFIX_CHARS]: KeyUsage(
-                name, SpendingReading(each.minted_at, _ZERO_SPEND, _ZERO_SPEND)
+        unobserved = {
+            key.hash[:_HASH_PREFIX_CHARS]: KeyUsage(
+                name, SpendingReading(key.minted_at, _ZERO_SPEND, _ZERO_SPEND)
             )
             for name, ledger in ledgers.items()
-            for each in (*ledger.list_tracked_keys(), *ledger.deleted)
-            if each.minted_at is not None and each.minted_at < self.observed_at - _CLOCK_TOLERANCE
-            if not each.delete_claimed and _may_have_been_served(ledger, each.hash)
+            for key in (*ledger.list_tracked_keys(), *ledger.deleted)
+            if key.minted_at is not None and key.minted_at < self.observed_at - _CLOCK_TOLERANCE
+            if not key.delete_claimed and _may_have_been_served(ledger, key.hash)
         }
-        return replace(self, keys={**unseen, **self.keys})
+        return replace(self, keys={**unobserved, **self.keys})
 
     def merge(self, other: UsageSnapshot) -> UsageSnapshot:
-        """Return the books with what only another process saw: a key may be gone by now."""
+        """Merge in another process's snapshot, keeping the higher reading of each key.
+
+        The other process may have seen spending on a key that is deleted by now, so overwriting its
+        snapshot would lose that spending.
+        """
         if not self.keys or not other.keys:
             return self if self.keys else other
         keys, targets, at = (
@@ -235,23 +256,23 @@ class UsageSnapshot:
             dict(self.targets),
             max(self.observed_at, other.observed_at),
         )
-        recent = _get_retention_start(self.observed_at)
-        for name, theirs in other.keys.items():
-            mine = keys.get(name)
-            if mine is None and theirs.spent.seen_at < recent:
-                continue  # it was counted, and forgotten
-            if mine is None or _get_total_spent(mine) < _get_total_spent(theirs):
-                more = theirs.spent - mine.spent if mine is not None else theirs.spent
+        retention_start = _get_retention_start(self.observed_at)
+        for hash_prefix, theirs in other.keys.items():
+            ours = keys.get(hash_prefix)
+            if ours is None and theirs.spent.seen_at < retention_start:
+                continue  # already counted here, and dropped after the retention period
+            if ours is None or _get_total_spent(ours) < _get_total_spent(theirs):
+                increase = theirs.spent - ours.spent if ours is not None else theirs.spent
                 total = targets.get(theirs.target, SpendingReading(at, _ZERO_SPEND, _ZERO_SPEND))
-                targets[theirs.target] = more + total.without_past_periods(at)
-                keys[name] = theirs
+                targets[theirs.target] = increase + total.without_past_periods(at)
+                keys[hash_prefix] = theirs
         return replace(self, observed_at=at, keys=keys, targets=targets)
 
     def get_change_fingerprint(self) -> Any:
-        """Return what is worth writing down again if it has changed: nothing of that changes by itself."""
+        """Return a value that changes when the snapshot needs saving, but not with time alone."""
         figures = {
-            name: (each.target, each.is_final, _pack_reading(each.spent, each.spent.seen_at))
-            for name, each in self.keys.items()
+            hash_prefix: (key.target, key.is_final, _pack_reading(key.spent, key.spent.seen_at))
+            for hash_prefix, key in self.keys.items()
         }
         return figures, self.attributed_to
 
@@ -260,22 +281,22 @@ class UsageSnapshot:
             "at": self.observed_at.isoformat(),
             "targets": {
                 # Release 2 reads the document without keys, and fails on remainders.
-                name: _pack_reading(each, self.observed_at, exact=bool(self.keys))
-                for name, each in self.targets.items()
+                name: _pack_reading(reading, self.observed_at, exact=bool(self.keys))
+                for name, reading in self.targets.items()
             },
         }
         if self.allowances:
             document["allowances"] = {
-                name: each.to_json() for name, each in self.allowances.items()
+                name: allowance.to_json() for name, allowance in self.allowances.items()
             }
         if self.keys:
             document["keys"] = {
                 name: [
-                    each.target,
-                    int(each.is_final),
-                    *_pack_reading(each.spent, self.observed_at),
+                    key.target,
+                    int(key.is_final),
+                    *_pack_reading(key.spent, self.observed_at),
                 ]
-                for name, each in self.keys.items()
+                for name, key in self.keys.items()
             }
         if self.attributed_to:
             document["sharing"] = dict(self.attributed_to)
@@ -283,23 +304,26 @@ class UsageSnapshot:
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> UsageSnapshot:
-        """Read what `to_json` returned; raises ValueError, TypeError or KeyError for anything else."""
+        """Decode the output of `to_json`. Raises ValueError, TypeError or KeyError if invalid."""
         at = datetime.fromisoformat(document["at"])
         allowances, keys = document.get("allowances", {}), document.get("keys", {})
         return cls(
             at,
-            {str(name): _unpack_reading(each, at) for name, each in document["targets"].items()},
-            {str(name): Allowance.from_json(each) for name, each in allowances.items()},
             {
-                str(name): KeyUsage(str(target), _unpack_reading(figures, at), bool(over))
-                for name, (target, over, *figures) in keys.items()
+                str(name): _unpack_reading(packed, at)
+                for name, packed in document["targets"].items()
             },
-            {str(name): str(each) for name, each in document.get("sharing", {}).items()},
+            {str(name): Allowance.from_json(allowance) for name, allowance in allowances.items()},
+            {
+                str(name): KeyUsage(str(target), _unpack_reading(figures, at), bool(is_final))
+                for name, (target, is_final, *figures) in keys.items()
+            },
+            {str(name): str(owner) for name, owner in document.get("sharing", {}).items()},
         )
 
 
 def _get_retention_start(at: datetime) -> datetime:
-    """Return since when books remember keys that are gone: last month is still to be reported."""
+    """Return the start of last month. Deleted keys are retained that long for its report."""
     return get_limit_period_start("monthly", get_limit_period_start("monthly", at) - RESET_LAG)
 
 
@@ -307,24 +331,28 @@ def _get_total_spent(key: KeyUsage) -> float:
     return (key.spent.credits.total or 0.0) + (key.spent.byok.total or 0.0)
 
 
-def _pack_reading(seen: SpendingReading, at: datetime, *, exact: bool = True) -> list[float | None]:
-    """Return some spending in few characters, since a document of 1 MiB holds thousands.
+def _pack_reading(
+    reading: SpendingReading, at: datetime, *, exact: bool = True
+) -> list[float | None]:
+    """Encode a reading as a short list, so that thousands fit in a document of 1 MiB.
 
-    The list has the age in seconds, up to six rounded figures, and then what rounding removed from
-    each, in billionths. Release 4 ignores these remainders. Longer figures would not work: it would
-    take one that exceeds its own rounded figure for newer, and stop counting the key.
+    The list has the reading's age at `at` in seconds, and up to six rounded figures: total, weekly
+    and monthly, for credits and then BYOK. If `exact`, it continues with what rounding removed from
+    each figure, in billionths. Release 4 ignores these remainders. Storing more decimals instead
+    would not work: release 4 would treat a figure above its own rounded one as newer, and stop
+    counting the key.
     """
     figures = [
         figure
-        for each in (seen.credits, seen.byok)
-        for figure in (each.total, each.weekly, each.monthly)
+        for counters in (reading.credits, reading.byok)
+        for figure in (counters.total, counters.weekly, counters.monthly)
     ]
     rounded = [_round_amount(figure, _LEGACY_DECIMALS) for figure in figures]
     remainders = [
-        round(((figure or 0.0) - (short or 0.0)) * 10**_STORED_DECIMALS)
-        for figure, short in zip(figures, rounded, strict=True)
+        round(((figure or 0.0) - (rounded_figure or 0.0)) * 10**_STORED_DECIMALS)
+        for figure, rounded_figure in zip(figures, rounded, strict=True)
     ]
-    age = round((at - seen.seen_at).total_seconds())
+    age = round((at - reading.seen_at).total_seconds())
     has_byok = any(figures[3:])
     if not (exact and any(remainders)):
         return [age, *(rounded if has_byok else rounded[:3])]
@@ -337,29 +365,35 @@ def _round_amount(figure: float | None, digits: int = _STORED_DECIMALS) -> float
     return None if figure is None else round(float(figure), digits)
 
 
-def _round_reading(seen: SpendingReading) -> SpendingReading:
-    """Return figures as the books keep them: else a rounded one could seem to be more than its key spent."""
-    used, byok = (
-        intern_value(SpendCounters(*map(_round_amount, astuple(each))))
-        for each in (seen.credits, seen.byok)
+def _round_reading(reading: SpendingReading) -> SpendingReading:
+    """Round a reading to the stored precision.
+
+    Otherwise a stored figure that was rounded up would seem to be ahead of the same unrounded
+    figure in the next listing.
+    """
+    credit_counters, byok_counters = (
+        intern_value(SpendCounters(*map(_round_amount, astuple(counters))))
+        for counters in (reading.credits, reading.byok)
     )
-    return SpendingReading(seen.seen_at, used, byok)
+    return SpendingReading(reading.seen_at, credit_counters, byok_counters)
 
 
 def _unpack_reading(figures: list[float | None], at: datetime) -> SpendingReading:
-    age, *rest = (None if each is None else float(each) for each in figures)  # Vault drops ".0"
-    for index, remainder in enumerate(rest[6:12]):
-        if remainder and (figure := rest[index]) is not None:
-            rest[index] = _round_amount(figure + remainder / 10**_STORED_DECIMALS)
+    """Decode the output of `_pack_reading`. The daily counters are not stored, and stay unknown."""
+    # Vault returns 1.0 as 1, so convert every number back to a float.
+    age, *amounts = (None if number is None else float(number) for number in figures)
+    for index, remainder in enumerate(amounts[6:12]):
+        if remainder and (figure := amounts[index]) is not None:
+            amounts[index] = _round_amount(figure + remainder / 10**_STORED_DECIMALS)
     credits_and_byok = [
         intern_value(SpendCounters(total, weekly=weekly, monthly=monthly))
-        for total, weekly, monthly in (rest[:3], rest[3:6] or (0.0, 0.0, 0.0))
+        for total, weekly, monthly in (amounts[:3], amounts[3:6] or (0.0, 0.0, 0.0))
     ]
     return SpendingReading(at - timedelta(seconds=age or 0), *credits_and_byok)
 
 
 def format_period_name(length: PeriodLength, at: datetime) -> str:
-    """Return how the week or month is called in which some time is: ``2026-W51`` or ``2026-12``."""
+    """Return the name of the week or month that contains `at`: ``2026-W51`` or ``2026-12``."""
     return at.strftime("%G-W%V" if length == "weekly" else "%Y-%m")
 
 
@@ -370,76 +404,101 @@ def advance_usage(
     ledgers: Mapping[str, Ledger],
     marked: Mapping[str, Iterable[str]],
 ) -> UsageSnapshot:
-    """Return the books as another look at the account's keys leaves them.
+    """Return the usage snapshot that results from a new listing of the account's keys.
+
+    The increase in each key's spending is added to the target that had the key at its previous
+    reading. A key that is read for the first time counts for the target in its marker. Without a
+    marker, it counts for the target that tracks it, unless the key predates the previous snapshot.
 
     Args:
-        before: as the last look left them, or None.
+        before: the previous snapshot, or None if there is none.
         at: when the keys were listed.
-        keys: all of them, by hash.
-        ledgers: by name, of the targets that could be read.
-        marked: by target, the hashes of the keys that were made for it.
+        keys: all keys of the account, by hash.
+        ledgers: the ledgers that could be read, by target name.
+        marked: for each target, the hashes of the keys whose marker names it.
     """
     base = before or UsageSnapshot(at, {})
-    made_for = {key_hash: name for name, hashes in marked.items() for key_hash in hashes}
-    serving, knowing = _index_targets_by_key(ledgers)
+    marker_targets = {key_hash: name for name, hashes in marked.items() for key_hash in hashes}
+    targets_serving, targets_retiring = _index_targets_by_key(ledgers)
     maybe_served = {
         key_hash
-        for key_hash, names in (*serving.items(), *knowing.items())
+        for key_hash, names in (*targets_serving.items(), *targets_retiring.items())
         if any(_may_have_been_served(ledgers[name], key_hash) for name in names)
     }
-    recent = _get_retention_start(at)
-    known = {name: each for name, each in base.keys.items() if each.spent.seen_at >= recent}
-    more: dict[str, SpendingReading] = defaultdict(
+    retention_start = _get_retention_start(at)
+    key_usage = {
+        name: usage for name, usage in base.keys.items() if usage.spent.seen_at >= retention_start
+    }
+    increases: dict[str, SpendingReading] = defaultdict(
         lambda: SpendingReading(at, _ZERO_SPEND, _ZERO_SPEND)
     )
-    sharing: dict[str, str] = {}
-    counted = set[str]()
-    if not base.keys:  # the first look: what deleted keys had spent is only known together
+    attributed_to: dict[str, str] = {}
+    already_counted = set[str]()
+    if not base.keys:
+        # In the first snapshot, deleted keys are known only from the totals in the ledgers.
         for name, ledger in ledgers.items():
-            counted |= {each.hash for each in ledger.deleted}
+            already_counted |= {deleted_key.hash for deleted_key in ledger.deleted}
             for total in (ledger.deleted_spending, ledger.uncounted):
                 if total is not None:
-                    more[name] = total + more[name]
+                    increases[name] = total + increases[name]
         for name, duplicate in _find_double_counted_spending(ledgers):
-            more[name] -= duplicate
-    for key_hash, (spent, over) in _collect_key_readings(at, keys, ledgers, recent).items():
-        former, made, key = base.get_key_usage(key_hash), made_for.get(key_hash), keys.get(key_hash)
-        if former is not None and key is None and former.spent.seen_at >= spent.seen_at:
+            increases[name] -= duplicate
+    for key_hash, (spent, is_final) in _collect_key_readings(
+        at, keys, ledgers, retention_start
+    ).items():
+        previous, marker_target, key = (
+            base.get_key_usage(key_hash),
+            marker_targets.get(key_hash),
+            keys.get(key_hash),
+        )
+        if previous is not None and key is None and previous.spent.seen_at >= spent.seen_at:
             continue
-        if former is not None and _is_ahead(former.spent, spent):
-            continue  # another process saw it later: nothing that was spent comes back
+        if previous is not None and _is_ahead(previous.spent, spent):
+            continue  # spending never decreases, so another process stored a newer reading
         is_unused = not (spent.credits.total or spent.byok.total)
-        if former is None and is_unused and made in ledgers and key_hash not in maybe_served:
+        if (
+            previous is None
+            and is_unused
+            and marker_target in ledgers
+            and key_hash not in maybe_served
+        ):
             # An interrupted rotation leaves such a key, and rotator deletes it without a record.
-            # In the books, it would then look like a key that vanished with unknown spending.
+            # If it were recorded here, it would then seem to have vanished with unknown spending.
             continue
-        serves = serving.get(key_hash, ())
-        names = serves or knowing.get(key_hash, ())
-        target = former.target if former is not None else made or UNMANAGED_KEYS_TARGET
+        serving_names = targets_serving.get(key_hash, ())
+        names = serving_names or targets_retiring.get(key_hash, ())
+        target = previous.target if previous is not None else marker_target or UNMANAGED_KEYS_TARGET
         if names and target not in names:
             target = min(names)
-        sharing |= {name: target for name in serves if name != target}
-        known[key_hash[:_HASH_PREFIX_CHARS]] = KeyUsage(target, spent, over)
-        if former is not None:
-            if (former.spent.credits, former.spent.byok) != (spent.credits, spent.byok):
-                more[former.target] = (spent - former.spent) + more[former.target]
-        elif key_hash not in counted:
+        attributed_to |= {name: target for name in serving_names if name != target}
+        key_usage[key_hash[:_HASH_PREFIX_CHARS]] = KeyUsage(target, spent, is_final)
+        if previous is not None:
+            if (previous.spent.credits, previous.spent.byok) != (spent.credits, spent.byok):
+                increases[previous.target] = (spent - previous.spent) + increases[previous.target]
+        elif key_hash not in already_counted:
             created_at = key.created_at if key is not None and base.keys else None
             is_new = created_at is None or created_at > base.observed_at - _CLOCK_TOLERANCE
-            name = made or (target if is_new else UNMANAGED_KEYS_TARGET)
-            more[name] = spent + more[name]
-    targets = _add_spending_deltas(base, more, is_first_snapshot=bool(ledgers) and not base.keys)
-    current = {each.target for each in known.values()}
-    kept = {name: x for name, x in targets.items() if name in current or x.seen_at >= recent}
-    return UsageSnapshot(at, kept, keys=known, attributed_to=sharing)
+            name = marker_target or (target if is_new else UNMANAGED_KEYS_TARGET)
+            increases[name] = spent + increases[name]
+    targets = _add_spending_deltas(
+        base, increases, is_first_snapshot=bool(ledgers) and not base.keys
+    )
+    targets_with_keys = {usage.target for usage in key_usage.values()}
+    retained = {
+        name: reading
+        for name, reading in targets.items()
+        if name in targets_with_keys or reading.seen_at >= retention_start
+    }
+    return UsageSnapshot(at, retained, keys=key_usage, attributed_to=attributed_to)
 
 
 def _find_double_counted_spending(
     ledgers: Mapping[str, Ledger],
 ) -> Iterator[tuple[str, SpendingReading]]:
-    """Yield what a ledger's deleted keys spent that another ledger includes too, by target.
+    """Yield (target, spending) for deleted keys' spending that another ledger includes too.
 
-    Each target that shared a key records the key's total from when it let go of the key.
+    Each target that shared a key records the key's whole spending up to when it stopped serving the
+    key.
     """
     shares: dict[str, list[tuple[str, SpendingReading]]] = defaultdict(list)
     for name, ledger in sorted(ledgers.items()):
@@ -453,7 +512,7 @@ def _find_double_counted_spending(
 
 
 def _is_ahead(stored: SpendingReading, listed: SpendingReading) -> bool:
-    """Return whether a stored total exceeds a listed one, other than by an earlier release's rounding."""
+    """Return whether a stored total exceeds a listed one, except by an old release's rounding."""
     stored_total, total = stored.credits.total or 0.0, listed.credits.total or 0.0
     return stored_total > total and stored_total != _round_amount(total, _LEGACY_DECIMALS)
 
@@ -465,93 +524,106 @@ def _may_have_been_served(ledger: Ledger, key_hash: str) -> bool:
 
 
 def _add_spending_deltas(
-    base: UsageSnapshot, more: Mapping[str, SpendingReading], *, is_first_snapshot: bool
+    base: UsageSnapshot, increases: Mapping[str, SpendingReading], *, is_first_snapshot: bool
 ) -> dict[str, SpendingReading]:
-    """Return what targets had spent with what they have spent since.
+    """Return each target's spending after adding its increase.
 
-    Earlier versions kept no books of keys: what they noted includes what is seen now. The first look
-    that knows ledgers needs nothing of it.
+    A snapshot from an earlier release has no readings of keys, so the "increases" are totals which
+    that snapshot already includes. The maximum of both is then used instead of their sum.
+
+    Args:
+        is_first_snapshot: whether this is the first snapshot with readings of keys, and ledgers are
+            available. The increases are then complete, and replace the earlier figures.
     """
-    found = {} if is_first_snapshot else dict(base.targets)
-    for name, amount in more.items():
-        before = found.get(name, SpendingReading(base.observed_at, _ZERO_SPEND, _ZERO_SPEND))
-        found[name] = (
-            before + amount if base.keys or is_first_snapshot else before.fieldwise_max(amount)
+    totals = {} if is_first_snapshot else dict(base.targets)
+    for name, amount in increases.items():
+        previous = totals.get(name, SpendingReading(base.observed_at, _ZERO_SPEND, _ZERO_SPEND))
+        totals[name] = (
+            previous + amount if base.keys or is_first_snapshot else previous.fieldwise_max(amount)
         )
-    return found
+    return totals
 
 
 def _collect_key_readings(
     at: datetime, keys: Mapping[str, IssuedKey], ledgers: Mapping[str, Ledger], since: datetime
 ) -> Mapping[str, tuple[SpendingReading, bool]]:
-    """Return by key what it has spent, and whether it can spend no more.
+    """Return (reading, whether it is final) for each key, by hash.
 
-    Of a key that rotator has deleted its ledger tells: maybe no listing was made after its last use.
+    A key that rotator deleted after `since` gets the reading that its ledger recorded before the
+    deletion, because there may have been no listing after the key's last use.
     """
-    found, unsure = {}, is_near_daily_reset(at)
+    readings, is_near_reset = {}, is_near_daily_reset(at)
     for key_hash, key in keys.items():
         spent = _round_reading(SpendingReading(at, key.credits, key.byok))
-        over = find_invalid_reason(key, at) is not None
-        found[key_hash] = (spent.without_past_periods(at) if unsure else spent, over)
+        is_final = find_invalid_reason(key, at) is not None
+        readings[key_hash] = (spent.without_past_periods(at) if is_near_reset else spent, is_final)
     for ledger in ledgers.values():
-        for each in (*ledger.retiring, *ledger.deleted):
-            last = each.spending if each.delete_claimed else None
-            if last is not None and last.seen_at >= (at if each.hash in keys else since):
-                found[each.hash] = (_round_reading(last), True)
-    return found
+        for entry in (*ledger.retiring, *ledger.deleted):
+            recorded = entry.spending if entry.delete_claimed else None
+            if recorded is not None and recorded.seen_at >= (at if entry.hash in keys else since):
+                readings[entry.hash] = (_round_reading(recorded), True)
+    return readings
 
 
 def _index_targets_by_key(
     ledgers: Mapping[str, Ledger],
 ) -> tuple[Mapping[str, list[str]], Mapping[str, list[str]]]:
-    """Return by key the targets that serve it, and those of which it is an old one."""
+    """Return two maps by key hash: the targets that serve the key, and those that retired it."""
     serving: dict[str, list[str]] = defaultdict(list)
-    knowing: dict[str, list[str]] = defaultdict(list)
+    retiring: dict[str, list[str]] = defaultdict(list)
     for name, ledger in ledgers.items():
         if ledger.served is not None:
             serving[ledger.served.hash].append(name)
-        for each in (*ledger.retiring, *ledger.deleted):
-            knowing[each.hash].append(name)
-    return serving, knowing
+        for key in (*ledger.retiring, *ledger.deleted):
+            retiring[key.hash].append(name)
+    return serving, retiring
 
 
 def compute_last_period(
-    length: PeriodLength, before: UsageSnapshot, now: UsageSnapshot
+    length: PeriodLength, before: UsageSnapshot, after: UsageSnapshot
 ) -> PeriodUsage:
-    """Return the week or month that ended last.
+    """Compute the spending of the most recently completed week or month.
 
     Args:
-        length: which of both.
-        before: what was seen before its end.
-        now: what was seen after it.
+        length: whether to compute a week or a month.
+        before: a snapshot from before the end of the period.
+        after: a snapshot from after the end of the period.
     """
-    ended = get_limit_period_start(length, now.observed_at)
-    looked_at = min(before.observed_at, ended - timedelta.resolution)
-    began = get_limit_period_start(length, looked_at)
-    found: dict[str, SpendAmount] = {}
-    for name in now.targets:
+    ended_at = get_limit_period_start(length, after.observed_at)
+    observed_before = min(before.observed_at, ended_at - timedelta.resolution)
+    started_at = get_limit_period_start(length, observed_before)
+    amounts: dict[str, SpendAmount] = {}
+    for name in after.targets:
         if name not in before.targets and not before.keys:
-            continue  # nobody can tell which part of its spending is older
-        first, seen = (
-            replace(before, observed_at=looked_at).get_target_spending(name),
-            now.get_target_spending(name),
+            continue  # without a baseline, older spending cannot be told from this period's
+        earlier, later = (
+            replace(before, observed_at=observed_before).get_target_spending(name),
+            after.get_target_spending(name),
         )
         amount = SpendAmount(
-            _compute_closed_period_spend(length, first.credits, seen.credits),
-            _compute_closed_period_spend(length, first.byok, seen.byok),
+            _compute_closed_period_spend(length, earlier.credits, later.credits),
+            _compute_closed_period_spend(length, earlier.byok, later.byok),
         )
         if amount != SpendAmount():
-            found[name] = amount
-    others = found.pop(UNMANAGED_KEYS_TARGET, SpendAmount())
+            amounts[name] = amount
+    unmanaged = amounts.pop(UNMANAGED_KEYS_TARGET, SpendAmount())
     return PeriodUsage(
-        began, ended, found, others, now.find_undercounted_targets(began) & found.keys()
+        started_at,
+        ended_at,
+        amounts,
+        unmanaged,
+        after.find_undercounted_targets(started_at) & amounts.keys(),
     )
 
 
 def _compute_closed_period_spend(
     length: PeriodLength, before: SpendCounters, after: SpendCounters
 ) -> float:
-    """Return what was spent in the window that ended between two looks."""
-    since = (after.total or 0.0) - (after.get_period_amount(length) or 0.0) - (before.total or 0.0)
-    # It can only be negative if a key vanished with its figures.
-    return round((before.get_period_amount(length) or 0.0) + max(0.0, since), _REPORT_DECIMALS)
+    """Return the spending of the period that ended between two readings."""
+    rest_of_period = (
+        (after.total or 0.0) - (after.get_period_amount(length) or 0.0) - (before.total or 0.0)
+    )
+    # The rest can be negative only if a key disappeared together with its counters.
+    return round(
+        (before.get_period_amount(length) or 0.0) + max(0.0, rest_of_period), _REPORT_DECIMALS
+    )
