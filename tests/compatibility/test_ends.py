@@ -10,7 +10,7 @@ import pytest
 
 from tests.compatibility.history import side_by_side
 from tests.compatibility.stages import Program
-from tests.integration.cli.test_ends import DAY, Later, asked, give, later, works
+from tests.integration.cli.test_key_expiry import DAY, Later, asked, give, later, works
 from tests.support.stand import Stand
 
 __all__ = ["later"]

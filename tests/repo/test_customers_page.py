@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from sandbox.__main__ import SETTINGS
-from tests.integration.daemon.test_members import GROUP
+from tests.integration.daemon.test_customers import GROUP
 from tests.support.paths import ROOT
 from tests.support.stand import CALM, Stand
 

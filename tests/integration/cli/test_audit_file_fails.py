@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cli.test_leaked import works
-from tests.integration.daemon.test_members import GROUP
+from tests.integration.daemon.test_customers import GROUP
 from tests.support.stand import FIELD, Stand
 
 FULL = """\

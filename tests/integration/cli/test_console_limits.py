@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rotator.core.keys.model import RESET_LAG
-from tests.integration.daemon.test_members import GROUP, key_of, patch
+from tests.integration.daemon.test_customers import GROUP, key_of, patch
 
 
 @pytest.fixture(autouse=True)

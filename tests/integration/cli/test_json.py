@@ -11,7 +11,7 @@ from rotator.cli.app import cli
 from sandbox.faults import Fault, FaultKind
 from tests.compatibility import api_snapshot
 from tests.compatibility.stored_state import fixtures_of
-from tests.integration.daemon.test_members import GROUP
+from tests.integration.daemon.test_customers import GROUP
 from tests.support.paths import ROOT
 from tests.support.stand import DUE, Stand, eventually
 

@@ -20,7 +20,7 @@ from rotator.core.keys.marker import KeyMarker
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 from tests.integration.cli.test_outages import closed_port
-from tests.integration.daemon.test_members import GROUP
+from tests.integration.daemon.test_customers import GROUP
 from tests.support.forkserver import ForkedCommand
 from tests.support.paths import EXECUTABLE
 from tests.support.stand import FIELD, QUICK, Stand, eventually

@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.test_members import GROUP, key_of, patch
+from tests.integration.daemon.test_customers import GROUP, key_of, patch
 from tests.support.stand import CALM, Stand
 
 TWO = GROUP.replace('"secret/customers"', '["secret/one", "secret/two"]')

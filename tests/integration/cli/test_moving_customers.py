@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.integration.cli.test_member import spend
-from tests.integration.daemon.test_members import key_of
+from tests.integration.daemon.test_customers import key_of
 from tests.support.stand import CALM, Stand
 
 GROUP = """

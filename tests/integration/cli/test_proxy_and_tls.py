@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.integration.adapters.test_reach import CERTIFICATE, Proxy, silent
+from tests.integration.adapters.test_connectivity import CERTIFICATE, Proxy, silent
 from tests.integration.cli.test_leaked import works
 from tests.support.loopback import Loopback
 from tests.support.stand import Stand

@@ -21,7 +21,7 @@ from rotator.cli.common import standalone
 from rotator.core.selftest import SelftestCheck
 from sandbox.faults import Fault, FaultKind
 from sandbox.openrouter import key_hash
-from tests.integration.adapters.test_reach import CERTIFICATE, Proxy
+from tests.integration.adapters.test_connectivity import CERTIFICATE, Proxy
 from tests.integration.cli.test_json import SHOWN, assert_same_shape
 from tests.integration.cli.test_proxy_and_tls import Tls
 from tests.repo.test_docs import FENCE

@@ -26,7 +26,7 @@ from rotator.core.keys.model import get_limit_period_end
 from rotator.core.spending.usage import PeriodUsage, SpendAmount, UsageSnapshot, format_period_name
 from sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_terminal import on_a_terminal
-from tests.integration.daemon.test_members import GROUP, key_of
+from tests.integration.daemon.test_customers import GROUP, key_of
 from tests.support.paths import ROOT
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import QUICK, Stand, eventually

@@ -18,7 +18,7 @@ from rotator.cli import exit_codes
 from rotator.cli.app import COMMANDS, cli
 from rotator.cli.output import escape_controls, wrap_line
 from rotator.core.formatting import format_age, format_time_until
-from tests.integration.daemon.test_members import GROUP, PLANS
+from tests.integration.daemon.test_customers import GROUP, PLANS
 from tests.support.forkserver import ForkedCommand
 from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand

@@ -21,7 +21,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from rotator.core.reasons import Reason
 from sandbox.openrouter import ApiError
 from tests.integration.daemon.harness import resynced, running, web_views
-from tests.integration.daemon.test_members import GROUP, patch
+from tests.integration.daemon.test_customers import GROUP, patch
 from tests.support.stand import FIELD, eventually
 from tests.support.tiers import FULL
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.integration.daemon.harness import resynced, running
-from tests.integration.daemon.test_members import GROUP, key_of, patch
+from tests.integration.daemon.test_customers import GROUP, key_of, patch
 from tests.support.stand import CALM, Stand, eventually
 
 LIMITED = GROUP.replace('limit_reset = "monthly"', 'over_limit = "disable"')

@@ -34,7 +34,7 @@ from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
 from tests.integration.daemon.harness import resynced, running
-from tests.integration.daemon.test_members import GROUP, patch
+from tests.integration.daemon.test_customers import GROUP, patch
 from tests.support.fakes.faults import Kind
 from tests.support.stand import Stand, eventually
 from tests.unit.core.builders import (

@@ -11,7 +11,7 @@ from rotator.services.customer_update import CustomerUpdateRequest, update_custo
 from rotator.services.errors import CancelledError
 from rotator.services.suspension import SuspensionRequest, suspend_customers
 from sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.test_members import GROUP, key_of, patch
+from tests.integration.daemon.test_customers import GROUP, key_of, patch
 from tests.support.stand import Stand
 
 CUSTOMERS = ("acme", "beta", "gamma", "delta")

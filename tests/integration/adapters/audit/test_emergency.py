@@ -20,7 +20,7 @@ from tests.integration.adapters.audit.samples import (
     notice,
     outcome,
 )
-from tests.integration.adapters.audit.test_file import file_size_limit
+from tests.integration.adapters.audit.test_file_sink import file_size_limit
 
 
 class Unread(io.BytesIO):

@@ -14,7 +14,7 @@ from rotator.core.customers.stale_writes import restore_roster_settings
 from rotator.core.customers.sync import sync_roster
 from rotator.core.target import KeySettings
 from tests.unit.core.builders import NOW
-from tests.unit.core.customers.test_members import GROUP, after, targets
+from tests.unit.core.customers.test_sync import GROUP, after, targets
 
 FACTS = {
     "email": "beta@example.com",

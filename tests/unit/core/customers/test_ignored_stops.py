@@ -7,7 +7,7 @@ import pytest
 from rotator.core.customers.ignored_stops import find_ignored_stops
 from rotator.core.target import AccessState
 from tests.unit.core.customers.test_custom_fields import FACTS
-from tests.unit.core.customers.test_members import after
+from tests.unit.core.customers.test_sync import after
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from rotator.errors import RotatorError, ServiceError
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.vault.conftest import TOKEN, VALUE, Connect
 from tests.integration.adapters.vault.raw_vault import Asked, RawVault, answer, errors, page, usual
-from tests.integration.adapters.vault.test_answers import NOT_UNDERSTOOD, NOTHING_HAPPENED
+from tests.integration.adapters.vault.test_responses import NOT_UNDERSTOOD, NOTHING_HAPPENED
 from tests.support.loopback import Reply, hang_up
 from tests.support.paths import ROOT
 

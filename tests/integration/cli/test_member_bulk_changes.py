@@ -8,7 +8,7 @@ import pytest
 
 from sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_newer_ledgers import on_a_terminal
-from tests.integration.daemon.test_members import GROUP, PLANS, key_of, patch
+from tests.integration.daemon.test_customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from sandbox.faults import Fault, FaultKind
 from sandbox.openrouter import Budget
-from tests.integration.daemon.test_members import GROUP, PLANS
+from tests.integration.daemon.test_customers import GROUP, PLANS
 from tests.support.stand import CALM, DUE, Stand, eventually
 
 

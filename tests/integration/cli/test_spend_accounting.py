@@ -10,8 +10,8 @@ from rotator.core.keys import model
 from rotator.core.spending import limits, usage
 from rotator.engine import usage as engine_usage
 from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.test_customers import GROUP, key_of
 from tests.integration.daemon.test_limits import OFTEN
-from tests.integration.daemon.test_members import GROUP, key_of
 from tests.support.stand import FIELD, Stand, eventually
 
 SHARED = ("billing-api", "payroll", "search")

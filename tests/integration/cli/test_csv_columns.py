@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rotator.services.csv_import.reader import CsvLayout, parse_customer_file
-from tests.integration.cli.test_customer_list import mistakes
+from tests.integration.cli.test_csv_reader import mistakes
 
 
 @pytest.mark.parametrize(
