@@ -18,7 +18,7 @@ from tests.compatibility.history import unpack
 from tests.support import tiers
 from tests.support.programs import find_program, path_with
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import Stand, Times
+from tests.support.stand import ShiftedClock, Stand
 
 collect_ignore = ["deployment", "e2e/browser"]
 """These need root and Debian packages. They run only when named, as `make test-deployment` does."""
@@ -46,7 +46,7 @@ def pytest_make_collect_report():
 
 
 def _fail_if_skipped(report):
-    """A test that cannot run everywhere belongs in another tier."""
+    """Turn a skip into a failure: a test that cannot run everywhere belongs in another tier."""
     if report.skipped and not hasattr(report, "wasxfail"):
         report.outcome = "failed"
         report.longrepr = f"tests must not be skipped: {report.longrepr[-1]}"
@@ -72,7 +72,7 @@ def _programs_for_shell_scripts() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _restore_logging() -> Iterator[None]:
-    """A command that runs inside a test configures logging for the whole process."""
+    """Restore the root logger, because an in-process command configures it for the process."""
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     yield
@@ -110,14 +110,14 @@ def real_vault(vault_session: VaultServer) -> VaultServer:
 
 @pytest.fixture(scope="session")
 def released(tmp_path_factory: pytest.TempPathFactory) -> Callable[[int], Path]:
-    """A function that returns the folder with the files of an earlier release."""
+    """A function that extracts an earlier release from git and returns its directory."""
     return cache(lambda release: unpack(release, tmp_path_factory.mktemp("released")))
 
 
 @pytest.fixture
 def stand(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stand]:
     """A sandbox and a configuration that points to it, for the command line and the daemon."""
-    times = Times()
+    times = ShiftedClock()
     with Sandbox(now=times, seed=7) as sandbox:
         stand = Stand(tmp_path, sandbox, times)
         for name, value in stand.environment.items():
@@ -130,8 +130,8 @@ def stand(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stand]:
 def instant_sleep(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     """Make rotator's sleeps advance its clock and the sandbox's, instead of taking real time.
 
-    This reaches commands in this process (`stand.call`). It does not suit a test in which other
-    threads work meanwhile, because their deadlines would pass, too.
+    This only affects commands that run in this process (`stand.call`). Do not use it in a test in
+    which other threads work concurrently, because their deadlines would pass, too.
     """
     monotonic = SystemClock.monotonic
     slept = 0.0

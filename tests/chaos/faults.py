@@ -107,7 +107,7 @@ class Troubles(Actor):
         kill = self._random.random() < 0.7
         self.count["Vault killed" if kill else "Vault stopped"] += 1
         away = self._random.uniform(0, 2.5)
-        self._stage.cluster.restart(self._stage.cluster.nodes[0], kill=kill, away=away)
+        self._stage.cluster.restart(self._stage.cluster.nodes[0], kill=kill, downtime=away)
 
     def _leader_killed(self) -> None:
         cluster = self._stage.cluster
@@ -115,8 +115,8 @@ class Troubles(Actor):
         if leader is None:
             return
         self.count["leaders killed"] += 1
-        cluster.restart(leader, kill=True, away=self._random.uniform(0, 4))
-        leader.until(lambda: cluster.voters() == len(cluster.nodes), "full number of voters")
+        cluster.restart(leader, kill=True, downtime=self._random.uniform(0, 4))
+        leader.wait_until(lambda: cluster.voters() == len(cluster.nodes), "full number of voters")
 
     def _line_is(self, line: Line, least: float, most: float) -> None:
         self.count[f"Vault's line {line}"] += 1

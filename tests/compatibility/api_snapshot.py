@@ -37,7 +37,7 @@ from sandbox.server import Sandbox
 from tests.compatibility.stored_fields import full_documents
 from tests.integration.daemon.test_http import asked, ended, running, table
 from tests.support.paths import ROOT
-from tests.support.stand import Stand, Times
+from tests.support.stand import ShiftedClock, Stand
 from tests.unit.core import builders
 
 OPEN_LABELS = {"group", "target", "version"}
@@ -234,7 +234,7 @@ def properties(schema: dict[str, Any], place: str) -> Iterator[str]:
 
 
 def main() -> None:
-    times = Times()
+    times = ShiftedClock()
     with TemporaryDirectory() as folder, Sandbox(now=times, seed=7) as sandbox:
         stand = Stand(Path(folder), sandbox, times)
         json.dump(snapshot(stand), sys.stdout, indent=1)

@@ -17,7 +17,7 @@ from sandbox.server import Sandbox
 from tests.compatibility.stages import Program, Scene
 from tests.compatibility.stored_state import fixtures_of
 from tests.support.paths import ROOT
-from tests.support.stand import Stand, Times, eventually
+from tests.support.stand import ShiftedClock, Stand, eventually
 
 STATE = "rotator/"
 
@@ -57,7 +57,7 @@ def save(stand: Stand, folder: Path) -> None:
 
 
 def main(release: str) -> None:
-    times = Times()
+    times = ShiftedClock()
     # No seed: a test that restores this state must not be issued the same keys again.
     with TemporaryDirectory() as folder, Sandbox(now=times) as sandbox:
         stand = Stand(Path(folder), sandbox, times)

@@ -23,7 +23,7 @@ from rotator.config import load
 from sandbox.server import Sandbox
 from tests.support.paths import ROOT
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import QUICK, Stand, Times, eventually
+from tests.support.stand import QUICK, ShiftedClock, Stand, eventually
 
 PAGES = sorted(
     [*ROOT.glob("*.md"), *(path for name in ("docs", "deploy", "tests") for path in (ROOT / name).glob("*.md"))]
@@ -255,7 +255,7 @@ def test_the_policy_that_the_page_on_security_shows_is_enough_for_every_command(
     hands = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     hands.sys.create_or_update_policy(prefix, policy)
     made = hands.auth.token.create(policies=[prefix], no_default_policy=True, ttl="1h")
-    times = Times()
+    times = ShiftedClock()
     with Sandbox(now=times, seed=7) as sandbox:
         stand = Stand(tmp_path, sandbox, times)
         stand.environment["STAND_VAULT_TOKEN"] = made["auth"]["client_token"]

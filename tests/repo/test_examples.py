@@ -27,9 +27,9 @@ from openrouter.components import ChatUserMessage
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 from tests.support.paths import ROOT
-from tests.support.servers.lifetime import end
+from tests.support.servers.lifetime import stop_process
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import QUICK, Stand, Times, eventually
+from tests.support.stand import QUICK, ShiftedClock, Stand, eventually
 from tests.support.tiers import FULL
 
 EXAMPLES = ROOT / "examples"
@@ -134,7 +134,7 @@ def with_ours(example: str, changes: Mapping[str, str]) -> str:
 def rotating(folder: Path, vault: VaultServer) -> Iterator[Stand]:
     """Give a stand whose first key is in the real Vault."""
     with Sandbox(seed=7) as sandbox:
-        stand = Stand(folder, sandbox, Times())
+        stand = Stand(folder, sandbox, ShiftedClock())
         stand.environment["STAND_VAULT_TOKEN"] = vault.root_token
         stand.write(policy=PATIENT, vault=vault.address)
         assert stand.call("run", "--once").exit_code == 0
@@ -186,7 +186,7 @@ def test_a_service_that_vault_agent_restarts_never_fails(
         try:
             rotate_under(stand, (tmp_path / "agent.log").read_text)
         finally:
-            end(agent, 20)
+            stop_process(agent, 20)
 
 
 def test_the_hash_of_a_services_key_tells_if_it_has_the_new_one(stand: Stand) -> None:

@@ -1,4 +1,4 @@
-"""Behaviours for a `Proxy` that make one Vault look like a cluster."""
+"""Interceptors for a `Proxy` that make one Vault server behave like a cluster."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from tests.e2e.proxy import Answer, Forward, Request
 
 
 def rejection(status: int, *messages: str) -> Answer:
+    """Return a Vault error response."""
     return Answer(status, {}, json.dumps({"errors": messages}).encode())
 
 
@@ -18,10 +19,12 @@ SEALED = rejection(503, "Vault is sealed")
 
 
 class LoadBalancer:
-    """Like a Kubernetes Service: each connection stays with the next node, whatever its health.
+    """Round-robin load balancer without health checks, like a Kubernetes Service.
+
+    Each new connection goes to the next node, and stays there.
 
     Attributes:
-        nodes: the response with which each node rejects every request, or None if it works.
+        nodes: the response with which each node rejects every request, or None if the node works.
         requests: the node and the method of each request.
     """
 
@@ -43,29 +46,29 @@ class LoadBalancer:
 
 
 class LaggingStandby:
-    """Forwards writes, but shows them to reads only after a delay. The same goes for new tokens."""
+    """Standby node with replication lag: writes and new tokens appear after `lag` seconds."""
 
     def __init__(self, monotonic: Callable[[], float], lag: float) -> None:
         self.stale_reads = 0
         self._monotonic = monotonic
         self._lag = lag
-        self._before: dict[str, list[tuple[float, Answer]]] = {}
-        self._known_from: dict[str, float] = {}
+        self._stale_responses: dict[str, list[tuple[float, Answer]]] = {}
+        self._token_valid_from: dict[str, float] = {}
 
     def __call__(self, request: Request, forward: Forward) -> Answer:
         now = self._monotonic()
-        if now < self._known_from.get(request.headers.get("x-vault-token", ""), now):
+        if now < self._token_valid_from.get(request.headers.get("x-vault-token", ""), now):
             return rejection(403, "permission denied")
         if request.method == "GET":
-            for until, stale in self._before.get(request.path, ()):
+            for until, stale in self._stale_responses.get(request.path, ()):
                 if now < until:
                     self.stale_reads += 1
                     return stale
         elif "/data/" in request.path:
             for path in (request.path, request.path.replace("/data/", "/metadata/", 1)):
                 stale = forward(replace(request, method="GET", path=path, body=b""))
-                self._before.setdefault(path, []).append((now + self._lag, stale))
+                self._stale_responses.setdefault(path, []).append((now + self._lag, stale))
         response = forward()
         if request.path.endswith("/login"):
-            self._known_from[response.json["auth"]["client_token"]] = now + self._lag
+            self._token_valid_from[response.json["auth"]["client_token"]] = now + self._lag
         return response

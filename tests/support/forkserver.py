@@ -27,10 +27,13 @@ _CONTEXT = multiprocessing.get_context("forkserver")
 _CONTEXT.set_forkserver_preload(["tests.support.forkserver_preload"])
 
 _EXIT_CODES = threading.Lock()
-"""An exit code can be read from the server only once, and each start polls all earlier children."""
+"""Serializes starts and polls of children.
+
+An exit code can be read from the server only once, and each start polls all earlier children.
+"""
 
 _READ_AT_STARTUP = ("PYTHON", "LANG", "LC_", "LD_")
-"""Prefixes of environment variables that only a new interpreter obeys."""
+"""Prefixes of environment variables that only take effect when an interpreter starts."""
 
 
 def can_fork(environment: Mapping[str, str]) -> bool:
@@ -93,7 +96,7 @@ class ForkedCommand:
     def communicate(
         self, given: str | None = None, timeout: float | None = None
     ) -> tuple[str, str]:
-        """Write to standard input, close it, and return all output once the process has ended."""
+        """Write `given` to standard input, close it, and return all output after the exit."""
         if not self._output:
             self._output = [_read_in_background(self.stdout), _read_in_background(self.stderr)]
             with suppress(BrokenPipeError), self.stdin:
@@ -102,10 +105,10 @@ class ForkedCommand:
         stdout, stderr = (output.result(timeout) for output in self._output)
         return stdout, stderr
 
-    def send_signal(self, number: int) -> None:
+    def send_signal(self, signal_number: int) -> None:
         if self.poll() is None:
             with suppress(ProcessLookupError):
-                os.kill(self.pid, number)
+                os.kill(self.pid, signal_number)
 
     def terminate(self) -> None:
         self.send_signal(signal.SIGTERM)
@@ -115,7 +118,7 @@ class ForkedCommand:
 
 
 Process = ForkedCommand | subprocess.Popen[str]
-"""A running command, however it was started."""
+"""A running command, either forked or started as a new interpreter."""
 
 
 def _read_in_background(pipe: IO[str]) -> Future[str]:
@@ -135,9 +138,9 @@ def _read_in_background(pipe: IO[str]) -> Future[str]:
 def _run(
     argv: list[str], environment: dict[str, str], cwd: Path, streams: list[Connection]
 ) -> None:
-    """In the child: take on the state of a new process, and call the real entry point."""
-    for number, stream in enumerate(streams):
-        os.dup2(stream.fileno(), number)
+    """Set up the forked child like a new process, and call the real entry point."""
+    for descriptor, stream in enumerate(streams):
+        os.dup2(stream.fileno(), descriptor)
         stream.close()
     sys.stdin = _text_stream(0, "r")
     sys.stdout = _text_stream(1, "w")
@@ -153,10 +156,10 @@ def _run(
     try:
         main()
     finally:
-        atexit._run_exitfuncs()  # multiprocessing leaves by os._exit, which would skip them
+        atexit._run_exitfuncs()  # multiprocessing exits with os._exit, which skips them
 
 
 def _text_stream(
-    number: int, mode: str, errors: str = "surrogateescape", buffering: int = -1
+    descriptor: int, mode: str, errors: str = "surrogateescape", buffering: int = -1
 ) -> io.TextIOWrapper:
-    return os.fdopen(number, mode, buffering, "utf-8", errors, "\n", closefd=False)
+    return os.fdopen(descriptor, mode, buffering, "utf-8", errors, "\n", closefd=False)

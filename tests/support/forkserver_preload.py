@@ -1,4 +1,4 @@
-"""Imported by the fork server only: everything that its children should not import again."""
+"""Imports that the fork server performs once, so that its children need not repeat them."""
 
 import gc
 import os

@@ -1,4 +1,4 @@
-"""A loopback server that says exactly the bytes that a test wants said."""
+"""Raw TCP server on loopback that sends exactly the bytes that a test specifies."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ CERTIFICATE = Path(__file__).with_name("loopback.pem")
 
 @dataclass(slots=True)
 class Loopback:
-    """Listens on a port of its own, and serves each connection in a thread, until it is left."""
+    """Base class for a server on a free port that handles each connection in its own thread.
+
+    Use it as a context manager.
+    """
 
     stopping: threading.Event = field(default_factory=threading.Event)
     _listener: socket.socket = field(default_factory=socket.socket)
@@ -30,13 +33,13 @@ class Loopback:
         return f"{host}:{port}"
 
     def serve(self, connection: socket.socket) -> None:
-        """Read what is asked and answer it."""
+        """Handle one connection: read the request and send the response."""
         raise NotImplementedError
 
     def __enter__(self) -> Self:
         self._listener.bind(("127.0.0.1", 0))
         self._listener.listen(64)
-        self._start(self._accept)
+        self._start_thread(self._accept)
         return self
 
     def __exit__(
@@ -52,7 +55,7 @@ class Loopback:
         for thread in self._threads:
             thread.join(10)
 
-    def _start(self, target: Callable[..., None], *args: Any) -> None:
+    def _start_thread(self, target: Callable[..., None], *args: Any) -> None:
         thread = threading.Thread(target=target, args=args, daemon=True)
         self._threads.append(thread)
         thread.start()
@@ -60,16 +63,16 @@ class Loopback:
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
             while True:
-                self._start(self._serve_quietly, self._listener.accept()[0])
+                self._start_thread(self._serve_ignoring_errors, self._listener.accept()[0])
 
-    def _serve_quietly(self, connection: socket.socket) -> None:
+    def _serve_ignoring_errors(self, connection: socket.socket) -> None:
         with contextlib.suppress(OSError):
             self.serve(connection)
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A request as it arrived: its method, its target as it was written, headers in lower case."""
+    """An HTTP request as received, with the unparsed request target and lower-case header names."""
 
     method: str
     target: str
@@ -78,26 +81,27 @@ class Message:
 
 
 def read_message(connection: socket.socket) -> Message | None:
-    """Read one request; None where the caller hung up before it was whole."""
+    """Read one request, or return None if the client disconnects before the end of the headers."""
     data = b""
     while b"\r\n\r\n" not in data:
-        if not (more := connection.recv(65536)):
+        if not (chunk := connection.recv(65536)):
             return None
-        data += more
-    top, _, body = data.partition(b"\r\n\r\n")
-    first, *lines = top.decode("latin-1").split("\r\n")
+        data += chunk
+    header_block, _, body = data.partition(b"\r\n\r\n")
+    request_line, *lines = header_block.decode("latin-1").split("\r\n")
     headers = {name.lower(): value for name, _, value in (line.partition(": ") for line in lines)}
     while len(body) < int(headers.get("content-length", "0")):
         body += connection.recv(65536)
-    method, target, _ = first.split(" ")
+    method, target, _ = request_line.split(" ")
     return Message(method, target, headers, body)
 
 
 Reply = Callable[[Loopback, socket.socket], None]
+"""A scripted response: a function that writes to the client's connection."""
 
 
 def raw(data: bytes, *, reset: bool = False) -> Reply:
-    """Send these bytes, then close the connection (in order, or by a reset)."""
+    """Return a reply that sends `data` and then closes, with a TCP reset if `reset` is set."""
 
     def send(_server: Loopback, connection: socket.socket) -> None:
         connection.sendall(data)
@@ -108,17 +112,21 @@ def raw(data: bytes, *, reset: bool = False) -> Reply:
 
 
 def head(status: int, headers: Mapping[str, str]) -> bytes:
-    """Return the first line and the headers of an answer."""
-    lines = [f"HTTP/1.1 {status} Whatever", *(f"{n}: {v}" for n, v in headers.items())]
+    """Return the status line and the headers of an HTTP response."""
+    lines = [
+        f"HTTP/1.1 {status} Whatever",
+        *(f"{name}: {value}" for name, value in headers.items()),
+    ]
     return "\r\n".join([*lines, "", ""]).encode("latin-1")
 
 
 def hang_up() -> Reply:
+    """Return a reply that closes the connection without sending anything."""
     return raw(b"")
 
 
 def silence() -> Reply:
-    """Answer nothing until the caller gives up."""
+    """Return a reply that sends nothing and waits until the client disconnects."""
 
     def wait(server: Loopback, connection: socket.socket) -> None:
         with contextlib.suppress(OSError):
@@ -129,13 +137,13 @@ def silence() -> Reply:
 
 
 def drip(data: bytes, then: bytes) -> Reply:
-    """Send `data`, then the bytes of `then` for ever, one at a time, until the caller goes away."""
+    """Return a reply that sends `data`, then repeats `then` byte by byte until disconnected."""
 
     def send(server: Loopback, connection: socket.socket) -> None:
         connection.sendall(data)
-        number = 0
+        bytes_sent = 0
         while not server.stopping.wait(0.005):
-            connection.sendall(then[number % len(then)].to_bytes())
-            number += 1
+            connection.sendall(then[bytes_sent % len(then)].to_bytes())
+            bytes_sent += 1
 
     return send

@@ -7,4 +7,4 @@ ROOT = Path(__file__).resolve().parents[2]
 """The root of the repository."""
 
 EXECUTABLE = Path(sys.executable).with_name("rotator")
-"""The `rotator` command that is installed beside this Python."""
+"""The `rotator` executable that is installed next to this Python interpreter."""

@@ -1,4 +1,4 @@
-"""Pause a daemon with SIGSTOP, as a frozen virtual machine would be."""
+"""Pause a daemon with SIGSTOP, to simulate a frozen virtual machine."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from tests.support.stand import eventually
 
 
 def pause(process: Process, audit_trail: Path) -> None:
-    """Stop a process, but not while it holds the audit trail's lock, which would block all others."""
+    """Send SIGSTOP to a process at a moment when it does not hold the audit trail's lock.
+
+    A process that is stopped with the lock would block all other processes.
+    """
 
     def stopped_without_lock() -> bool:
         process.send_signal(signal.SIGSTOP)
@@ -31,6 +34,6 @@ def pause(process: Process, audit_trail: Path) -> None:
 def _is_stopped(pid: int) -> bool:
     try:
         threads = [file.read_text() for file in Path(f"/proc/{pid}/task").glob("*/status")]
-    except (FileNotFoundError, ProcessLookupError):  # A thread ended meanwhile.
+    except (FileNotFoundError, ProcessLookupError):  # A thread exited during the scan.
         return False
     return bool(threads) and all("State:\tT" in status for status in threads)

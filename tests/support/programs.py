@@ -45,7 +45,7 @@ class Toolset:
 
     @property
     def marker(self) -> Path:
-        """Written last, so that an interrupted installation is not mistaken for a complete one."""
+        """The file that marks a complete installation. It is written last."""
         return self.prefix / ".complete"
 
     def locate(self, program: str) -> Path | None:
@@ -99,7 +99,7 @@ def find_program(name: str) -> Path:
 
 
 def path_with(*names: str) -> str:
-    """Return `PATH`, extended so that shell scripts find those of the programs that are installed."""
+    """Return `PATH`, extended by the directories of the named programs that are installed."""
     folders = os.environ.get("PATH", os.defpath).split(os.pathsep)
     installed = (TOOLSETS[name].locate(name) for name in names)
     return os.pathsep.join(

@@ -1,4 +1,4 @@
-"""A configuration over a sandbox, and the command line over both: in this process or in another."""
+"""Test harness for the command line: a sandbox, a configuration file, and ways to run commands."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.support.tiers import FULL
 
 FIELD = "OPENROUTER_API_KEY"
 
-TEXT = """\
+CONFIG_TEMPLATE = """\
 instance = "test"
 
 [openrouter]
@@ -58,7 +58,7 @@ min_age = "10ms"
 {policy}
 """
 
-TARGET = """
+TARGET_TEMPLATE = """
 [[target]]
 name = "{name}"
 secret = "secret/apps/{name}"
@@ -66,10 +66,10 @@ field = "OPENROUTER_API_KEY"
 """
 
 CALM = 'every = "30d"\ngrace = "1d"'
-"""A policy under which nothing but a first key is due."""
+"""A policy under which no rotation is due during a test: targets only get their first key."""
 
 DUE = 'every = "20ms"\ngrace = "1d"'
-"""A policy under which every key is due within a second (Vault tells whole seconds)."""
+"""A policy under which every key is due within a second (Vault's clock has whole seconds)."""
 
 QUICK = """\
 every = "30d"
@@ -77,18 +77,18 @@ grace = "10ms"
 drain = { quiet_for = "10ms", deadline = "1d", then = "keep", evidence = "usage" }
 quarantine = "10ms"
 """
-"""A policy under which an old key goes as soon as two looks show that it is quiet."""
+"""A policy under which an old key is retired as soon as two lookups show that it is idle."""
 
 BLOCKING = """\
 every = "30d"
 grace = "10ms"
 drain = { quiet_for = "10ms", deadline = "10ms", then = "keep" }
 """
-"""A policy under which an old key is soon blocked."""
+"""A policy under which an old key reaches its drain deadline almost immediately, and is blocked."""
 
 
-class Times:
-    """The sandbox's clock: the system's, shifted."""
+class ShiftedClock:
+    """The sandbox's clock: the system time plus an adjustable `shift`."""
 
     def __init__(self) -> None:
         self.shift = timedelta()
@@ -98,9 +98,9 @@ class Times:
 
 
 class Stand:
-    """One sandbox, one configuration file, and what a test asks of them."""
+    """A sandbox and a configuration file, with methods to run commands and inspect results."""
 
-    def __init__(self, folder: Path, sandbox: Sandbox, times: Times) -> None:
+    def __init__(self, folder: Path, sandbox: Sandbox, times: ShiftedClock) -> None:
         self.folder = folder
         self.sandbox = sandbox
         self.times = times
@@ -111,7 +111,7 @@ class Stand:
             "STAND_VAULT_TOKEN": sandbox.vault_token,
         }
         self.fork = not FULL
-        """Whether processes come from the fork server, or run the installed executable."""
+        """Whether to start processes from the fork server instead of the installed executable."""
         self._processes: list[Process] = []
         self.write()
 
@@ -130,8 +130,11 @@ class Stand:
         audit: str | None = None,
         more: str = "",
     ) -> Path:
-        """Write the configuration file."""
-        head = TEXT.format(
+        """Write the configuration file, with one target for each name.
+
+        `policy` and `daemon` are lines for those tables. `more` is TOML that precedes the targets.
+        """
+        head = CONFIG_TEMPLATE.format(
             openrouter=openrouter or self.sandbox.openrouter_url,
             vault=vault or self.sandbox.vault_url,
             management_key=management_key,
@@ -142,11 +145,16 @@ class Stand:
             audit=audit or self.audit,
             policy=policy,
         )
-        self.path.write_text(head + more + "".join(TARGET.format(name=name) for name in names))
+        self.path.write_text(
+            head + more + "".join(TARGET_TEMPLATE.format(name=name) for name in names)
+        )
         return self.path
 
     def install(self) -> None:
-        """Have an installation that has begun already. A new one asks OpenRouter whose keys there are."""
+        """Write the installation record, as if rotator had run before.
+
+        A new installation would first list the keys at OpenRouter to find out who owns them.
+        """
         document = {"id": "0123456789abcdef", "schema": 1, "instance": "test"}
         self.sandbox.vault.write("rotator/installation", document)
 
@@ -156,41 +164,44 @@ class Stand:
 
     # --- the command line ------------------------------------------------------------------------
 
-    def call(self, *words: str, **environment: str) -> Result:
+    def call(self, *arguments: str, **environment: str) -> Result:
         """Run a command in this process."""
-        with untouched_logs():
+        with preserve_logging():
             return CliRunner().invoke(
                 cli,
-                ["--config", str(self.path), *words],
+                ["--config", str(self.path), *arguments],
                 env={**self.environment, **environment},
                 prog_name="rotator",
             )
 
-    def document(self, *words: str, code: int = 0) -> Any:
+    def document(self, *arguments: str, code: int = 0) -> Any:
         """Run a command in this process and return the JSON document that it printed."""
-        result = self.call(*words, "--json")
+        result = self.call(*arguments, "--json")
         assert result.exit_code == code, result.output
         return json.loads(result.stdout.splitlines()[-1])
 
     def least_token(self, *, sees_others: bool = False) -> str:
-        """Return a Vault token with the policy that `vault-policy` prints, with or without its last lines."""
-        printed = self.call("vault-policy").stdout
-        printed = printed.replace("# path", "path") if sees_others else printed
-        rules = re.findall(r'^path "(.+)" \{ capabilities = \[(.+)\] \}$', printed, re.MULTILINE)
-        allowed = {path: set(re.findall(r"\w+", rest)) for path, rest in rules}
+        """Return a Vault token with the least-privilege policy that `vault-policy` prints.
+
+        With `sees_others`, the policy includes the optional rules that are printed as comments.
+        """
+        policy = self.call("vault-policy").stdout
+        policy = policy.replace("# path", "path") if sees_others else policy
+        rules = re.findall(r'^path "(.+)" \{ capabilities = \[(.+)\] \}$', policy, re.MULTILINE)
+        allowed = {path: set(re.findall(r"\w+", capabilities)) for path, capabilities in rules}
         self.sandbox.vault.add_policy("least", allowed)
         return self.sandbox.vault.add_token(("least",))
 
-    def start(self, *words: str, python: str | None = None, **environment: str) -> Process:
-        """Start a command in a process of its own, through the real entry point or by some code."""
-        arguments = ["--config", str(self.path), *words]
+    def start(self, *arguments: str, python: str | None = None, **environment: str) -> Process:
+        """Start a command in a new process, through the entry point or the code in `python`."""
+        argv = ["--config", str(self.path), *arguments]
         environment = {"PATH": os.environ["PATH"], **self.environment, **environment}
         if self.fork and python is None and can_fork(environment):
-            process = ForkedCommand(arguments, environment, self.folder)
+            process = ForkedCommand(argv, environment, self.folder)
         else:
             entry = [EXECUTABLE] if python is None else [sys.executable, "-c", python]
             process = subprocess.Popen(
-                [*entry, *arguments],
+                [*entry, *argv],
                 env=environment,
                 cwd=self.folder,
                 stdin=subprocess.PIPE,
@@ -202,7 +213,7 @@ class Stand:
         return process
 
     def close(self) -> None:
-        """End what a failed test left running, and close the pipes."""
+        """Kill the processes that a failed test left running, and close all pipes."""
         for process in self._processes:
             if process.poll() is None:
                 process.kill()
@@ -212,48 +223,48 @@ class Stand:
                     pipe.close()
 
     def run(
-        self, *words: str, given: str | None = None, **environment: str
+        self, *arguments: str, given: str | None = None, **environment: str
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command in a process of its own, give it some input, and wait for it."""
-        process = self.start(*words, **environment)
+        """Run a command in a new process with `given` as standard input, and wait for it."""
+        process = self.start(*arguments, **environment)
         out, err = process.communicate(given, timeout=240)
-        return subprocess.CompletedProcess(words, process.returncode, out, err)
+        return subprocess.CompletedProcess(arguments, process.returncode, out, err)
 
-    # --- the world as it is ------------------------------------------------------------------------
+    # --- state of the services -------------------------------------------------------------------
 
     def value(self, name: str = "billing-api") -> str:
-        """Return the plaintext that a target serves."""
-        found: str = self.sandbox.vault.read(f"apps/{name}")["data"][FIELD]
-        return found
+        """Return the plaintext key in a target's secret."""
+        plaintext: str = self.sandbox.vault.read(f"apps/{name}")["data"][FIELD]
+        return plaintext
 
     def served(self, name: str = "billing-api") -> str:
         """Return the hash of the key that a target serves."""
         return hashlib.sha256(self.value(name).encode()).hexdigest()
 
     def make_key(self, name: str = "made by hand") -> str:
-        """Make a key as a person would, and return its plaintext."""
+        """Create a key outside rotator, as an operator would, and return its plaintext."""
         bearer = f"Bearer {self.sandbox.management_key}"
-        made: str = self.sandbox.account.create_key(bearer, {"name": name})["key"]
-        return made
+        plaintext: str = self.sandbox.account.create_key(bearer, {"name": name})["key"]
+        return plaintext
 
     def put(self, value: str, name: str = "billing-api") -> None:
-        """Write a target's field as a person would."""
+        """Overwrite a target's secret outside rotator, so that its field contains `value`."""
         self.sandbox.vault.write(f"apps/{name}", {FIELD: value})
 
     def issued(self) -> dict[str, dict[str, Any]]:
-        """Return every key but management keys, by hash, deleted ones too."""
+        """Return all keys by hash, including deleted keys but excluding management keys."""
         return {
             key["hash"]: key for key in self.sandbox.account.all_keys() if not key["management"]
         }
 
     def events(self) -> list[dict[str, Any]]:
-        """Return the audit trail."""
+        """Return the events in the audit trail."""
         if not self.audit.exists():
             return []
         return [json.loads(line) for line in self.audit.read_text().splitlines()]
 
     def state(self) -> str:
-        """Return everything that both services hold, as text to compare."""
+        """Return all secrets and keys as text, so that a test can check that nothing changed."""
         secrets = {
             path: {number: version.data for number, version in versions.items()}
             for path, versions in self.sandbox.vault.secrets.items()
@@ -262,8 +273,8 @@ class Stand:
 
 
 @contextmanager
-def untouched_logs() -> Iterator[None]:
-    """Undo what a command does to the logs of this process."""
+def preserve_logging() -> Iterator[None]:
+    """Restore this process's logging configuration after a command has changed it."""
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     try:
@@ -275,13 +286,17 @@ def untouched_logs() -> Iterator[None]:
 
 
 def eventually(check: Callable[[], Any], what: str, seconds: float = 120.0) -> Any:
-    """Poll until `check` returns something true, and return that."""
+    """Poll until `check` returns a true value, and return that value.
+
+    Raises:
+        AssertionError: `seconds` have passed. The message names the condition `what`.
+    """
     deadline, pause = time.monotonic() + seconds, threading.Event()
     while True:
         started = time.monotonic()
         if result := check():
             return result
         now = time.monotonic()
-        assert now < deadline, f"still not so after {seconds:.0f} s: {what}"
+        assert now < deadline, f"timed out after {seconds:.0f} s waiting for: {what}"
         # A check that runs whole commands must leave most of the processor to other tests.
         pause.wait(min(max(3 * (now - started), 0.01), 0.5))

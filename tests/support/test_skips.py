@@ -1,4 +1,4 @@
-"""A skip fails the run, however it comes about."""
+"""Every way of skipping a test makes the test run fail."""
 
 import subprocess
 import sys

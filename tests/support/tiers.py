@@ -10,7 +10,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 FULL = os.environ.get("ROTATOR_TEST_FULL") == "1"
-"""Whether tables are run whole and simulations at full length. `make test-full` sets it."""
+"""Whether to run whole tables and full-length simulations. `make test-full` sets it."""
 
 
 def sample(cases: Iterable[T], *, one_in: int, seed: str) -> list[T]:

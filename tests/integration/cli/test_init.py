@@ -31,7 +31,7 @@ from rotator.core.keys.marker import KeyMarker
 from sandbox.server import Sandbox
 from tests.support.paths import EXECUTABLE
 from tests.support.servers.vault_server import VaultServer
-from tests.support.stand import eventually, untouched_logs
+from tests.support.stand import eventually, preserve_logging
 
 
 class Newcomer:
@@ -58,7 +58,7 @@ class Newcomer:
         )
 
     def rotator(self, *words: str, **environment: str | None) -> Result:
-        with untouched_logs():
+        with preserve_logging():
             return CliRunner().invoke(
                 cli,
                 ["--config", str(self.file), *words],

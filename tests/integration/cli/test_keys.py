@@ -18,12 +18,12 @@ from rotator.cli.common.standalone import MANAGEMENT_KEY_ENV_VAR
 from rotator.core.keys.marker import KeyMarker
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
-from tests.support.stand import Stand, Times, untouched_logs
+from tests.support.stand import ShiftedClock, Stand, preserve_logging
 
 
 def call(sandbox: Sandbox, *words: str) -> Result:
     """Run the command with the management key in the environment, and no configuration."""
-    with untouched_logs():
+    with preserve_logging():
         return CliRunner().invoke(
             cli,
             ["keys", "--base-url", sandbox.openrouter_url, *words],
@@ -65,7 +65,7 @@ def test_the_inventory_of_a_large_account_is_right_to_the_cent() -> None:
 
 
 def test_a_person_sees_the_biggest_spender_first_and_three_sentences() -> None:
-    times = Times()
+    times = ShiftedClock()
     times.shift = -timedelta(days=100)
     with Sandbox(now=times) as sandbox:
         make(sandbox, "forgotten")
@@ -120,7 +120,7 @@ def test_the_management_key_may_be_in_a_file(tmp_path: Path) -> None:
         file = tmp_path / "key"
         file.write_text(sandbox.management_key + "\n")
         words = ["keys", "--base-url", sandbox.openrouter_url, "--key-file", str(file)]
-        with untouched_logs():
+        with preserve_logging():
             result = CliRunner().invoke(cli, words, prog_name="rotator")
     assert result.exit_code == 0, result.output
     assert "The account has 0 keys" in result.stdout

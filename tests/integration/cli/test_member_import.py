@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 from rotator.cli.app import cli
 from rotator.core.customers.settings import SETTING_PARSERS
 from tests.integration.daemon.test_customers import GROUP, PLANS, key_of, patch
-from tests.support.stand import CALM, Stand, untouched_logs
+from tests.support.stand import CALM, Stand, preserve_logging
 
 
 @pytest.fixture(autouse=True)
@@ -219,7 +219,7 @@ def test_a_mapping_that_cannot_apply_is_refused(stand: Stand, flags: str, told: 
 def test_standard_input_is_imported_within_the_same_limits(stand: Stand) -> None:
     def pipe(text: str) -> Result:
         words = ["--config", str(stand.path), "member", "import", "-"]
-        with untouched_logs():
+        with preserve_logging():
             return CliRunner().invoke(cli, words, input=text, env=stand.environment)
 
     assert pipe("member,limit\nacme,5\n").exit_code == 0

@@ -27,7 +27,7 @@ from tests.integration.cli.test_proxy_and_tls import Tls
 from tests.repo.test_docs import FENCE
 from tests.repo.test_lists import first_column, part
 from tests.support.paths import ROOT
-from tests.support.stand import Stand, untouched_logs
+from tests.support.stand import Stand, preserve_logging
 
 pytestmark = pytest.mark.usefixtures("instant_sleep")
 
@@ -369,7 +369,7 @@ def without_configuration(stand: Stand, *words: str, given: str | None = None):
         "OPENROUTER_MANAGEMENT_KEY": stand.sandbox.management_key,
     }
     arguments = ["selftest", "--base-url", stand.sandbox.openrouter_url, *words]
-    with pytest.MonkeyPatch.context() as patch, untouched_logs():
+    with pytest.MonkeyPatch.context() as patch, preserve_logging():
         # The machine's own configuration must not be found.
         patch.setattr(standalone, "os", NoFiles)
         return CliRunner().invoke(app.cli, arguments, given, environment)

@@ -14,7 +14,7 @@ import hvac
 import pytest
 
 from tests.integration.cli.test_leaked import leaked, works
-from tests.support.servers.lifetime import end
+from tests.support.servers.lifetime import stop_process
 from tests.support.servers.vault_server import VaultServer, free_port
 from tests.support.stand import FIELD, Stand, eventually
 
@@ -198,7 +198,7 @@ def test_an_agent_in_front_of_vault_does_the_login(
             assert stand.call("run", "--once").exit_code == 0
             assert stand.call("rotate", "billing-api").exit_code == 0
         finally:
-            end(process, 20)
+            stop_process(process, 20)
 
 
 def test_check_warns_of_a_token_and_a_secret_id_that_will_not_last(

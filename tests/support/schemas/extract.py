@@ -126,9 +126,9 @@ def _definition(definition: dict[str, Any], examples: list[dict[str, Any]]) -> d
     }
 
 
-def main(what: str, *files: str) -> None:
+def main(source: str, *files: str) -> None:
     documents = [yaml.safe_load(Path(file).read_bytes()) for file in files]
-    match what:
+    match source:
         case "openrouter":
             target, extract = OPENROUTER, openrouter(*documents)
         case "operators":

@@ -1,6 +1,6 @@
-"""Starts and ends a real Kubernetes API server with its etcd, without nodes.
+"""A real Kubernetes API server with its etcd, but without nodes.
 
-Nothing runs pods here: objects are admitted and stored, and tokens are issued and reviewed.
+No pods run here. The server admits and stores objects, and issues and reviews tokens.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.support.servers.lifetime import Server, end
+from tests.support.servers.lifetime import Server, stop_process
 from tests.support.servers.vault_server import free_port
 
 ADMIN_TOKEN = "admin-token-of-a-test"
@@ -26,10 +26,10 @@ START_SECONDS = 90.0
 
 
 class KubernetesServer(Server):
-    """One API server on a loopback port; use it as a context manager.
+    """An API server on a loopback port. Use it as a context manager.
 
     Args:
-        programs: the folder that holds the programs.
+        programs: the directory that contains `kube-apiserver`, `etcd` and `kubectl`.
     """
 
     def __init__(self, programs: Path) -> None:
@@ -45,61 +45,62 @@ class KubernetesServer(Server):
 
     @property
     def ca_cert(self) -> str:
-        """The certificate by which the API server is known, as PEM."""
+        """The API server's self-signed certificate, as PEM."""
         return (self.home / "certs" / "apiserver.crt").read_text(encoding="utf-8")
 
     @property
     def kubeconfig(self) -> Path:
-        """What KUBECONFIG would name, for an administrator of the cluster."""
+        """The path of the cluster administrator's kubeconfig file."""
         return self.home / "kubeconfig"
 
     def kubectl(
-        self, *words: str, stdin: str | None = None, check: bool = True
+        self, *arguments: str, stdin: str | None = None, check: bool = True
     ) -> subprocess.CompletedProcess[str]:
-        """Run kubectl as the administrator; with `check`, a failure shows what it wrote."""
-        done = subprocess.run(
-            [self.programs / "kubectl", *words],
+        """Run kubectl as the administrator. With `check`, a failure raises with its output."""
+        result = subprocess.run(
+            [self.programs / "kubectl", *arguments],
             check=False,
             capture_output=True,
             text=True,
             input=stdin,
             env=self.environment,
         )
-        if check and done.returncode != 0:
-            raise AssertionError(f"kubectl {' '.join(words)}: {done.stdout}\n{done.stderr}")
-        return done
+        if check and result.returncode != 0:
+            raise AssertionError(f"kubectl {' '.join(arguments)}: {result.stdout}\n{result.stderr}")
+        return result
 
     @property
     def environment(self) -> dict[str, str]:
-        """An environment in which `kubectl` is this server's, and its administrator's."""
+        """Environment variables with which `kubectl` uses this server as the administrator."""
         path = f"{self.programs}:{os.environ.get('PATH', '')}"
         return {"HOME": str(self.home), "PATH": path, "KUBECONFIG": str(self.kubeconfig)}
 
     def start(self) -> None:
-        """Start both and wait until the API is ready.
+        """Start etcd and the API server, and wait until the API is ready.
 
         Raises:
-            RuntimeError: one ended or did not answer in time. The message holds its log's end.
+            RuntimeError: a process exited, or the API was not ready in time. The message contains
+                the end of both logs.
         """
         key = self.home / "service-account.key"
         _run(["openssl", "genrsa", "-out", str(key), "2048"])
         (self.home / "tokens.csv").write_text(
             f'{ADMIN_TOKEN},admin,admin-uid,"system:masters"\n', encoding="utf-8"
         )
-        client, peer = free_port(), free_port()
+        client_port, peer_port = free_port(), free_port()
         self._spawn(
             "etcd",
             f"--data-dir={self.home / 'etcd'}",
-            f"--listen-client-urls=http://127.0.0.1:{client}",
-            f"--advertise-client-urls=http://127.0.0.1:{client}",
-            f"--listen-peer-urls=http://127.0.0.1:{peer}",
-            f"--initial-advertise-peer-urls=http://127.0.0.1:{peer}",
-            f"--initial-cluster=default=http://127.0.0.1:{peer}",
+            f"--listen-client-urls=http://127.0.0.1:{client_port}",
+            f"--advertise-client-urls=http://127.0.0.1:{client_port}",
+            f"--listen-peer-urls=http://127.0.0.1:{peer_port}",
+            f"--initial-advertise-peer-urls=http://127.0.0.1:{peer_port}",
+            f"--initial-cluster=default=http://127.0.0.1:{peer_port}",
             "--unsafe-no-fsync",
         )
         self._spawn(
             "kube-apiserver",
-            f"--etcd-servers=http://127.0.0.1:{client}",
+            f"--etcd-servers=http://127.0.0.1:{client_port}",
             f"--secure-port={self._port}",
             "--bind-address=127.0.0.1",
             f"--cert-dir={self.home / 'certs'}",
@@ -114,9 +115,9 @@ class KubernetesServer(Server):
         self._write_kubeconfig()
 
     def close(self) -> None:
-        """End both and remove their folder."""
+        """Stop both processes and remove their directory."""
         for process in reversed(self._processes):
-            end(process, 20)
+            stop_process(process, 20)
         self._processes.clear()
         shutil.rmtree(self.home, ignore_errors=True)
 
@@ -150,7 +151,7 @@ class KubernetesServer(Server):
     def _is_ready(self) -> bool:
         try:
             context = ssl.create_default_context(cadata=self.ca_cert)
-        except (OSError, ssl.SSLError):  # the certificate is not written yet, or half
+        except (OSError, ssl.SSLError):  # The certificate is not completely written yet.
             return False
         request = urllib.request.Request(
             f"{self.address}/readyz", headers={"Authorization": f"Bearer {ADMIN_TOKEN}"}
@@ -159,8 +160,8 @@ class KubernetesServer(Server):
             urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
         )
         try:
-            with opener.open(request, timeout=5) as answer:
-                return bool(answer.status == 200)
+            with opener.open(request, timeout=5) as response:
+                return bool(response.status == 200)
         except (urllib.error.URLError, OSError):
             return False
 
@@ -185,5 +186,5 @@ class KubernetesServer(Server):
         self.kubeconfig.chmod(0o600)
 
 
-def _run(words: Sequence[str]) -> None:
-    subprocess.run(words, check=True, capture_output=True)
+def _run(command: Sequence[str]) -> None:
+    subprocess.run(command, check=True, capture_output=True)

@@ -1,4 +1,4 @@
-"""What every real server of the tests has in common: it is started on entry, and always ended."""
+"""Starting and stopping the real servers that tests use."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from typing import Self
 
 
 class Server:
-    """Something that is started and closed; a context manager."""
+    """Base class for a server: a context manager that starts it on entry and always closes it."""
 
     def start(self) -> None:
-        """Start it, and wait until it answers."""
+        """Start the server, and wait until it is ready."""
         raise NotImplementedError
 
     def close(self) -> None:
-        """End it; also after a start that failed."""
+        """Stop the server. This is also called after a failed start."""
         raise NotImplementedError
 
     def __enter__(self) -> Self:
@@ -29,8 +29,8 @@ class Server:
         self.close()
 
 
-def end(process: subprocess.Popen[bytes], seconds: float) -> None:
-    """Ask a process to end, and end it where it has not done so in time."""
+def stop_process(process: subprocess.Popen[bytes], seconds: float) -> None:
+    """Send SIGTERM to a process, and SIGKILL if it has not exited after `seconds`."""
     process.terminate()
     try:
         process.wait(timeout=seconds)

@@ -1,4 +1,4 @@
-"""The real server does what the other tests rely on."""
+"""`VaultServer` behaves as the other tests assume."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def client(real_vault: VaultServer) -> hvac.Client:
     return hvac.Client(url=real_vault.address, token=real_vault.root_token)
 
 
-def test_a_wrong_check_and_set_is_refused_by_the_real_vault(client: hvac.Client) -> None:
+def test_a_wrong_check_and_set_is_rejected_by_the_real_vault(client: hvac.Client) -> None:
     kv = client.secrets.kv.v2
     kv.create_or_update_secret("servers/cas", secret={"a": "1"}, cas=0, mount_point="secret")
     with pytest.raises(hvac.exceptions.InvalidRequest, match="did not match the current version"):
@@ -27,7 +27,7 @@ def test_a_wrong_check_and_set_is_refused_by_the_real_vault(client: hvac.Client)
     assert read["data"]["data"] == {"a": "1"}
 
 
-def test_an_outage_ends_on_the_same_address_with_nothing_stored(
+def test_a_restarted_server_has_the_same_address_and_no_data(
     real_vault: VaultServer, client: hvac.Client
 ) -> None:
     client.secrets.kv.v2.create_or_update_secret("servers/gone", {"a": "1"}, mount_point="secret")
@@ -41,7 +41,7 @@ def test_an_outage_ends_on_the_same_address_with_nothing_stored(
         client.secrets.kv.v2.read_secret_metadata("servers/gone", mount_point="secret")
 
 
-def test_a_binary_that_ends_at_once_is_reported_with_its_log(tmp_path: Path) -> None:
+def test_a_binary_that_exits_immediately_is_reported_with_its_log(tmp_path: Path) -> None:
     binary = tmp_path / "vault"
     binary.write_text("#!/bin/sh\necho no such flag >&2\nexit 1\n", encoding="utf-8")
     binary.chmod(0o755)

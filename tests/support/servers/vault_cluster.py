@@ -1,7 +1,7 @@
-"""The real HashiCorp Vault with storage on disk: one node, or three that elect a leader.
+"""A real HashiCorp Vault with persistent storage: one node, or three that elect a leader.
 
-Unlike the development server of `vault_server`, what was stored survives the end of a node, which
-may come by SIGKILL. Each node is unsealed by whoever started it, with the one key of the cluster.
+Unlike with the development server in `vault_server`, stored data survives a restart of a node, even
+after SIGKILL. `VaultCluster` unseals each node that it starts, with the cluster's only unseal key.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from tests.support.servers.lifetime import Server, end
+from tests.support.servers.lifetime import Server, stop_process
 from tests.support.servers.vault_server import free_port
 
 START_SECONDS = 60.0
 
 AUDIT_LOG = "vault-audit.log"
-"""Vault's own record of requests, in the folder of each node."""
+"""The file name of Vault's own audit log, in each node's directory."""
 
 
-class VaultAwayError(Exception):
-    """A node did not answer, or not with success."""
+class VaultUnavailableError(Exception):
+    """A node did not respond, or responded with an error."""
 
 
 class VaultNode:
-    """One server of a cluster, in a folder of its own."""
+    """One server of a cluster, with its own directory."""
 
     def __init__(self, binary: Path, folder: Path, name: str, ports: tuple[int, int]) -> None:
         self.name = name
@@ -51,7 +51,7 @@ class VaultNode:
 
     @property
     def log(self) -> str:
-        """What the server has written so far."""
+        """The server's output so far."""
         path = self.folder / "vault.log"
         return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
 
@@ -68,9 +68,9 @@ class VaultNode:
         (self.folder / "vault.hcl").write_text(text, encoding="utf-8")
 
     def start(self) -> None:
-        """Start the process and wait until it answers; it is sealed then."""
+        """Start the process and wait until it responds. The node is still sealed afterwards."""
         with (self.folder / "vault.log").open("ab") as log:
-            # A HOME and an environment of its own: no token file, no VAULT_* of the developer's.
+            # Isolate the server from the developer's token file and VAULT_* variables.
             self._process = subprocess.Popen(
                 [str(self._binary), "server", f"-config={self.folder / 'vault.hcl'}"],
                 stdin=subprocess.DEVNULL,
@@ -79,19 +79,19 @@ class VaultNode:
                 cwd=self.folder,
                 env={"HOME": str(self.folder), "PATH": os.environ.get("PATH", "")},
             )
-        self.until(lambda: "initialized" in self.call("GET", "sys/seal-status"), "an answer")
+        self.wait_until(lambda: "initialized" in self.call("GET", "sys/seal-status"), "response")
 
     def unseal(self, key: str) -> None:
-        """Unseal it; raft may need a while to let a new node join, in which it refuses."""
+        """Unseal the node, with retries, because a new node rejects this until it joins raft."""
 
-        def opened() -> bool:
+        def try_unseal() -> bool:
             return not self.call("PUT", "sys/unseal", {"key": key})["sealed"]
 
-        self.until(opened, "its unsealing")
+        self.wait_until(try_unseal, "successful unseal")
         self.unsealed = True
 
-    def end(self, *, kill: bool) -> None:
-        """End the process, by SIGKILL or in good order; nothing happens where it does not run."""
+    def stop(self, *, kill: bool) -> None:
+        """Stop the process if it is running: with SIGKILL if `kill` is set, else gracefully."""
         self.unsealed = False
         process, self._process = self._process, None
         if process is None:
@@ -100,12 +100,12 @@ class VaultNode:
             process.kill()
             process.wait()
         else:
-            end(process, 10)
+            stop_process(process, 10)
 
     def call(
         self, method: str, path: str, body: Mapping[str, Any] | None = None, token: str = ""
     ) -> Any:
-        """Send one call and return what it answered; VaultAwayError where it was no success."""
+        """Send a request and return the decoded body, or raise `VaultUnavailableError`."""
         request = urllib.request.Request(
             f"{self.address}/v1/{path}",
             method=method,
@@ -113,45 +113,49 @@ class VaultNode:
             headers={"X-Vault-Token": token} if token else {},
         )
         try:
-            with urllib.request.urlopen(request, timeout=5) as answer:
-                text = answer.read()
+            with urllib.request.urlopen(request, timeout=5) as response:
+                text = response.read()
         except urllib.error.HTTPError as error:
             with error:
-                said = error.read().decode(errors="replace")
-            raise VaultAwayError(f"{method} {path}: {error.code} {said[:300]}") from None
+                message = error.read().decode(errors="replace")
+            raise VaultUnavailableError(f"{method} {path}: {error.code} {message[:300]}") from None
         except OSError as error:
-            raise VaultAwayError(f"{method} {path}: {error}") from None
+            raise VaultUnavailableError(f"{method} {path}: {error}") from None
         return json.loads(text) if text else None
 
-    def until(self, probe: Callable[[], Any], what: str) -> None:
-        """Ask again and again until the answer is true; RuntimeError where it is not in time."""
-        deadline, last = time.monotonic() + START_SECONDS, ""
+    def wait_until(self, probe: Callable[[], Any], what: str) -> None:
+        """Poll until `probe` returns a true value.
+
+        Raises:
+            RuntimeError: the node exited, or the wait timed out.
+        """
+        deadline, last_error = time.monotonic() + START_SECONDS, ""
         while time.monotonic() < deadline and self.running:
             try:
                 if probe():
                     return
-            except VaultAwayError as error:
-                last = str(error)
+            except VaultUnavailableError as error:
+                last_error = str(error)
             time.sleep(0.05)
-        raise RuntimeError(f"{self.name} of Vault: no {what}: {last}\n{self.log[-3000:]}")
+        raise RuntimeError(f"Vault {self.name}: no {what}: {last_error}\n{self.log[-3000:]}")
 
 
 class VaultCluster(Server):
-    """One node with file storage or raft, or three with raft. Use it as a context manager.
+    """One node with file or raft storage, or three with raft. Use it as a context manager.
 
     Args:
-        binary: the server.
-        folder: where the nodes keep everything; made if need be.
-        size: 1 or 3.
-        raft: whether a single node has the storage of a cluster, which takes no large entries.
+        binary: the Vault executable.
+        folder: the parent of the nodes' directories. It is created if necessary.
+        size: the number of nodes, 1 or 3.
+        raft: whether a single node also uses raft storage, which rejects large entries.
     """
 
     def __init__(self, binary: Path, folder: Path, size: int, *, raft: bool = False) -> None:
         self._raft = raft or size > 1
         ports = [(free_port(), free_port()) for _ in range(size)]
         self.nodes = [
-            VaultNode(binary, folder / f"vault-{number}", f"node-{number}", each)
-            for number, each in enumerate(ports, 1)
+            VaultNode(binary, folder / f"vault-{number}", f"node-{number}", node_ports)
+            for number, node_ports in enumerate(ports, 1)
         ]
         self.root_token = ""
         self._unseal_key = ""
@@ -164,26 +168,27 @@ class VaultCluster(Server):
 
     @property
     def secrets(self) -> tuple[str, str]:
-        """The root token and the key that unseals."""
+        """The root token and the unseal key."""
         return self.root_token, self._unseal_key
 
     def ready(self) -> list[tuple[str, int]]:
-        """Where a load balancer may send calls: every node that runs and was unsealed."""
+        """Return the host and port of each running, unsealed node, for a load balancer."""
         return [("127.0.0.1", node.port) for node in self.nodes if node.running and node.unsealed]
 
     def start(self) -> None:
-        """Start and initialise all nodes, mount KV version 2 at `secret/`, switch audit on."""
+        """Start and initialize all nodes, mount KV version 2 at `secret/`, and enable auditing."""
         for node in self.nodes:
             node.configure(self._storage(node))
             node.start()
         first = self.nodes[0]
-        made = first.call("PUT", "sys/init", {"secret_shares": 1, "secret_threshold": 1})
-        self.root_token, self._unseal_key = made["root_token"], made["keys"][0]
+        credentials = first.call("PUT", "sys/init", {"secret_shares": 1, "secret_threshold": 1})
+        self.root_token, self._unseal_key = credentials["root_token"], credentials["keys"][0]
         for node in self.nodes:
             node.unseal(self._unseal_key)
-        first.until(lambda: self.leader() is not None, "leader")
-        if len(self.nodes) > 1:  # Killed before all vote, the rest never elects another.
-            first.until(lambda: self.voters() == len(self.nodes), "full number of voters")
+        first.wait_until(lambda: self.leader() is not None, "leader")
+        # If the leader is killed before all nodes are voters, the others cannot elect a new one.
+        if len(self.nodes) > 1:
+            first.wait_until(lambda: self.voters() == len(self.nodes), "full number of voters")
         self._mount()
 
     def _storage(self, node: VaultNode) -> str:
@@ -191,9 +196,9 @@ class VaultCluster(Server):
         if not self._raft:
             return f'storage "file" {{\n  path = "{data}"\n}}\n'
         joins = "".join(
-            f'  retry_join {{\n    leader_api_addr = "{each.address}"\n  }}\n'
-            for each in self.nodes
-            if each is not node
+            f'  retry_join {{\n    leader_api_addr = "{peer.address}"\n  }}\n'
+            for peer in self.nodes
+            if peer is not node
         )
         return (
             f'storage "raft" {{\n  path = "{data}"\n  node_id = "{node.name}"\n'
@@ -203,51 +208,51 @@ class VaultCluster(Server):
     def _mount(self) -> None:
         first = self.nodes[0]
         kv = {"type": "kv", "options": {"version": "2"}}
-        first.until(lambda: self.call("POST", "sys/mounts/secret", kv) is None, "KV engine")
+        first.wait_until(lambda: self.call("POST", "sys/mounts/secret", kv) is None, "KV engine")
         device = {"type": "file", "options": {"file_path": AUDIT_LOG}}
         self.call("PUT", "sys/audit/file", device)
-        first.until(
+        first.wait_until(
             lambda: self.call("POST", "secret/data/is-it-there", {"data": {}}), "KV version 2"
         )
 
     def call(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> Any:
-        """Send one call with the root token; standby nodes hand it on to the leader."""
-        last = VaultAwayError("no node is unsealed")
+        """Send a request with the root token. Standby nodes forward it to the leader."""
+        last_error = VaultUnavailableError("no node is unsealed")
         for node in self.nodes:
             if node.running and node.unsealed:
                 try:
                     return node.call(method, path, body, self.root_token)
-                except VaultAwayError as error:
-                    last = error
-        raise last
+                except VaultUnavailableError as error:
+                    last_error = error
+        raise last_error
 
     def leader(self) -> VaultNode | None:
-        """The node that is active, or None while there is none."""
+        """Return the active node, or None while there is no leader."""
         for node in self.nodes:
             if not node.running or not node.unsealed:
                 continue
             try:
-                node.call("GET", "sys/health")  # A standby answers 429.
+                node.call("GET", "sys/health")  # A standby responds with 429.
                 return node
-            except VaultAwayError:
+            except VaultUnavailableError:
                 continue
         return None
 
     def voters(self) -> int:
-        """How many nodes of the raft configuration vote."""
-        found = self.call("GET", "sys/storage/raft/configuration")
-        return sum(bool(each["voter"]) for each in found["data"]["config"]["servers"])
+        """Return the number of voters in the raft configuration."""
+        configuration = self.call("GET", "sys/storage/raft/configuration")
+        return sum(bool(server["voter"]) for server in configuration["data"]["config"]["servers"])
 
-    def restart(self, node: VaultNode, *, kill: bool, away: float = 0.0) -> None:
-        """End a node, leave it away for so many seconds, start and unseal it, wait for a leader."""
+    def restart(self, node: VaultNode, *, kill: bool, downtime: float = 0.0) -> None:
+        """Stop a node for `downtime` seconds, then start and unseal it, and wait for a leader."""
         with self._lock:
-            node.end(kill=kill)
-            time.sleep(away)
+            node.stop(kill=kill)
+            time.sleep(downtime)
             node.start()
             node.unseal(self._unseal_key)
-            node.until(lambda: self.leader() is not None, "leader")
+            node.wait_until(lambda: self.leader() is not None, "leader")
 
     def close(self) -> None:
-        """End all nodes; their folders stay."""
+        """Kill all nodes, but keep their directories."""
         for node in self.nodes:
-            node.end(kill=True)
+            node.stop(kill=True)

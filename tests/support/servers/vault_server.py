@@ -1,6 +1,6 @@
-"""Starts and ends the real HashiCorp Vault, in its in-memory development mode.
+"""A real HashiCorp Vault server in its in-memory development mode.
 
-Development mode mounts a KV version 2 engine at ``secret/`` and starts unsealed. Its data is gone
+Development mode mounts a KV version 2 engine at ``secret/`` and starts unsealed. Its data is lost
 when it stops.
 """
 
@@ -17,14 +17,14 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.support.servers.lifetime import Server, end
+from tests.support.servers.lifetime import Server, stop_process
 
 ROOT_TOKEN = "root-token-of-a-test"
 START_SECONDS = 30.0
 
 
 def free_port() -> int:
-    """A TCP port of the loopback interface that nothing listens on at this moment."""
+    """Return a TCP port on the loopback interface that is currently unused."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port: int = probe.getsockname()[1]
@@ -32,14 +32,14 @@ def free_port() -> int:
 
 
 class VaultServer(Server):
-    """One development server on a loopback port, which keeps its address through stop and start.
+    """A development server on a loopback port. Use it as a context manager.
 
-    Use it as a context manager. ``stop`` and ``start`` make an outage. What was stored does not
-    survive a stop.
+    Call ``stop`` and ``start`` to simulate an outage. The address stays the same, but the stored
+    data is lost.
     """
 
     def __init__(self, binary: Path, *, tls: bool = False) -> None:
-        """Prepare; with `tls` it makes a certificate of its own, and asks callers for theirs."""
+        """With `tls`, the server generates its certificate and requests client certificates."""
         self._binary = binary
         self._tls = tls
         self._home = Path(tempfile.mkdtemp(prefix="rotator-vault-"))
@@ -48,30 +48,30 @@ class VaultServer(Server):
 
     @property
     def address(self) -> str:
-        """The base URL, as VAULT_ADDR would hold it."""
+        """The base URL, as in VAULT_ADDR."""
         return f"{'https' if self._tls else 'http'}://127.0.0.1:{self._port}"
 
     @property
     def ca_cert(self) -> Path:
-        """The authority of a server with TLS."""
+        """The CA certificate of a server with TLS."""
         return self._home / "vault-ca.pem"
 
     @property
     def root_token(self) -> str:
-        """A token that may do everything."""
         return ROOT_TOKEN
 
     @property
     def log(self) -> str:
-        """What the server has written so far."""
+        """The server's output so far."""
         path = self._home / "vault.log"
         return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
 
     def start(self) -> None:
-        """Start the server and wait until it is unsealed; nothing happens where it runs.
+        """Start the server unless it is running, and wait until it is unsealed.
 
         Raises:
-            RuntimeError: It ended or did not answer in time. The message holds its log's end.
+            RuntimeError: the server exited or was not ready in time. The message contains the end
+                of its log.
         """
         if self._process is not None:
             return
@@ -86,7 +86,7 @@ class VaultServer(Server):
         if self._tls:
             command += ["-dev-tls", f"-dev-tls-cert-dir={self._home}"]
         with (self._home / "vault.log").open("ab") as log:
-            # A HOME and an environment of its own: no token file, no VAULT_* of the developer's.
+            # Isolate the server from the developer's token file and VAULT_* variables.
             self._process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
@@ -95,20 +95,20 @@ class VaultServer(Server):
                 cwd=self._home,
                 env={"HOME": str(self._home), "PATH": os.environ.get("PATH", "")},
             )
-        self._wait_until_it_answers()
+        self._wait_until_ready()
 
     def stop(self) -> None:
-        """End the server; nothing happens where it does not run."""
+        """Stop the server if it is running."""
         process, self._process = self._process, None
         if process is not None:
-            end(process, 10)
+            stop_process(process, 10)
 
     def close(self) -> None:
-        """End the server and remove its folder."""
+        """Stop the server and remove its directory."""
         self.stop()
         shutil.rmtree(self._home, ignore_errors=True)
 
-    def _wait_until_it_answers(self) -> None:
+    def _wait_until_ready(self) -> None:
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             if self._process is None or self._process.poll() is not None:
@@ -123,19 +123,19 @@ class VaultServer(Server):
         if not self._tls:
             return http.client.HTTPConnection("127.0.0.1", self._port, timeout=2)
         context = ssl.create_default_context()
-        with contextlib.suppress(OSError):  # it may not be written yet
+        with contextlib.suppress(OSError):  # The certificate may not be written yet.
             context.load_verify_locations(self.ca_cert)
         return http.client.HTTPSConnection("127.0.0.1", self._port, timeout=2, context=context)
 
     def _is_ready(self) -> bool:
-        """Whether it answers as an initialised, unsealed, active server with its KV engine mounted."""
+        """Return whether the server is initialized, unsealed and active, with KV mounted."""
         connection = self._connection()
         try:
             for path in ("/v1/sys/health", "/v1/sys/mounts/secret"):
                 connection.request("GET", path, headers={"X-Vault-Token": ROOT_TOKEN})
-                answer = connection.getresponse()
-                answer.read()
-                if answer.status != 200:
+                response = connection.getresponse()
+                response.read()
+                if response.status != 200:
                     return False
         except OSError:
             return False
