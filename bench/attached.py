@@ -1,4 +1,4 @@
-"""What one rotation asks of OpenRouter if the account's keys are attached to things.
+"""Count the OpenRouter requests of one rotation when keys have guardrails and allowlists.
 
 python -m bench.attached
 """
@@ -24,23 +24,26 @@ def main() -> None:
     keys = parser.parse_args().keys
     target = f'[[target]]\nname = "app"\nsecret = "secret/apps/app"\nfield = "{FIELD}"\n'
     with Sandbox() as sandbox, tempfile.TemporaryDirectory() as folder:
-        account, owner = sandbox.account, f"Bearer {sandbox.management_key}"
+        account, authorization = sandbox.account, f"Bearer {sandbox.management_key}"
         config = write_config(sandbox, Path(folder), target)
         command = [sys.executable, "-m", "rotator", "--config", str(config), "rotate", "app"]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-        made = [account.create_key(owner, {"name": "x"})["data"]["hash"] for _ in range(keys - 1)]
-        served = account.list_keys(owner, {"offset": keys - 1})["data"][0]["hash"]
-        account.add_guardrail(served, *made)
+        other_hashes = [
+            account.create_key(authorization, {"name": "x"})["data"]["hash"]
+            for _ in range(keys - 1)
+        ]
+        served = account.list_keys(authorization, {"offset": keys - 1})["data"][0]["hash"]
+        account.add_guardrail(served, *other_hashes)
         for path in LISTS:
-            account.add_list(path, served, made[0])
+            account.add_list(path, served, other_hashes[0])
         sandbox.calls.reset()
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
         calls = Counter(
-            f"{each.method} {each.path}" for each in sandbox.calls.last() if each.api != "vault"
+            f"{call.method} {call.path}" for call in sandbox.calls.last() if call.api != "vault"
         )
     print(f"OpenRouter calls of one rotate, with {keys} keys that have a guardrail:")
-    for call, times in calls.items():
-        print(f"{times:5}  {call}")
+    for call, count in calls.items():
+        print(f"{count:5}  {call}")
 
 
 if __name__ == "__main__":

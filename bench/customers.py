@@ -1,9 +1,9 @@
-"""What thousands of customers cost: their first keys, a round of rotations, and an idle daemon.
+"""Measure thousands of customers: their first keys, an idle daemon and a round of rotations.
 
 python -m bench.customers --members 10000
 
-Meanwhile a few customers call OpenRouter with the key that Vault serves, daemons are killed, and new
-customers sign up.
+During the round of rotations, some customers call OpenRouter with their served key, daemons are
+killed at random, and new customers sign up.
 """
 
 from __future__ import annotations
@@ -45,76 +45,80 @@ CALM = 'every = "30d"'
 ROUND = 'every = "30s"\nmin_age = "29s"\ngrace = "1h"'
 PER_SECRET = 5000
 PAUSE = threading.Event()
-CHANCE = random.Random(7)  # noqa: S311 - no secret depends on it
+CHANCE = random.Random(7)  # noqa: S311 - not used for secrets
 
 
 class Shop:
-    """Customers, and what the benchmark does to them."""
+    """Simulates the customers and the sign-up service."""
 
-    def __init__(self, place: Servers) -> None:
-        self.place = place
-        self.kv = hvac.Client(place.vault, token=place.vault_token).secrets.kv.v2
+    def __init__(self, services: Servers) -> None:
+        self.services = services
+        self.kv = hvac.Client(services.vault, token=services.vault_token).secrets.kv.v2
         self.http = httpx.Client(timeout=60)
-        self.refused: list[str] = []
+        self.rejected: list[str] = []
         self.calls = 0
         self._names = 0
 
-    def fill(self, members: int) -> None:
-        names = [f"c{number:05}" for number in range(members)]
-        for path, some in (
+    def write_lists(self, count: int) -> None:
+        """Write `count` customers to the two customer lists."""
+        names = [f"c{number:05}" for number in range(count)]
+        for path, listed_names in (
             ("customers", names[:PER_SECRET]),
             ("more-customers", names[PER_SECRET:]),
         ):
-            settings = {name: {"state": "active", "limit": 20 + len(name)} for name in some}
+            settings = {name: {"state": "active", "limit": 20 + len(name)} for name in listed_names}
             self.kv.create_or_update_secret(path, settings)
 
-    def key(self, name: str) -> str | None:
+    def read_key(self, name: str) -> str | None:
+        """Return a customer's served key, or None if the customer has no key yet."""
         try:
-            read = self.kv.read_secret_version(
+            response = self.kv.read_secret_version(
                 f"customer-keys/{name}", raise_on_deleted_version=True
             )
         except hvac.exceptions.InvalidPath:
             return None
-        found: str = read["data"]["data"][FIELD]
-        return found
+        key: str = response["data"]["data"][FIELD]
+        return key
 
     def sign_up(self, name: str) -> float:
         """Add a customer, and return the seconds until its key is in Vault."""
-        url = f"{self.place.vault}/v1/secret/data/more-customers"
+        url = f"{self.services.vault}/v1/secret/data/more-customers"
         headers = {
-            "X-Vault-Token": self.place.vault_token,
+            "X-Vault-Token": self.services.vault_token,
             "Content-Type": "application/merge-patch+json",
         }
         self.http.patch(url, headers=headers, json={"data": {name: {}}}).raise_for_status()
-        began = time.perf_counter()
-        while self.key(name) is None:
+        started = time.perf_counter()
+        while self.read_key(name) is None:
             PAUSE.wait(0.05)
-        return time.perf_counter() - began
+        return time.perf_counter() - started
 
-    def consume(self, members: int, over: threading.Event) -> None:
-        """Call OpenRouter as random customers, each with the key that Vault serves now."""
+    def consume(self, count: int, stopped: threading.Event) -> None:
+        """Call OpenRouter as random customers with their served keys, until `stopped` is set."""
         client = httpx.Client(timeout=60)
-        while not over.is_set():
-            name = f"c{CHANCE.randrange(members):05}"
-            if key := self.key(name):
+        while not stopped.is_set():
+            name = f"c{CHANCE.randrange(count):05}"
+            if key := self.read_key(name):
                 headers = {"Authorization": f"Bearer {key}"}
-                answer = client.get(f"{self.place.openrouter}/key", headers=headers)
+                response = client.get(f"{self.services.openrouter}/key", headers=headers)
                 self.calls += 1
-                if answer.status_code != 200:
-                    self.refused.append(name)
+                if response.status_code != 200:
+                    self.rejected.append(name)
             PAUSE.wait(0.02)
 
 
 class Daemon:
-    def __init__(self, place: Servers, name: str, policy: str, watch: str) -> None:
-        self._path = place.folder / f"{name}.toml"
-        command = place.configure(())
+    """A ``rotator run`` process with its own configuration, log and audit trail."""
+
+    def __init__(self, services: Servers, name: str, policy: str, watch: str) -> None:
+        self._path = services.folder / f"{name}.toml"
+        command = services.configure(())
         head = Path(command[-1]).read_text().replace("audit.jsonl", f"{name}.jsonl")
         head = head.replace("6000", "6000\nwrites_per_day = 1000000")
         self._path.write_text(head + GROUP.format(policy=policy, watch=watch))
         self._command = [*command[:-1], str(self._path), "run"]
-        self._environment = place.environment
-        self._log = (place.folder / f"{name}.log").open("a")
+        self._environment = services.environment
+        self._log = (services.folder / f"{name}.log").open("a")
         self.start()
 
     def start(self) -> None:
@@ -127,7 +131,7 @@ class Daemon:
         self.process.wait()
 
     def usage(self) -> tuple[float, float]:
-        """Return the seconds of processor time so far, and the MiB of memory."""
+        """Return the daemon's CPU time in seconds and its resident memory in MiB."""
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(") ")[2].split()
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         ticks = int(fields[11]) + int(fields[12])
@@ -135,39 +139,41 @@ class Daemon:
         return ticks / os.sysconf("SC_CLK_TCK"), memory
 
 
-def served(place: Servers, *daemons: str) -> int:
-    """Return how many customers got a key from some daemons, by their audit trails."""
-    trails = [place.folder / f"{name}.jsonl" for name in daemons]
-    lines = [line for each in trails if each.exists() for line in each.read_text().splitlines()]
-    whole = (line for line in lines if '"secret.publish"' in line and line.endswith("}"))
-    events = (json.loads(line) for line in whole)
-    found = {each["target"] for each in events if each["phase"] == "outcome"}
-    return sum(each.startswith("customers/c") for each in found)  # and no new customers
+def served(services: Servers, *daemons: str) -> int:
+    """Count the original customers for whom the daemons' audit trails record a published key."""
+    trails = [services.folder / f"{name}.jsonl" for name in daemons]
+    lines = [line for trail in trails if trail.exists() for line in trail.read_text().splitlines()]
+    complete_lines = (line for line in lines if '"secret.publish"' in line and line.endswith("}"))
+    events = (json.loads(line) for line in complete_lines)
+    targets = {event["target"] for event in events if event["phase"] == "outcome"}
+    return sum(target.startswith("customers/c") for target in targets)  # Excludes new sign-ups.
 
 
-def until(done: Callable[[], int], wanted: int, what: str, during: Callable[[], None]) -> float:
-    """Wait until enough is done, telling how far it is; return the seconds that it took."""
-    began = told = time.perf_counter()
-    while (count := done()) < wanted:
-        during()
+def until(
+    count_done: Callable[[], int], goal: int, label: str, on_poll: Callable[[], None]
+) -> float:
+    """Poll until `count_done` reaches `goal`, print progress, and return the elapsed seconds."""
+    started = last_printed = time.perf_counter()
+    while (count := count_done()) < goal:
+        on_poll()
         PAUSE.wait(1)
-        if time.perf_counter() - told > 15:
-            told = time.perf_counter()
-            print(f"    {count} of {wanted} {what} after {told - began:.0f} s", flush=True)
-    return time.perf_counter() - began
+        if time.perf_counter() - last_printed > 15:
+            last_printed = time.perf_counter()
+            print(f"    {count} of {goal} {label} after {last_printed - started:.0f} s", flush=True)
+    return time.perf_counter() - started
 
 
 @contextmanager
 def on_raft() -> Iterator[Servers]:
-    """Give a simulated OpenRouter, and a real Vault that stores on disk as in production."""
+    """Yield a simulated OpenRouter, and a real Vault with Raft storage on disk as in production."""
     binary = find_program("vault")
     with ExitStack() as stack:
-        place = stack.enter_context(servers())
-        cluster = stack.enter_context(VaultCluster(binary, place.folder, 1, raft=True))
+        services = stack.enter_context(servers())
+        cluster = stack.enter_context(VaultCluster(binary, services.folder, 1, raft=True))
         yield Servers(
-            place.folder,
-            place.openrouter,
-            place.management_key,
+            services.folder,
+            services.openrouter,
+            services.management_key,
             cluster.address,
             cluster.root_token,
         )
@@ -176,50 +182,57 @@ def on_raft() -> Iterator[Servers]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--members", type=int, default=10_000)
-    members = parser.parse_args().members
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that nothing is left running
-    with on_raft() as place, ExitStack() as daemons:
-        shop, over = Shop(place), threading.Event()
-        shop.fill(members)
-        print(f"{members} customers")
-        one = Daemon(place, "one", CALM, "1m")
-        daemons.callback(one.kill)
-        took = until(lambda: served(place, "one"), members, "first keys", lambda: None)
-        print(f"  first keys          {took:7.0f} s   {members / took:.0f} a second", flush=True)
+    customer_count = parser.parse_args().members
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind, to stop the child processes.
+    with on_raft() as services, ExitStack() as daemons:
+        customers, stopped = Shop(services), threading.Event()
+        customers.write_lists(customer_count)
+        print(f"{customer_count} customers")
+        first_daemon = Daemon(services, "one", CALM, "1m")
+        daemons.callback(first_daemon.kill)
+        seconds = until(lambda: served(services, "one"), customer_count, "first keys", lambda: None)
+        print(
+            f"  first keys          {seconds:7.0f} s   {customer_count / seconds:.0f} a second",
+            flush=True,
+        )
         PAUSE.wait(65)
-        before = one.usage()[0]
+        before = first_daemon.usage()[0]
         PAUSE.wait(50)
-        used, memory = one.usage()
-        print(f"  idle                {(used - before) / 0.5:7.2f} % of a processor")
+        after, memory = first_daemon.usage()
+        print(f"  idle                {(after - before) / 0.5:7.2f} % of a core")
         print(f"  memory              {memory:7.0f} MiB", flush=True)
-        one.kill()
+        first_daemon.kill()
 
-        consumer = threading.Thread(target=shop.consume, args=(members, over))
+        consumer = threading.Thread(target=customers.consume, args=(customer_count, stopped))
         consumer.start()
-        two = [Daemon(place, name, ROUND, "1m") for name in "ab"]
-        for each in two:
-            daemons.callback(each.kill)
+        replicas = [Daemon(services, name, ROUND, "1m") for name in "ab"]
+        for replica in replicas:
+            daemons.callback(replica.kill)
         latencies: list[float] = []
 
-        def trouble() -> None:
-            if not served(place, "a", "b"):
+        def sign_up_and_crash() -> None:
+            if not served(services, "a", "b"):
                 return
-            latencies.append(shop.sign_up(f"new-{len(latencies)}"))
+            latencies.append(customers.sign_up(f"new-{len(latencies)}"))
             if CHANCE.random() < 0.01:
-                victim = CHANCE.choice(two)
+                victim = CHANCE.choice(replicas)
                 victim.kill()
                 victim.start()
 
-        took = until(lambda: served(place, "a", "b"), members, "rotations", trouble)
-        for each in two:
-            each.kill()
-        over.set()
+        seconds = until(
+            lambda: served(services, "a", "b"), customer_count, "rotations", sign_up_and_crash
+        )
+        for replica in replicas:
+            replica.kill()
+        stopped.set()
         consumer.join()
         latencies.sort()
-        middle, worst = latencies[len(latencies) // 2], latencies[-1]
-        print(f"  a round, 2 daemons  {took:7.0f} s   {members / took:.0f} a second")
-        print(f"  sign-up to key      {middle:7.1f} s   at most {worst:.1f} s, of {len(latencies)}")
-        print(f"  calls refused       {len(shop.refused):7}     of {shop.calls}")
+        median_latency, max_latency = latencies[len(latencies) // 2], latencies[-1]
+        print(f"  a round, 2 daemons  {seconds:7.0f} s   {customer_count / seconds:.0f} a second")
+        print(
+            f"  sign-up to key      {median_latency:7.1f} s   at most {max_latency:.1f} s, of {len(latencies)}"
+        )
+        print(f"  calls rejected      {len(customers.rejected):7}     of {customers.calls}")
 
 
 if __name__ == "__main__":

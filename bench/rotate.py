@@ -1,4 +1,4 @@
-"""What `rotate` costs: its calls, and its time beside a bare loop of the same calls.
+"""Count the requests of `rotate`, and compare its time with a bare loop of the same requests.
 
 python -m bench.rotate
 """
@@ -29,7 +29,7 @@ THREADS = 8  # rotator's default
 
 
 def vault_calls() -> None:
-    """Print the calls to Vault of one `rotate NAME` whose target has been rotated before."""
+    """Print the Vault requests of one `rotate NAME` for a target that was rotated before."""
     with Sandbox() as sandbox, tempfile.TemporaryDirectory() as folder:
         target = f'[[target]]\nname = "app"\nsecret = "secret/apps/app"\nfield = "{FIELD}"\n'
         config = write_config(sandbox, Path(folder), target)
@@ -38,16 +38,18 @@ def vault_calls() -> None:
         sandbox.calls.reset()
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
         calls = [
-            f"{each.method} {each.path}" for each in sandbox.calls.last() if each.api == "vault"
+            f"{call.method} {call.path}" for call in sandbox.calls.last() if call.api == "vault"
         ]
-    once = [each for each in calls if each.endswith("/installation")]
-    print(f"Vault calls of one rotate: {len(calls) - len(once)}, and {len(once)} at its start")
-    for each in calls:
-        print(f"  {each}")
+    startup_calls = [call for call in calls if call.endswith("/installation")]
+    print(
+        f"Vault calls of one rotate: {len(calls) - len(startup_calls)}, and {len(startup_calls)} at its start"
+    )
+    for call in calls:
+        print(f"  {call}")
 
 
 def calls_for_each_rotation() -> None:
-    """Print the calls that a second target adds to `rotate --all`: those that are not shared."""
+    """Print the requests that a second target adds to `rotate --all`: the cost per rotation."""
     counts = []
     for names in (["a"], ["a", "b"]):
         with Sandbox() as sandbox, tempfile.TemporaryDirectory() as folder:
@@ -57,48 +59,48 @@ def calls_for_each_rotation() -> None:
             config = write_config(sandbox, Path(folder), "".join(targets))
             command = [sys.executable, "-m", "rotator", "--config", str(config), "rotate", "--all"]
             subprocess.run(command, check=True, capture_output=True)
-            # Listings are repeated for a key that is less than a second old.
+            # Advance the clock, because rotator repeats listings for a key under a second old.
             sandbox.vault.now = lambda: SystemClock().now() + timedelta(seconds=5)
             sandbox.calls.reset()
             subprocess.run(command, check=True, capture_output=True)
             counts.append(Counter(call.api for call in sandbox.calls.last()))
     added = counts[1] - counts[0]
     print(
-        f"Each further rotation: {added['vault']} calls to Vault, {added['openrouter']} to OpenRouter"
+        f"Each additional rotation: {added['vault']} calls to Vault, {added['openrouter']} to OpenRouter"
     )
 
 
 def timed(command: list[str], *, check: bool = True, **options: Any) -> tuple[float, float]:
-    """Run a command; return its seconds, and those for which it kept a processor busy."""
+    """Run a command, and return its wall-clock time and its CPU time in seconds."""
     before, started = resource.getrusage(resource.RUSAGE_CHILDREN), time.perf_counter()
     subprocess.run(command, check=check, stdout=subprocess.DEVNULL, text=True, **options)
     seconds, after = time.perf_counter() - started, resource.getrusage(resource.RUSAGE_CHILDREN)
     return seconds, after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
-def bare_loop(place: Servers, names: list[str]) -> str:
-    """Prepare the bare loop's own secrets, and return what it is given.
+def bare_loop(services: Servers, names: list[str]) -> str:
+    """Write the secrets for `bench.bare`, and return its parameters as JSON.
 
-    Its documents are those that rotator wrote in its last rotation.
+    The baseline writes the same ledger documents that rotator wrote in its last rotation.
     """
-    vault = hvac.Client(place.vault, token=place.vault_token).secrets.kv.v2
+    vault = hvac.Client(services.vault, token=services.vault_token).secrets.kv.v2
 
     def ledger(version: int | None = None) -> dict[str, Any]:
         path = f"rotator/targets/{names[0]}"
-        found = vault.read_secret_version(path, version=version, raise_on_deleted_version=True)
-        data: dict[str, Any] = found["data"]
+        response = vault.read_secret_version(path, version=version, raise_on_deleted_version=True)
+        data: dict[str, Any] = response["data"]
         return data
 
-    last = ledger()
-    promoted, claimed = last["data"], ledger(last["metadata"]["version"] - 1)["data"]
+    latest = ledger()
+    promoted, claimed = latest["data"], ledger(latest["metadata"]["version"] - 1)["data"]
     for name in names:
         vault.create_or_update_secret(f"bare/ledgers/{name}", promoted)
         vault.create_or_update_secret(f"bare/apps/{name}", {FIELD: "none yet"})
-    given = {
-        "openrouter": place.openrouter,
-        "management_key": place.management_key,
-        "vault": place.vault,
-        "vault_token": place.vault_token,
+    parameters = {
+        "openrouter": services.openrouter,
+        "management_key": services.management_key,
+        "vault": services.vault,
+        "vault_token": services.vault_token,
         "field": FIELD,
         "names": names,
         "threads": THREADS,
@@ -107,33 +109,33 @@ def bare_loop(place: Servers, names: list[str]) -> str:
         "claimed": claimed,
         "promoted": promoted,
     }
-    return json.dumps(given)
+    return json.dumps(parameters)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--targets", type=int, default=400)
     parser.add_argument("--runs", type=int, default=5)
-    chosen = parser.parse_args()
+    arguments = parser.parse_args()
     vault_calls()
     calls_for_each_rotation()
-    names = [f"target-{number:04}" for number in range(chosen.targets)]
-    with servers() as place:
-        rotate = [*place.configure(names), "rotate", "--all"]
-        for _ in range(2):  # the first one makes the ledgers, the second has a key to replace
-            timed(rotate, env=place.environment)
-        given = bare_loop(place, names)
+    names = [f"target-{number:04}" for number in range(arguments.targets)]
+    with servers() as services:
+        rotate = [*services.configure(names), "rotate", "--all"]
+        for _ in range(2):  # Warm up: the first run creates the ledgers, the second replaces a key.
+            timed(rotate, env=services.environment)
+        parameters = bare_loop(services, names)
         bare, product = [], []
-        for _ in range(chosen.runs):
-            bare.append(timed([sys.executable, "-m", "bench.bare"], input=given))
-            product.append(timed(rotate, env=place.environment))
-    print(f"\nrotate --all: {chosen.targets} targets, {THREADS} threads, a real Vault")
-    print(f"{'':12}{'seconds':>9}{'processor':>11}   medians of {chosen.runs}")
-    rows = [[median(each) for each in zip(*runs, strict=True)] for runs in (bare, product)]
+        for _ in range(arguments.runs):
+            bare.append(timed([sys.executable, "-m", "bench.bare"], input=parameters))
+            product.append(timed(rotate, env=services.environment))
+    print(f"\nrotate --all: {arguments.targets} targets, {THREADS} threads, a real Vault")
+    print(f"{'':12}{'seconds':>9}{'CPU':>11}   medians of {arguments.runs}")
+    rows = [[median(samples) for samples in zip(*runs, strict=True)] for runs in (bare, product)]
     for name, row in zip(("bare loop", "rotator"), rows, strict=True):
         print(f"{name:12}{row[0]:9.2f}{row[1]:11.2f}")
-    ratios = [theirs / ours for ours, theirs in zip(*rows, strict=True)]
-    print(f"{'ratio':12}{ratios[0]:9.2f}{ratios[1]:11.2f}   wanted: 1.25")
+    ratios = [measured / baseline for baseline, measured in zip(*rows, strict=True)]
+    print(f"{'ratio':12}{ratios[0]:9.2f}{ratios[1]:11.2f}   target: 1.25")
 
 
 if __name__ == "__main__":

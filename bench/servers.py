@@ -1,6 +1,6 @@
-"""What the benchmarks run against: OpenRouter and Vault, each in a process of its own.
+"""The servers for the benchmarks: a simulated OpenRouter and a real Vault.
 
-In one process with the caller they would share its interpreter lock. Vault is the real server.
+Each server runs in its own process, so that it does not share the benchmark's interpreter lock.
 """
 
 from __future__ import annotations
@@ -38,6 +38,8 @@ TARGET = '[[target]]\nname = "{name}"\nsecret = "secret/apps/{name}"\nfield = "{
 
 @dataclass(frozen=True)
 class Servers:
+    """The addresses and credentials of the running servers, and a temporary directory."""
+
     folder: Path
     openrouter: str
     management_key: str
@@ -45,7 +47,7 @@ class Servers:
     vault_token: str
 
     def configure(self, names: Iterable[str]) -> list[str]:
-        """Write a configuration with these targets; return the command line that uses it."""
+        """Write a configuration with these targets, and return the command line that uses it."""
         path = self.folder / "config.toml"
         head = CONFIG.format(openrouter=self.openrouter, vault=self.vault, folder=self.folder)
         path.write_text(head + "".join(TARGET.format(name=name, field=FIELD) for name in names))
@@ -62,7 +64,8 @@ class Servers:
 
 @contextmanager
 def servers() -> Iterator[Servers]:
-    compileall.compile_dir(Path(rotator.__file__).parent, quiet=1)  # as an installation does
+    """Start both servers, and stop them when the context exits."""
+    compileall.compile_dir(Path(rotator.__file__).parent, quiet=1)  # Like `pip install`.
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         openrouter = stack.enter_context(_sandbox(folder))
@@ -78,21 +81,21 @@ def servers() -> Iterator[Servers]:
 
 @contextmanager
 def _sandbox(folder: Path) -> Iterator[dict[str, str]]:
-    """Serve the sandbox's OpenRouter; give what it prints, such as `{"OpenRouter": URL}`."""
+    """Run the simulated OpenRouter, and yield the values that it prints, by their labels."""
     command = [sys.executable, "-m", "sandbox", "--no-vault"]
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent.parent)}
     process = subprocess.Popen(
         command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True
     )
     assert process.stdout is not None
-    said = {}
+    printed = {}
     for line in process.stdout:
         if line.startswith("Serving"):
             break
         name, _, value = line.strip().partition("  ")
-        said[name] = value.strip()
+        printed[name] = value.strip()
     try:
-        yield said
+        yield printed
     finally:
         process.terminate()
         process.wait()

@@ -1,4 +1,4 @@
-"""What mkdocs.yml cannot say: a link to a file outside docs/ leads to the repository."""
+"""MkDocs hook that rewrites links to files outside docs/ so that they point to the repository."""
 
 from __future__ import annotations
 

@@ -1,11 +1,12 @@
-"""Writes the tables of what the program has, all reasons, and the schema of the audit trail: ``make docs``.
+"""Generates the reference tables, reasons.json and the audit event schema: ``make docs``.
 
-The text of a row stands in the code, beside what it explains. Above each table its page has a line such as
-``<!-- table: reasons from superseded -->``: the rows begin with that one, or else with the first, and end
-where the page's next table of the kind begins.
+The text of each row comes from the source code, next to what the row describes. A page marks each
+generated table with a comment such as ``<!-- table: reasons from superseded -->``. The table starts
+at the row named after ``from``, or at the first row, and ends where the page's next table starts.
 
-The function that makes a ``--json`` document explains its fields in its docstring, below a line such as
-``Fields of status:``. A name such as ``{RetirementStage}`` is replaced by all words of that kind.
+A function that builds a ``--json`` document describes its fields in its docstring, under a heading
+such as ``Fields of status:``. There, a placeholder such as ``{RetirementStage}`` expands to all
+values of that enum.
 """
 
 from __future__ import annotations
@@ -53,77 +54,92 @@ Row = tuple[str, ...]
 
 
 def reasons() -> Iterator[Row]:
+    """Yield the header and a row for each reason code that needs an operator's attention."""
     yield "code", "meaning"
-    yield from ((f"`{each}`", each.meaning) for each in Reason if each.state in ATTENTION_STATES)
+    yield from (
+        (f"`{reason}`", reason.meaning) for reason in Reason if reason.state in ATTENTION_STATES
+    )
 
 
 def metrics() -> Iterator[Row]:
     yield "metric", "labels", "meaning"
-    for each in METRIC_DEFINITIONS:
-        yield f"`{each.name}`", " ".join(f"`{label}`" for label in each.labels), each.help_text
+    for metric in METRIC_DEFINITIONS:
+        yield (
+            f"`{metric.name}`",
+            " ".join(f"`{label}`" for label in metric.labels),
+            metric.help_text,
+        )
 
 
 def settings() -> Iterator[Row]:
+    """Yield the header and a row for each setting, with its default and its docstring.
+
+    A setting with no docstring, or with the same docstring as an earlier setting, refers to the
+    first setting that has the same name.
+    """
     yield "key", "default", "meaning"
     defaults: dict[str, list[str]] = {}
     texts: dict[str, str] = {}
-    first: dict[str, str] = {}
+    first_key_by_name: dict[str, str] = {}
     for key, table, name in keys():
         defaults.setdefault(key, []).append(default(table.model_fields[name]))
         if key in texts:
-            continue  # another login to Vault has it, too
+            continue  # An earlier Vault auth method has the same setting.
         text = texts_below(table).get(name)
-        assert text or name in first, f"below {table.__name__}.{name} there is no text"
-        said = text in texts.values()
-        texts[key] = text if text and not said else f"As for `{first[name]}`."
-        first.setdefault(name, key)
+        assert text or name in first_key_by_name, f"{table.__name__}.{name} needs a docstring"
+        is_duplicate = text in texts.values()
+        texts[key] = text if text and not is_duplicate else f"As for `{first_key_by_name[name]}`."
+        first_key_by_name.setdefault(name, key)
     for key, text in texts.items():
         if key.startswith("group.key."):
             if key == "group.key.limit":
                 yield "`group.key.…`", "", "As for `target.key.…`, but without `ends`."
             continue
-        those = defaults[key]
-        yield f"`{key}`", "required" if "required" in those else " or ".join(those), text
+        key_defaults = defaults[key]
+        yield (
+            f"`{key}`",
+            "required" if "required" in key_defaults else " or ".join(key_defaults),
+            text,
+        )
 
 
 def keys() -> Iterator[tuple[str, type[ConfigTable], str]]:
-    """Yield every key of the file, with its table and its name there."""
+    """Yield each setting's dotted key, the model of its table, and its field name in that model."""
 
-    def inside(
-        table: type[ConfigTable], place: str
-    ) -> Iterator[tuple[str, type[ConfigTable], str]]:
+    def walk(table: type[ConfigTable], prefix: str) -> Iterator[tuple[str, type[ConfigTable], str]]:
         for name, field in table.model_fields.items():
-            inner = [
-                each for each in iter_table_models(field.annotation) if each is not SecretSource
+            nested_models = [
+                model for model in iter_table_models(field.annotation) if model is not SecretSource
             ]
-            if not inner or field.is_required():
-                yield f"{place}{name}", table, name
-            named = "NAME." if get_origin(field.annotation) is Mapping else ""
-            for each in inner:
-                yield from inside(each, f"{place}{name}.{named}")
+            if not nested_models or field.is_required():
+                yield f"{prefix}{name}", table, name
+            name_segment = "NAME." if get_origin(field.annotation) is Mapping else ""
+            for model in nested_models:
+                yield from walk(model, f"{prefix}{name}.{name_segment}")
 
-    yield from inside(TopLevelTable, "")
+    yield from walk(TopLevelTable, "")
     for name, table in TABLE_MODELS.items():
-        yield from inside(table, f"{name}.NAME." if name == "policy" else f"{name}.")
+        yield from walk(table, f"{name}.NAME." if name == "policy" else f"{name}.")
 
 
 @cache
-def texts_below(kind: type) -> dict[str, str]:
-    """Return the text that the source has below each key of a table, or each word of a kind."""
-    found = {}
-    for each in reversed([it for it in kind.__mro__ if it.__module__.startswith("rotator.")]):
-        (tree,) = ast.parse(inspect.getsource(each)).body
+def texts_below(cls: type) -> dict[str, str]:
+    """Return the docstring of each attribute or enum member of a class, parsed from the source."""
+    docstrings = {}
+    for owner in reversed([base for base in cls.__mro__ if base.__module__.startswith("rotator.")]):
+        (tree,) = ast.parse(inspect.getsource(owner)).body
         for pair in pairwise(ast.iter_child_nodes(tree)):
             match pair:
                 case (
                     ast.AnnAssign(ast.Name(name)) | ast.Assign([ast.Name(name)]),
                     ast.Expr(ast.Constant(str(text))),
                 ):
-                    found[name] = text
-    return found
+                    docstrings[name] = text
+    return docstrings
 
 
 def default(field: FieldInfo) -> str:
+    """Format a setting's default for the table: ``required``, ``none`` or the TOML value."""
     if field.is_required():
         return "required"
     value = field.get_default(call_default_factory=True)
@@ -131,7 +147,7 @@ def default(field: FieldInfo) -> str:
 
 
 def written(value: object) -> str:
-    """Return a value that TOML has as text."""
+    """Format a parsed setting, such as a duration, as the string that the configuration uses."""
     match value:
         case timedelta():
             return format_duration(value)
@@ -143,6 +159,7 @@ def written(value: object) -> str:
 
 
 def events() -> Iterator[Row]:
+    """Yield the header and a row for each audit event, with its docstring up to ``Attributes:``."""
     yield "event", "what happens"
     for event in EVENT_TYPES:
         text, _, _ = (inspect.getdoc(event) or "").partition("\n\nAttributes:")
@@ -150,66 +167,81 @@ def events() -> Iterator[Row]:
 
 
 def results() -> Iterator[Row]:
+    """Yield the header and a row for each result code of a command."""
     yield "`result`", "meaning"
-    for each in ResultCode:
-        assert each.name in texts_below(ResultCode), f"Verdict.{each.name} needs a text below it"
-        yield f"`{each}`", texts_below(ResultCode)[each.name]
+    for code in ResultCode:
+        assert code.name in texts_below(ResultCode), f"ResultCode.{code.name} needs a docstring"
+        yield f"`{code}`", texts_below(ResultCode)[code.name]
 
 
 def fields(command: str) -> Iterator[Row]:
+    """Yield the header and a row for each field of a command's ``--json`` output.
+
+    Every documented field must occur in the command's sample in json-samples.json.
+    """
     sample = json.dumps(json.loads((DOCS / "json-samples.json").read_bytes())[command])
     yield "field", "meaning"
     for names, text in (
-        entry for of, each in sections() if of == command for entry in entries(each)
+        entry
+        for documented_command, section in sections()
+        if documented_command == command
+        for entry in entries(section)
     ):
         unknown = [name for name in names if f'"{name}":' not in sample]
         assert not unknown, f"the sample of {command} in json-samples.json has no {unknown}"
-        meaning = re.sub(r"{([A-Z]\w+)}", lambda it: words()[it[1]], text)
+        meaning = re.sub(r"{([A-Z]\w+)}", lambda match: words()[match[1]], text)
         yield ", ".join(f"`{name}`" for name in names), meaning
 
 
 @cache
 def sections() -> list[tuple[str, str]]:
-    """Return each command whose fields a docstring explains, with the rest of that docstring."""
-    # Backwards, so that what `status` says of a target comes before what it says of all.
+    """Return the command and text of each ``Fields of COMMAND:`` section in the CLI's source."""
+    # Reverse order puts the per-target fields of `status` before its top-level fields.
     paths = sorted(ROOT.glob("rotator/cli/**/*.py"), reverse=True)
-    return [found for each in paths for found in FIELDS.findall(each.read_text(encoding="utf-8"))]
+    return [
+        section for path in paths for section in FIELDS.findall(path.read_text(encoding="utf-8"))
+    ]
 
 
 def entries(section: str) -> Iterator[tuple[list[str], str]]:
+    """Parse a ``Fields of`` section, and yield the field names and the text of each entry."""
     for entry in re.split(r"\n(?! {12})", section):
-        found = re.fullmatch(r" {8}(\w+(?:, \w+)*): (.+)", entry, re.DOTALL)
-        assert found, (
-            f'below "Fields of …:", write "name: text", in line with the others: {entry!r}'
+        match = re.fullmatch(r" {8}(\w+(?:, \w+)*): (.+)", entry, re.DOTALL)
+        assert match, (
+            f'under "Fields of …:", write "name: text", indented like the other entries: {entry!r}'
         )
-        yield found[1].split(", "), found[2]
+        yield match[1].split(", "), match[2]
 
 
 @cache
 def words() -> dict[str, str]:
-    """Return all words of each kind as a sentence lists them, with what the source says of each."""
-    kinds: dict[str, dict[str, str | None]] = {
-        kind.__name__: {each: texts_below(kind).get(each.name) for each in kind}
-        for kind in (TargetState, RetirementStage, HistoryEntryKind, KeyRole)
+    """Return, for each placeholder, the enum's values and their docstrings as one line of text."""
+    enums: dict[str, dict[str, str | None]] = {
+        enum.__name__: {member: texts_below(enum).get(member.name) for member in enum}
+        for enum in (TargetState, RetirementStage, HistoryEntryKind, KeyRole)
     }
-    del kinds["TargetState"][TargetState.UNSEEN]  # only the page and the metrics have that
-    kinds["Action"] = dict.fromkeys(action.code for action in get_args(Action))
+    del enums["TargetState"][TargetState.UNSEEN]  # Only the status page and metrics use it.
+    enums["Action"] = dict.fromkeys(action.code for action in get_args(Action))
     return {
-        kind: ", ".join(f"`{word}` ({text})" if text else f"`{word}`" for word, text in of.items())
-        for kind, of in kinds.items()
+        enum: ", ".join(
+            f"`{value}` ({text})" if text else f"`{value}`" for value, text in descriptions.items()
+        )
+        for enum, descriptions in enums.items()
     }
 
 
 def rules() -> list[dict[str, Any]]:
+    """Return the Prometheus alerting rules from deploy/."""
     document = yaml.safe_load((ROOT / "deploy" / "prometheus" / "rules.yaml").read_bytes())
     return [rule for group in document["groups"] for rule in group["rules"]]
 
 
 def alerts() -> Iterator[Row]:
+    """Yield the header and a row for each alert, with placeholders for its template variables."""
     yield "alert", "severity", "what happened"
     for rule in rules():
         name, summary = rule["alert"], rule["annotations"]["summary"]
-        summary = re.sub(r"{{ *\$labels\.(\w+).*?}}", lambda it: it[1].upper(), summary)
+        summary = re.sub(r"{{ *\$labels\.(\w+).*?}}", lambda match: match[1].upper(), summary)
         summary = re.sub(r"{{.*?}}", "N", summary)
         yield f"[`{name}`](runbook.md#{name.lower()})", rule["labels"]["severity"], summary
 
@@ -226,56 +258,74 @@ KINDS: dict[str, Callable[..., Iterator[Row]]] = {
 
 
 def filled(page: str) -> str:
-    """Return a page with its tables as the program has them."""
-    begins = {f"`{first}`" for *_, first in TABLE.findall(page)}
+    """Return the text of a page with all of its marked tables regenerated."""
+    start_keys = {f"`{first}`" for *_, first in TABLE.findall(page)}
 
-    def table(found: re.Match[str]) -> str:
-        mark, kind, of, first = found.groups()
-        head, *rows = KINDS[kind](of) if of else KINDS[kind]()
-        keys = [row[0] for row in rows]
-        begin = keys.index(f"`{first}`") if first else 0
-        end = next((n for n in range(begin + 1, len(rows)) if keys[n] in begins), len(rows))
-        return mark + line(head) + "|---" * len(head) + "|\n" + "".join(map(line, rows[begin:end]))
+    def table(match: re.Match[str]) -> str:
+        marker, kind, argument, first = match.groups()
+        header, *rows = KINDS[kind](argument) if argument else KINDS[kind]()
+        row_keys = [row[0] for row in rows]
+        start = row_keys.index(f"`{first}`") if first else 0
+        end = next(
+            (index for index in range(start + 1, len(rows)) if row_keys[index] in start_keys),
+            len(rows),
+        )
+        return (
+            marker
+            + line(header)
+            + "|---" * len(header)
+            + "|\n"
+            + "".join(map(line, rows[start:end]))
+        )
 
     return TABLE.sub(table, page)
 
 
 def line(row: Row) -> str:
-    cells = (each.replace("|", r"\|") for each in row)
+    """Format a Markdown table row, with pipes escaped and whitespace collapsed."""
+    cells = (cell.replace("|", r"\|") for cell in row)
     return " ".join(" | ".join(("", *cells, "")).split()) + "\n"
 
 
 class Plain(GenerateJsonSchema):
-    """Leaves out titles, which would only repeat the names."""
+    """JSON Schema generator that omits field titles, which would only repeat the field names."""
 
     def field_title_should_be_set(self, schema: object) -> bool:  # noqa: ARG002
         return False
 
 
 def schema() -> str:
-    """Return the JSON Schema of a line of the audit trail."""
-    line: Any = Annotated[Union[*event_models().values()], Field(discriminator="event")]
-    found = TypeAdapter(line).json_schema(schema_generator=Plain)
-    return json.dumps(found | {"title": "A line of rotator's audit trail"}, indent=2) + "\n"
+    """Return the JSON Schema for one line of the audit trail."""
+    event_type: Any = Annotated[Union[*event_models().values()], Field(discriminator="event")]
+    json_schema = TypeAdapter(event_type).json_schema(schema_generator=Plain)
+    return json.dumps(json_schema | {"title": "A line of rotator's audit trail"}, indent=2) + "\n"
 
 
 def outdated(docs: Path = DOCS) -> dict[Path, str]:
-    """Return the files that differ from what they should be, each with its right text."""
-    right = {path: filled(path.read_text(encoding="utf-8")) for path in sorted(docs.glob("*.md"))}
-    shown = {of for text in right.values() for _, _, of, _ in TABLE.findall(text) if of}
-    alone = shown ^ {of for of, _ in sections()}
-    assert not alone, (
-        f'"Fields of …:" needs its "<!-- table: fields of … -->", and the other way round: {alone}'
+    """Return the generated files that are out of date, each with its expected content."""
+    expected = {
+        path: filled(path.read_text(encoding="utf-8")) for path in sorted(docs.glob("*.md"))
+    }
+    commands_on_pages = {
+        command for text in expected.values() for _, _, command, _ in TABLE.findall(text) if command
+    }
+    unmatched = commands_on_pages ^ {command for command, _ in sections()}
+    assert not unmatched, (
+        f'each "Fields of …:" needs a "<!-- table: fields of … -->", and vice versa: {unmatched}'
     )
-    right[docs / "audit-event.schema.json"] = schema()
-    meanings = {str(each): each.meaning for each in Reason}
-    right[docs / "reasons.json"] = json.dumps(meanings, indent=2, ensure_ascii=False) + "\n"
-    return {path: text for path, text in right.items() if path.read_text(encoding="utf-8") != text}
+    expected[docs / "audit-event.schema.json"] = schema()
+    meanings = {str(reason): reason.meaning for reason in Reason}
+    expected[docs / "reasons.json"] = json.dumps(meanings, indent=2, ensure_ascii=False) + "\n"
+    return {
+        path: text for path, text in expected.items() if path.read_text(encoding="utf-8") != text
+    }
 
 
 if __name__ == "__main__":
-    wrong = outdated()
+    stale_files = outdated()
     if "--check" in sys.argv:
-        sys.exit("".join(f'{path.name} is outdated: run "make docs"\n' for path in wrong) or None)
-    for path, right in wrong.items():
-        path.write_text(right, encoding="utf-8")
+        sys.exit(
+            "".join(f'{path.name} is outdated: run "make docs"\n' for path in stale_files) or None
+        )
+    for path, content in stale_files.items():
+        path.write_text(content, encoding="utf-8")

@@ -1,5 +1,5 @@
-"""Simulated services, to try and test rotator without accounts.
+"""Simulated OpenRouter and Vault services, for trying and testing rotator without accounts.
 
-The simulated services do not use rotator's clients, nor the libraries that these use: if both sides
-shared a misreading of an API, no test could find it.
+The simulated services use neither rotator's clients nor the libraries behind those clients. If both
+sides shared a misreading of an API, no test could detect it.
 """

@@ -14,6 +14,10 @@ from sandbox.server import Sandbox
 
 FOLDER = "try-out"
 YOURS = "\n# From here on, this file stays as it is when the sandbox starts again.\n"
+"""Separates the generated part of the configuration from the part that the user may edit.
+
+Existing files are split at this exact text, so changing it would discard the user's edits.
+"""
 SETTINGS = """
 [daemon]
 heartbeat = "1s"
@@ -65,8 +69,8 @@ def sandbox(
 ) -> None:
     """Simulate OpenRouter and Vault on this machine, to try rotator without an account.
 
-    Writes a configuration for rotator to the directory try-out, and serves until Ctrl-C. Nothing
-    is kept: keys and secrets are gone when it ends.
+    Writes a rotator configuration to the directory try-out, and serves until you press Ctrl-C.
+    Keys and secrets are kept in memory only, so they are lost when the sandbox stops.
 
     \b
     Examples:
@@ -77,30 +81,34 @@ def sandbox(
     if ctx.invoked_subcommand is not None:
         return
     stopped = threading.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: stopped.set())
+    for signal_number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(signal_number, lambda *_: stopped.set())
     try:
-        served = Sandbox(
+        services = Sandbox(
             openrouter_port=openrouter_port,
             vault_port=vault_port,
             with_vault=not no_vault,
             management_key=management_key,
         )
     except OSError as error:
-        ports = " or ".join(str(each) for each in (openrouter_port, vault_port) if each)
+        ports = " or ".join(str(port) for port in (openrouter_port, vault_port) if port)
         reason = error.strerror or error
         raise click.ClickException(f"cannot listen on port {ports or 'any'}: {reason}") from None
-    with served:
-        click.echo(f"OpenRouter      {served.openrouter_url}")
-        click.echo(f"Management key  {served.management_key}")
+    with services:
+        click.echo(f"OpenRouter      {services.openrouter_url}")
+        click.echo(f"Management key  {services.management_key}")
         if not no_vault:
             folder = Path(FOLDER).absolute()
             folder.mkdir(exist_ok=True)
-            before = folder / CONFIG
-            yours = before.read_text("utf-8").partition(YOURS)[2] if before.exists() else ""
-            config = write_config(served, folder, YOURS + (yours or SETTINGS))
-            click.echo(f"Vault           {served.vault_url}")
-            click.echo(f"Vault token     {served.vault_token}")
+            previous_config = folder / CONFIG
+            user_settings = (
+                previous_config.read_text("utf-8").partition(YOURS)[2]
+                if previous_config.exists()
+                else ""
+            )
+            config = write_config(services, folder, YOURS + (user_settings or SETTINGS))
+            click.echo(f"Vault           {services.vault_url}")
+            click.echo(f"Vault token     {services.vault_token}")
             click.echo("\nIn another terminal:")
             click.echo(f"  export ROTATOR_CONFIG={config}")
             click.echo("  rotator check")

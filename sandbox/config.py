@@ -1,4 +1,4 @@
-"""A configuration that makes rotator use a sandbox."""
+"""Writes a rotator configuration that points at a sandbox."""
 
 from __future__ import annotations
 
@@ -31,12 +31,15 @@ path = {audit}
 
 
 def write_config(sandbox: Sandbox, folder: Path, settings: str) -> Path:
-    """Write a configuration file and the two secrets that it refers to; return the file's path.
+    """Write a configuration file and the two secret files that it refers to.
 
     Args:
-        sandbox: the services that rotator is to use.
-        folder: the directory for all files; the audit trail will be there too.
-        settings: the rest of the configuration, as TOML: targets, policies, and so on.
+        sandbox: the services that rotator should use.
+        folder: the directory for these files and for the audit trail.
+        settings: the rest of the configuration as TOML, such as targets and policies.
+
+    Returns:
+        The path of the configuration file.
     """
     secrets = {"management-key": sandbox.management_key, "vault-token": sandbox.vault_token}
     for name, secret in secrets.items():
@@ -50,7 +53,7 @@ def write_config(sandbox: Sandbox, folder: Path, settings: str) -> Path:
         "vault_token": str(folder / "vault-token"),
         "audit": str(folder / AUDIT),
     }
-    # A JSON string is a TOML string too.
+    # A JSON string is also a valid TOML string.
     quoted = {name: json.dumps(value, ensure_ascii=False) for name, value in values.items()}
     config = folder / CONFIG
     config.write_text(_SERVICES.format(**quoted) + settings, encoding="utf-8")

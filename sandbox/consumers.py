@@ -1,7 +1,7 @@
-"""Simulated applications: each reads its key from Vault, and calls the provider with it.
+"""Simulated applications that read their key from Vault and call OpenRouter with it.
 
-What a consumer sees is what an application would see, so its failures measure a rotation: there
-must be none. Reports name keys by their hashes and hold no plaintext.
+A consumer sees what a real application would see, so a correct rotation causes no consumer
+failures. Reports identify keys by hash and never contain a plaintext key.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _COMPLETION = json.dumps(
 
 @dataclass(frozen=True, slots=True)
 class ConsumerTarget:
-    """The secret that one consumer reads."""
+    """The name of one consumer, and the Vault field from which it reads its key."""
 
     name: str
     mount: str
@@ -35,40 +35,40 @@ class ConsumerTarget:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A call that an application would have seen fail."""
+    """A request to OpenRouter that failed from the application's point of view."""
 
     target: str
     at: datetime
     status: int
-    """HTTP status; 0 if no whole answer came, or if there was no key."""
+    """The HTTP status, or 0 if there was no complete response or the consumer had no key."""
     what: str
-    """`HTTP 401`, the name of a network error, or `no key`."""
+    """The cause: a status such as `HTTP 401`, the name of a network error, or `no key`."""
     key_hash: str | None
 
 
 @dataclass(slots=True)
 class Report:
-    """What the consumers have seen so far."""
+    """The request counts and failures of all consumers so far."""
 
     calls: int = 0
-    """Calls to the provider, including failed ones."""
+    """The number of requests to OpenRouter, including failed requests."""
     failures: tuple[Failure, ...] = ()
     reads: int = 0
-    """Reads of Vault, including failed ones."""
+    """The number of reads from Vault, including failed reads."""
     failed_reads: int = 0
-    """After a failed read, a consumer continues with the key that it has."""
+    """The number of failed reads. After a failed read, a consumer keeps using its cached key."""
     calls_by_key: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """Successful calls by target and hash of the key."""
+    """The number of successful requests, by target name and key hash."""
 
-    def of(self, target: str) -> tuple[int, int]:
-        """Return how many calls the consumer of a target made, and how many of them failed."""
-        failed = sum(each.target == target for each in self.failures)
-        good = sum(count for (name, _), count in self.calls_by_key.items() if name == target)
-        return good + failed, failed
+    def counts_for(self, target: str) -> tuple[int, int]:
+        """Return the total and the failed number of requests of one target's consumer."""
+        failed = sum(failure.target == target for failure in self.failures)
+        succeeded = sum(count for (name, _), count in self.calls_by_key.items() if name == target)
+        return succeeded + failed, failed
 
 
 class _Connection:
-    """A persistent connection, which is opened again after a failure."""
+    """A persistent HTTP connection that reconnects after a failure."""
 
     def __init__(self, url: str, timeout: float) -> None:
         address = urlsplit(url)
@@ -78,11 +78,15 @@ class _Connection:
     def call(
         self, method: str, path: str, headers: dict[str, str], payload: str | None = None
     ) -> tuple[int, bytes]:
-        """Return status and body; OSError or HTTPException if no whole answer came."""
+        """Send a request and return the response's status and body.
+
+        Raises:
+            OSError, HTTPException: no complete response arrived.
+        """
         try:
             self._http.request(method, self._prefix + path, payload, headers)
-            answer = self._http.getresponse()
-            return answer.status, answer.read()
+            response = self._http.getresponse()
+            return response.status, response.read()
         except (OSError, http.client.HTTPException):
             self.close()
             raise
@@ -92,18 +96,18 @@ class _Connection:
 
 
 class ConsumerFleet:
-    """One consumer thread for each target.
+    """Runs one consumer thread for each target.
 
     Args:
-        targets: the secrets, one consumer each.
-        openrouter_url: the provider's base URL, with `/api/v1`.
-        vault_url: Vault's address; the token needs `read` on the secrets.
-        vault_token: that token.
-        rate: calls a second of each consumer.
-        cache_for: seconds for which a key is used before it is read again.
-        timeout: seconds after which a call is given up.
-        read_timeout: the same for a read of Vault; `timeout` unless given. A consumer that waits
-            for a read makes no calls, so its key looks quiet.
+        targets: the secrets to read, each by its own consumer.
+        openrouter_url: the base URL of OpenRouter, including `/api/v1`.
+        vault_url: the address of Vault.
+        vault_token: a token with the `read` capability on the secrets.
+        rate: the requests per second of each consumer.
+        cache_for: the seconds for which a consumer uses a key before reading it again.
+        timeout: the timeout of a request to OpenRouter, in seconds.
+        read_timeout: the timeout of a read from Vault; defaults to `timeout`. A consumer sends no
+            requests while it waits for a read, so a slow read makes its key look unused.
     """
 
     def __init__(
@@ -127,7 +131,7 @@ class ConsumerFleet:
         self._read_timeout = timeout if read_timeout is None else read_timeout
         self._stopping = threading.Event()
         self._lock = threading.Lock()
-        self._seen = Report()
+        self._report = Report()
         self._threads = [
             threading.Thread(
                 target=self._run, args=(target, self._interval * number / len(targets)), daemon=True
@@ -136,22 +140,22 @@ class ConsumerFleet:
         ]
 
     def start(self) -> Self:
-        """Start every consumer. A fleet starts once."""
+        """Start all consumers. A fleet can be started only once."""
         for thread in self._threads:
             thread.start()
         return self
 
     def stop(self) -> Report:
-        """Wait until the current calls have ended, then return the final report."""
+        """Stop all consumers, wait for requests in progress, and return the final report."""
         self._stopping.set()
         for thread in self._threads:
             thread.join()
         return self.report()
 
     def report(self) -> Report:
-        """Return what was seen so far."""
+        """Return a snapshot of the report so far."""
         with self._lock:
-            return replace(self._seen, calls_by_key=self._seen.calls_by_key.copy())
+            return replace(self._report, calls_by_key=self._report.calls_by_key.copy())
 
     def __enter__(self) -> Self:
         return self.start()
@@ -160,21 +164,23 @@ class ConsumerFleet:
         self.stop()
 
     def _run(self, target: ConsumerTarget, delay: float) -> None:
+        """Run one consumer until the fleet stops. `delay` staggers the consumers' requests."""
         vault = _Connection(self._vault_url, self._read_timeout)
         provider = _Connection(self._openrouter_url, self._timeout)
         key, read_at = None, 0.0
         due = time.monotonic() + delay
         while not self._stopping.wait(max(0.0, due - time.monotonic())):
             now = time.monotonic()
-            is_old = key is None or now - read_at >= self._cache_for
-            if is_old and (fresh := self._read(vault, target)):
-                key, read_at = fresh, now
+            is_stale = key is None or now - read_at >= self._cache_for
+            if is_stale and (current_key := self._read(vault, target)):
+                key, read_at = current_key, now
             self._call(provider, target.name, key)
             due = max(due + self._interval, time.monotonic())
         vault.close()
         provider.close()
 
     def _read(self, vault: _Connection, target: ConsumerTarget) -> str | None:
+        """Read a target's key from Vault and count the read. Return None if the read fails."""
         path = f"/v1/{target.mount}/data/{target.path}"
         value: str | None = None
         try:
@@ -183,24 +189,27 @@ class ConsumerFleet:
         except (OSError, http.client.HTTPException, ValueError, KeyError, TypeError):
             pass
         with self._lock:
-            self._seen.reads += 1
-            self._seen.failed_reads += not value
+            self._report.reads += 1
+            self._report.failed_reads += not value
         return value
 
     def _call(self, provider: _Connection, target: str, key: str | None) -> None:
-        status, what = 0, "no key"
-        hash_ = None
+        """Request one completion and record the outcome. Having no key counts as a failure."""
+        status, cause = 0, "no key"
+        key_hash = None
         if key is not None:
-            hash_ = hashlib.sha256(key.encode()).hexdigest()
+            key_hash = hashlib.sha256(key.encode()).hexdigest()
             headers = {"Authorization": f"Bearer {key}", "Content-Type": "application/json"}
             try:
                 status, body = provider.call("POST", "/chat/completions", headers, _COMPLETION)
-                what = "" if status == 200 and json.loads(body) else f"HTTP {status}"
+                cause = "" if status == 200 and json.loads(body) else f"HTTP {status}"
             except (OSError, http.client.HTTPException, ValueError) as error:
-                status, what = 0, type(error).__name__
+                status, cause = 0, type(error).__name__
         with self._lock:
-            self._seen.calls += 1
-            if what:
-                self._seen.failures += (Failure(target, datetime.now(UTC), status, what, hash_),)
+            self._report.calls += 1
+            if cause:
+                self._report.failures += (
+                    Failure(target, datetime.now(UTC), status, cause, key_hash),
+                )
             else:
-                self._seen.calls_by_key[target, hash_ or ""] += 1
+                self._report.calls_by_key[target, key_hash or ""] += 1

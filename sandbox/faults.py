@@ -1,4 +1,4 @@
-"""Faults of the simulated APIs, and a list of the calls that arrived."""
+"""Fault injection and request logging for the simulated APIs."""
 
 from __future__ import annotations
 
@@ -22,35 +22,35 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 
 class FaultKind(StrEnum):
-    """What goes wrong with a call."""
+    """The way in which a request fails."""
 
     LATENCY = "latency"
-    """The call waits for `seconds`, or until the fault is switched off.
+    """The request is delayed for `seconds`, or until the faults are cleared.
 
-    It waits before it takes effect, or after it with `effect`. A caller that gives up does not
-    stop the effect.
+    The delay comes before the request takes effect or, with `effect`, after it. The request takes
+    effect even if the client gives up during the delay.
     """
     ERROR = "error"
-    """The answer is `status` with an error of the API, or with `body`.
+    """The response has `status`, and either `body` or the API's usual error body.
 
-    A 307 is that of a Vault that is not the active one: it names the address to ask instead, here
-    the same again.
+    Status 307 imitates a Vault standby node that redirects to the active node. The redirect points
+    to the same URL.
     """
     RATE_LIMIT = "rate_limit"
-    """The answer is 429, with `Retry-After: retry_after` unless that is None."""
+    """The response is a 429, with a `Retry-After` header unless `retry_after` is None."""
     HTML = "html"
-    """The answer is `status` with a page of HTML, as a proxy would send it."""
+    """The response has `status` and an HTML error page, like a response from a proxy."""
     CUT = "cut"
-    """The connection is closed without an answer; with `reset`, by a TCP reset."""
+    """The connection is closed without a response. With `reset`, it is closed by a TCP reset."""
     TRUNCATE = "truncate"
-    """The call takes effect, and the connection is closed in the middle of the answer."""
+    """The request takes effect, and the connection is closed halfway through the response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """Which calls go wrong, how often, and how.
+    """A fault to inject: which requests it affects, how often, and how.
 
-    If several faults match a call, every LATENCY and the first other one strike.
+    If several faults match a request, all LATENCY faults and the first other fault are triggered.
     """
 
     kind: FaultKind
@@ -58,13 +58,13 @@ class Fault:
     """`openrouter`, `vault` or `*`."""
     method: str = "*"
     path: str = "*"
-    """Shell pattern for the URL's path, such as `/api/v1/keys*`; `*` matches slashes too."""
+    """A glob pattern for the URL path, such as `/api/v1/keys*`. `*` also matches slashes."""
     count: int | None = 1
-    """How many matching calls it strikes; None for all."""
+    """The maximum number of requests to affect, or None for no maximum."""
     probability: float = 1.0
     seed: int = 0
     effect: bool = False
-    """Whether the call takes effect before it goes wrong."""
+    """Whether the API processes the request before the fault occurs."""
     status: int = 500
     body: str | None = None
     retry_after: int | None = 1
@@ -74,12 +74,15 @@ class Fault:
 
 @dataclass(slots=True)
 class _Rule:
+    """An added fault, with its hit count and its own seeded random number generator."""
+
     fault: Fault
     random: random.Random
     hits: int = 0
-    on: bool = True
+    enabled: bool = True
 
-    def strikes(self, api: str, method: str, path: str) -> bool:
+    def matches(self, api: str, method: str, path: str) -> bool:
+        """Return whether the fault should affect this request. The hit is not counted here."""
         fault = self.fault
         return (
             self.on
@@ -91,51 +94,52 @@ class _Rule:
         )
 
     async def wait(self) -> None:
+        """Sleep for the fault's delay, or until the fault is cleared."""
         end = time.monotonic() + self.fault.seconds
-        while self.on and time.monotonic() < end:  # noqa: ASYNC110 - switched off in another thread
+        while self.enabled and time.monotonic() < end:  # noqa: ASYNC110 - another thread disables the rule
             await asyncio.sleep(0.01)
 
 
 class Faults:
-    """The faults that are switched on. It may be used from any thread."""
+    """The thread-safe set of active faults."""
 
     def __init__(self) -> None:
         self._rules: list[_Rule] = []
         self._lock = threading.Lock()
 
     def add(self, fault: Fault) -> int:
-        """Switch a fault on and return its number."""
+        """Activate a fault and return its number, for use with `hits`."""
         with self._lock:
             self._rules.append(_Rule(fault, random.Random(fault.seed)))
             return len(self._rules) - 1
 
     def clear(self) -> None:
-        """Switch all faults off."""
+        """Deactivate all faults and release delayed requests. The hit counts are kept."""
         with self._lock:
             for rule in self._rules:
-                rule.on = False
+                rule.enabled = False
 
     def hits(self, number: int) -> int:
-        """Return how many calls a fault has struck."""
+        """Return the number of requests that a fault has affected."""
         return self._rules[number].hits
 
-    def strike(self, api: str, method: str, path: str) -> list[_Rule]:
-        """Return the faults that strike this call, and count them."""
-        struck: list[_Rule] = []
-        decided = False
+    def trigger(self, api: str, method: str, path: str) -> list[_Rule]:
+        """Return the rules that affect a request, and count a hit for each of them."""
+        triggered: list[_Rule] = []
+        has_failure = False
         with self._lock:
             for rule in self._rules:
-                waits = rule.fault.kind == FaultKind.LATENCY
-                if (waits or not decided) and rule.strikes(api, method, path):
+                is_latency = rule.fault.kind == FaultKind.LATENCY
+                if (is_latency or not has_failure) and rule.matches(api, method, path):
                     rule.hits += 1
-                    struck.append(rule)
-                    decided = decided or not waits
-        return struck
+                    triggered.append(rule)
+                    has_failure = has_failure or not is_latency
+        return triggered
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A call that arrived at one of the APIs."""
+    """A request that arrived at one of the APIs."""
 
     api: str
     method: str
@@ -144,7 +148,7 @@ class Call:
 
 @dataclass(slots=True)
 class Calls:
-    """The calls that arrived, whatever became of them."""
+    """A log of all requests that arrived, including those that failed or were rejected."""
 
     _calls: list[Call] = field(default_factory=list)
 
@@ -152,13 +156,14 @@ class Calls:
         self._calls.append(call)
 
     def last(self) -> list[Call]:
+        """Return all requests since the last `reset`, oldest first."""
         return self._calls.copy()
 
     def reset(self) -> None:
         self._calls.clear()
 
     def count(self, api: str, method: str = "*", path: str = "*") -> int:
-        """Return the number of calls of an API, by method and shell pattern of the path."""
+        """Count the requests to an API that match a method and a glob pattern for the path."""
         return sum(
             call.api == api and method in {"*", call.method} and fnmatchcase(call.path, path)
             for call in self.last()
@@ -166,13 +171,14 @@ class Calls:
 
 
 class FaultyApi:
-    """An API whose calls are listed, and on which faults strike.
+    """Wraps an ASGI application to log its requests, apply rate limits and inject faults.
 
     Args:
         name: `openrouter` or `vault`.
-        app: the API.
-        admit: returns an answer for a call that is one too many. It sees those that faults strike, too.
-        error: makes the API's error body for a status.
+        app: the application to wrap.
+        admit: returns an error response if a request exceeds a rate limit, otherwise None. It runs
+            before fault injection, so requests that fail by a fault count toward the limit.
+        error: builds the API's error body for a status.
         now: the API's clock, for the `Date` header.
     """
 
@@ -198,9 +204,9 @@ class FaultyApi:
     async def __call__(
         self, transport: asyncio.Transport, scope: Scope, receive: Receive, send: Send
     ) -> None:
-        """Answer one call that came over this connection."""
+        """Handle one request. `transport` is its connection, which a fault may close."""
 
-        async def dated(message: Message) -> None:
+        async def send_with_date(message: Message) -> None:
             if message["type"] == "http.response.start":
                 date = format_datetime(self._now(), usegmt=True).encode()
                 message["headers"] = [*message["headers"], (b"date", date)]
@@ -211,55 +217,59 @@ class FaultyApi:
             await self._app(scope, receive, send)
             return
         self._calls.add(Call(self._name, method, path))
-        if (refusal := self._admit(Request(scope))) is not None:
-            await refusal(scope, receive, dated)
+        if (rejection := self._admit(Request(scope))) is not None:
+            await rejection(scope, receive, send_with_date)
             return
-        # First: who is told of a hit may kill the caller, and a call without its end has no effect.
+        # Read the whole body before counting a hit. A test may kill the client as soon as it sees
+        # the hit, and a request with an incomplete body would then never take effect.
         body = await Request(scope, receive).body()
 
-        async def received() -> Message:
+        async def replay_body() -> Message:
             return {"type": "http.request", "body": body}
 
-        struck = self._faults.strike(self._name, method, path)
-        if not struck:
-            await self._app(scope, received, dated)
+        triggered = self._faults.trigger(self._name, method, path)
+        if not triggered:
+            await self._app(scope, replay_body, send_with_date)
             return
-        latencies = [rule for rule in struck if rule.fault.kind == FaultKind.LATENCY]
-        fault = next((rule.fault for rule in struck if rule not in latencies), None)
-        answer: list[Message] = []
+        latencies = [rule for rule in triggered if rule.fault.kind == FaultKind.LATENCY]
+        fault = next((rule.fault for rule in triggered if rule not in latencies), None)
+        buffered: list[Message] = []
 
-        async def keep(message: Message) -> None:
-            answer.append(message)
+        async def buffer(message: Message) -> None:
+            buffered.append(message)
 
         for rule in latencies:
             if not rule.fault.effect:
                 await rule.wait()
         if fault is None or fault.effect or fault.kind == FaultKind.TRUNCATE:
-            await self._app(scope, received, keep)
+            await self._app(scope, replay_body, buffer)
         for rule in latencies:
             if rule.fault.effect:
                 await rule.wait()
 
         if fault is None:
-            for message in answer:
-                await dated(message)
+            for message in buffered:
+                await send_with_date(message)
         elif fault.kind == FaultKind.CUT:
             if fault.reset:
+                # SO_LINGER with a timeout of zero makes the close send a TCP reset.
                 linger = struct.pack("ii", 1, 0)
                 connection = transport.get_extra_info("socket")
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
                 transport.abort()
             transport.close()
         elif fault.kind == FaultKind.TRUNCATE:
-            await dated(answer[0])
-            half = answer[1]["body"][: len(answer[1]["body"]) // 2]
-            # The server closes the connection, because the rest never comes.
-            await dated({"type": "http.response.body", "body": half, "more_body": True})
+            await send_with_date(buffered[0])
+            half = buffered[1]["body"][: len(buffered[1]["body"]) // 2]
+            # The handler returns without sending the rest, so the server closes the connection.
+            await send_with_date({"type": "http.response.body", "body": half, "more_body": True})
         else:
-            await self._instead(fault, str(Request(scope).url))(scope, receive, dated)
+            await self._fault_response(fault, str(Request(scope).url))(
+                scope, receive, send_with_date
+            )
 
-    def _instead(self, fault: Fault, url: str) -> Response:
-        """Return the answer that a fault puts in place of the API's."""
+    def _fault_response(self, fault: Fault, url: str) -> Response:
+        """Build the error response that a fault sends instead of the API's response."""
         if fault.kind == FaultKind.HTML:
             page = f"<!DOCTYPE html><html><body><h1>{fault.status} error</h1></body></html>"
             return HTMLResponse(page, fault.status)

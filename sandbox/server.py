@@ -28,7 +28,7 @@ def _utc_now() -> datetime:
 
 
 class _Protocol(H11Protocol):
-    """uvicorn's protocol. It hands the connection to the application, so that a fault can cut it."""
+    """uvicorn's HTTP protocol, extended to pass the transport so that a fault can close it."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
@@ -36,14 +36,17 @@ class _Protocol(H11Protocol):
 
 
 class Sandbox:
-    """An OpenRouter account and a Vault on this machine, served while the context lasts.
+    """Context manager that serves a simulated OpenRouter account and Vault in a background thread.
 
     Args:
-        openrouter_port, vault_port: 0 takes any free port. OSError if one is taken.
-        with_vault: False serves OpenRouter only, to be used with a real Vault.
-        now: the clock of both services; each has its own once you set `account.now` or `vault.now`.
-        seed: makes every key, token and identifier the same in each run.
-        management_key: the account's management key; a new one unless given.
+        openrouter_port, vault_port: the ports to listen on, or 0 for any free port.
+        with_vault: if False, only OpenRouter is served, for use with a real Vault.
+        now: the clock of both services. Set `account.now` or `vault.now` to simulate clock skew.
+        seed: makes all keys, tokens and identifiers reproducible.
+        management_key: the account's management key. By default, a new key is generated.
+
+    Raises:
+        OSError: a port is in use.
     """
 
     def __init__(
@@ -65,14 +68,14 @@ class Sandbox:
         self.vault_token = self.vault.add_token()
         shared: dict[str, Any] = {"faults": self.faults, "calls": self.calls}
         openrouter = openrouter_app(self.account)
-        openrouter.routes.extend(self._control())
+        openrouter.routes.extend(self._control_routes())
         self._apis = [
             FaultyApi(
                 "openrouter",
                 openrouter,
                 admit=self._admit,
                 error=lambda status: ApiError(status, "Injected fault").body(),
-                now=lambda: self.account.now(),  # noqa: PLW0108 - it may be replaced
+                now=lambda: self.account.now(),  # noqa: PLW0108 - tests replace the clock
                 **shared,
             )
         ]
@@ -83,7 +86,7 @@ class Sandbox:
                     "vault",
                     vault_app(self.vault),
                     error=lambda status: VaultError(status, "injected fault").body(),
-                    now=lambda: self.vault.now(),  # noqa: PLW0108 - it may be replaced
+                    now=lambda: self.vault.now(),  # noqa: PLW0108 - tests replace the clock
                     **shared,
                 )
             )
@@ -97,7 +100,7 @@ class Sandbox:
 
     @property
     def openrouter_url(self) -> str:
-        """Base URL of the OpenRouter API, with `/api/v1`."""
+        """The base URL of the OpenRouter API, including `/api/v1`."""
         return f"http://127.0.0.1:{self._sockets[0].getsockname()[1]}{PREFIX}"
 
     @property
@@ -115,16 +118,17 @@ class Sandbox:
         self._thread.join()
 
     def _admit(self, request: Request) -> Response | None:
+        """Count a request against OpenRouter's rate limits. Return the 429 response, if any."""
         authorization = request.headers.get("authorization")
         address = request.client.host if request.client else ""
         try:
             self.account.admit(request.method, request.url.path, authorization, address)
         except ApiError as error:
-            return error.answer()
+            return error.response()
         return None
 
-    def _control(self) -> list[Route]:
-        """Return the pages by which tests in other processes look at the account and set faults."""
+    def _control_routes(self) -> list[Route]:
+        """Return the routes with which tests in other processes list keys and inject faults."""
 
         async def keys(_: Request) -> Response:
             return JSONResponse(self.account.all_keys())
@@ -141,7 +145,10 @@ class Sandbox:
         ]
 
     async def _serve(self) -> None:
-        """Run uvicorn's protocol without its server, which takes 100 ms to notice a stop."""
+        """Serve both APIs until the context exits.
+
+        This runs uvicorn's protocol without uvicorn's server, which takes 100 ms to notice a stop.
+        """
         self._loop, self._stopping = asyncio.get_running_loop(), asyncio.Event()
         state = ServerState()
         servers = []
@@ -157,20 +164,22 @@ class Sandbox:
                 timeout_keep_alive=60,
             )
             config.load()
-            make = partial(_Protocol, config=config, server_state=state, app_state={})
-            servers.append(await self._loop.create_server(make, sock=listener))
+            protocol_factory = partial(_Protocol, config=config, server_state=state, app_state={})
+            servers.append(await self._loop.create_server(protocol_factory, sock=listener))
         self._ready.set()
         await self._stopping.wait()
         for server in servers:
             server.close()
-        for _ in range(10):  # a connection that was just accepted becomes known a few turns later
+        # A connection that was just accepted is registered a few event loop iterations later.
+        for _ in range(10):
             for connection in list(state.connections):
                 connection.transport.abort()
             await asyncio.sleep(0)
 
 
 def _listen(port: int) -> socket.socket:
-    # asyncio sets TCP_NODELAY only if the protocol is named. Without it an answer takes 40 ms.
+    """Return a socket that is bound to a loopback port. The event loop starts listening on it."""
+    # asyncio sets TCP_NODELAY only if IPPROTO_TCP is explicit. Without it, a response takes 40 ms.
     listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:

@@ -1,7 +1,7 @@
-"""A simulated Vault: one KV version 2 engine at `secret/`, tokens, policies and AppRoles.
+"""A simulated Vault with one KV v2 engine at `secret/`, tokens, policies and AppRoles.
 
-Its answers are compared with those of the real server by this project's tests. The rules are those
-of https://developer.hashicorp.com/vault/api-docs/secret/kv/kv-v2.
+The behavior follows https://developer.hashicorp.com/vault/api-docs/secret/kv/kv-v2, and the tests
+compare the responses with those of a real server.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 VERSION = "1.21.0"
-"""The version of Vault whose answers are imitated."""
+"""The Vault version that is imitated."""
 KEPT_VERSIONS = 10
 LARGEST = 1024 * 1024
-"""Bytes of a text in a request, and of an entry in Vault's own storage (Raft)."""
+"""The maximum size of a string in a request, and of an entry in Vault's Raft storage."""
 BESIDE = 256
-"""Bytes of an entry that are not the secret's data."""
+"""The bytes of a storage entry that are not the secret's data."""
 MOST_ENTRIES = 10_000
-"""Entries of an object in a request, or elements of an array."""
+"""The maximum number of entries in a JSON object or array in a request."""
 LARGEST_REQUEST = 32 * 1024 * 1024
 CAS_MISMATCH = "check-and-set parameter did not match the current version"
 
@@ -50,7 +50,7 @@ _DEFAULT_POLICY = {
 
 
 class VaultError(Exception):
-    """An answer of Vault other than success: a status and its `errors`."""
+    """An error response from Vault: an HTTP status and the `errors` of the body."""
 
     def __init__(self, status: int, *errors: str) -> None:
         super().__init__(status, *errors)
@@ -62,7 +62,7 @@ class VaultError(Exception):
 
 
 class DeletedError(VaultError):
-    """The version is deleted or destroyed: a 404 whose body holds its metadata."""
+    """The response for a deleted or destroyed version: a 404 with the version's metadata."""
 
     def __init__(self, metadata: dict[str, Any]) -> None:
         super().__init__(404)
@@ -74,12 +74,15 @@ class DeletedError(VaultError):
 
 @dataclass(slots=True)
 class Version:
+    """One version of a KV v2 secret. `data` is None after the version is destroyed."""
+
     data: dict[str, Any] | None = field(repr=False)
     created_time: str
     deletion_time: str = ""
     destroyed: bool = False
 
     def deleted(self, now: datetime) -> bool:
+        """Return whether the deletion time has passed. A scheduled deletion is in the future."""
         return bool(self.deletion_time) and datetime.fromisoformat(self.deletion_time) <= now
 
     def metadata(self) -> dict[str, Any]:
@@ -95,7 +98,7 @@ class _Token:
     id: str = field(repr=False)
     policies: tuple[str, ...]
     ttl: timedelta | None
-    """None never expires."""
+    """None if the token never expires."""
     expires_at: datetime | None
 
     def seconds_left(self, now: datetime) -> int:
@@ -103,26 +106,28 @@ class _Token:
 
 
 class SimulatedVault:
-    """The state behind the API. It may be used from any thread.
+    """The thread-safe state behind the simulated API.
 
-    The methods that answer calls raise VaultError.
+    The methods that implement API calls raise `VaultError`.
 
     Args:
         now: returns the current time.
-        rng: makes the tokens; if there is none, they are unpredictable.
+        rng: generates the tokens. Without it, tokens are cryptographically random.
     """
 
     def __init__(self, *, now: Callable[[], datetime], rng: random.Random | None = None) -> None:
         self.now = now
-        """Vault's clock. Replace it, and it is ahead of the others or behind them."""
+        """Vault's clock. Replace it to simulate clock skew."""
         self.sealed = False
         self.lock = threading.RLock()
         self.secrets: dict[str, dict[int, Version]] = {}
-        """The versions of each secret, by its path in the engine; the highest is the current one."""
+        """The versions of each secret, by its path in the engine. The highest is current."""
         self.delete_version_after: dict[str, timedelta] = {}
-        """After what time new versions are deleted, by the secret's path; "" is the whole engine."""
-        self._bytes: Callable[[int], bytes] = secrets.token_bytes if rng is None else rng.randbytes
-        self._stamps = 0
+        """The lifetime of new versions, by secret path. The path "" is the engine-wide setting."""
+        self._random_bytes: Callable[[int], bytes] = (
+            secrets.token_bytes if rng is None else rng.randbytes
+        )
+        self._timestamp_count = 0
         self._tokens: dict[str, _Token] = {}
         self._policies: dict[str, Mapping[str, set[str]]] = {"default": _DEFAULT_POLICY}
         self._roles: dict[tuple[str, str], tuple[str, ...]] = {}
@@ -130,38 +135,40 @@ class SimulatedVault:
     # --- secrets
 
     def read(self, path: str, version: int = 0) -> dict[str, Any]:
-        """Return a version with its metadata; 0 is the current one."""
+        """Return the data and metadata of a secret's version. Version 0 means the current one."""
         with self.lock:
             versions = self.secrets.get(path, {})
             number = version or max(versions, default=0)
             if number not in versions:
                 raise VaultError(404)
-            found = versions[number]
-            metadata = {**found.metadata(), "version": number}
-            if found.destroyed or found.deleted(self.now()):
+            stored = versions[number]
+            metadata = {**stored.metadata(), "version": number}
+            if stored.destroyed or stored.deleted(self.now()):
                 raise DeletedError(metadata)
-            return {"data": deepcopy(found.data), "metadata": metadata}
+            return {"data": deepcopy(stored.data), "metadata": metadata}
 
     def write(self, path: str, data: Mapping[str, Any], cas: int | None = None) -> dict[str, Any]:
-        """Add a version and return its metadata."""
+        """Add a version and return its metadata. `cas`, if given, must be the current version."""
         with self.lock:
             versions = self.secrets.get(path, {})
             current = max(versions, default=0)
             if cas is not None and cas != current:
                 raise VaultError(400, CAS_MISMATCH)
-            stored = json.dumps(data, separators=(",", ":"), ensure_ascii=False).encode()
-            if len(stored) + BESIDE > LARGEST:
+            encoded = json.dumps(data, separators=(",", ":"), ensure_ascii=False).encode()
+            if len(encoded) + BESIDE > LARGEST:
                 problem = "put failed due to value being too large"
                 raise VaultError(500, f"1 error occurred:\n\t* {problem}")
-            lives, now = self._lifetime(path), self.now()
-            ends = "" if lives is None else self._stamp(now + lives)
-            versions[current + 1] = Version(deepcopy(dict(data)), self._stamp(now), ends)
+            lifetime, now = self._version_lifetime(path), self.now()
+            deletion_time = "" if lifetime is None else self._timestamp(now + lifetime)
+            versions[current + 1] = Version(
+                deepcopy(dict(data)), self._timestamp(now), deletion_time
+            )
             versions.pop(current + 1 - KEPT_VERSIONS, None)
             self.secrets[path] = versions
             return {**versions[current + 1].metadata(), "version": current + 1}
 
     def metadata(self, path: str) -> dict[str, Any]:
-        """Return what is known of every version."""
+        """Return a secret's metadata: the current version number and the state of every version."""
         with self.lock:
             versions = self.secrets.get(path, {})
             if not versions and path not in self.delete_version_after:
@@ -169,61 +176,71 @@ class SimulatedVault:
             current = max(versions, default=0)
             return {
                 "current_version": current,
-                "updated_time": versions[current].created_time if versions else self._stamp(),
-                "versions": {str(number): each.metadata() for number, each in versions.items()},
+                "updated_time": versions[current].created_time if versions else self._timestamp(),
+                "versions": {
+                    str(number): version.metadata() for number, version in versions.items()
+                },
             }
 
     def names(self, folder: str) -> list[str]:
-        """Return what is in a folder; what ends with a slash is a folder itself."""
+        """List a folder like Vault's LIST method. The names of subfolders end with a slash."""
         with self.lock:
             folder = f"{folder.strip('/')}/".lstrip("/")
-            paths = {*self.secrets, *(each for each in self.delete_version_after if each)}
-            below = (each.removeprefix(folder) for each in paths if each.startswith(folder))
-            found = {first + slash for first, slash, _ in (each.partition("/") for each in below)}
-            if not found:
+            paths = {*self.secrets, *(path for path in self.delete_version_after if path)}
+            relative_paths = (
+                path.removeprefix(folder) for path in paths if path.startswith(folder)
+            )
+            entries = {
+                first + slash
+                for first, slash, _ in (path.partition("/") for path in relative_paths)
+            }
+            if not entries:
                 raise VaultError(404)
-            return sorted(found)
+            return sorted(entries)
 
     def delete(self, path: str) -> None:
-        """Delete the current version; its number is not used again."""
+        """Soft-delete the current version. Its number is not reused."""
         with self.lock:
             if versions := self.secrets.get(path):
                 current = versions[max(versions)]
                 if not current.deleted(self.now()):
-                    current.deletion_time = self._stamp()
+                    current.deletion_time = self._timestamp()
 
     def destroy(self, path: str, numbers: list[int]) -> None:
-        """Remove the data of versions for good."""
+        """Permanently remove the data of the given versions."""
         with self.lock:
             for number in set(numbers) & set(self.secrets.get(path, {})):
                 self.secrets[path][number].data = None
                 self.secrets[path][number].destroyed = True
 
-    def _lifetime(self, path: str) -> timedelta | None:
-        """Return after what time a new version is deleted: the secret's own, if it is shorter."""
+    def _version_lifetime(self, path: str) -> timedelta | None:
+        """Return the shorter of the engine's and the secret's `delete_version_after`, or None.
+
+        A negative engine setting disables automatic deletion for all secrets.
+        """
         engine = self.delete_version_after.get("") or timedelta.max
-        own = self.delete_version_after.get(path) or timedelta.max
-        shorter = min(engine, own)
+        secret = self.delete_version_after.get(path) or timedelta.max
+        shorter = min(engine, secret)
         return None if engine < timedelta(0) or shorter == timedelta.max else shorter
 
-    def _stamp(self, at: datetime | None = None) -> str:
-        """Return the time with nanoseconds that differ even if the clock stands still."""
-        self._stamps += 1
+    def _timestamp(self, at: datetime | None = None) -> str:
+        """Format a time like Vault does, with nanoseconds that vary even if the clock is frozen."""
+        self._timestamp_count += 1
         at = (at or self.now()).astimezone(UTC)
-        return f"{at:%Y-%m-%dT%H:%M:%S.%f}{self._stamps % 999 + 1:03}".rstrip("0") + "Z"
+        return f"{at:%Y-%m-%dT%H:%M:%S.%f}{self._timestamp_count % 999 + 1:03}".rstrip("0") + "Z"
 
     # --- tokens
 
     def add_policy(self, name: str, rules: Mapping[str, set[str]]) -> None:
-        """Define a policy: capabilities by path, in which `+` is a segment and a last `*` any rest."""
+        """Define a policy as capabilities by path pattern, with Vault's `+` and `*` wildcards."""
         self._policies[name] = rules
 
     def add_token(
         self, policies: tuple[str, ...] = ("root",), *, ttl: timedelta | None = None
     ) -> str:
-        """Make a token and return it; with `ttl` it expires unless it is renewed."""
+        """Create and return a token. With `ttl`, the token expires unless it is renewed."""
         with self.lock:
-            token = f"hvs.{self._bytes(24).hex()}"
+            token = f"hvs.{self._random_bytes(24).hex()}"
             if "root" not in policies:
                 policies = tuple(sorted({"default", *policies}))
             expires_at = None if ttl is None else self.now() + ttl
@@ -235,32 +252,35 @@ class SimulatedVault:
             self._tokens.pop(token, None)
 
     def add_approle(self, policies: tuple[str, ...]) -> tuple[str, str]:
-        """Make an AppRole and return its role id and a secret id."""
-        ids = (str(uuid.UUID(bytes=self._bytes(16))), str(uuid.UUID(bytes=self._bytes(16))))
+        """Create an AppRole, and return its role ID and a secret ID."""
+        ids = (
+            str(uuid.UUID(bytes=self._random_bytes(16))),
+            str(uuid.UUID(bytes=self._random_bytes(16))),
+        )
         self._roles[ids] = policies
         return ids
 
     def login(self, role_id: Any, secret_id: Any) -> dict[str, Any]:
-        """Log in with an AppRole."""
+        """Log in with an AppRole, and return the `auth` block of the response."""
         if (role_id, secret_id) not in self._roles:
             raise VaultError(400, "invalid role or secret ID")
         token = self.add_token(self._roles[role_id, secret_id], ttl=timedelta(hours=1))
         return self.auth(self._tokens[token])
 
     def check(self, token: str | None, path: str, capability: str) -> _Token:
-        """Return the token if it may do this."""
+        """Return the token's record if it is valid and has the capability, or else raise a 403."""
         if not token:
             raise VaultError(403, "permission denied")
-        found = self._tokens.get(token)
-        if found is None or (found.expires_at is not None and found.expires_at <= self.now()):
+        record = self._tokens.get(token)
+        if record is None or (record.expires_at is not None and record.expires_at <= self.now()):
             problems = "\n\t* permission denied\n\t* invalid token\n\n"
             raise VaultError(403, f"2 errors occurred:{problems}")
-        if not self.capabilities(found, path) & {"root", capability}:
+        if not self.capabilities(record, path) & {"root", capability}:
             raise VaultError(403, "1 error occurred:\n\t* permission denied\n\n")
-        return found
+        return record
 
     def may(self, token: str | None, path: str, capability: str) -> bool:
-        """Return whether the token may do this."""
+        """Return whether a token is valid and has a capability on a path."""
         try:
             self.check(token, path, capability)
         except VaultError:
@@ -268,15 +288,21 @@ class SimulatedVault:
         return True
 
     def capabilities(self, token: _Token, path: str) -> set[str]:
-        """Return what the token may do with a path."""
+        """Return the capabilities that a token's policies grant on a path."""
         if "root" in token.policies:
             return {"root"}
         rules = [
             rule for policy in token.policies for rule in self._policies.get(policy, {}).items()
         ]
-        return {each for pattern, allowed in rules if _matches(pattern, path) for each in allowed}
+        return {
+            capability
+            for pattern, allowed in rules
+            if _matches(pattern, path)
+            for capability in allowed
+        }
 
     def lookup(self, token: _Token) -> dict[str, Any]:
+        """Return the data of the `lookup-self` response."""
         return {
             "id": token.id,
             "policies": list(token.policies),
@@ -285,12 +311,14 @@ class SimulatedVault:
         }
 
     def renew(self, token: _Token) -> dict[str, Any]:
+        """Reset a token's TTL, and return the `auth` block of the response."""
         if token.ttl is None:
             raise VaultError(400, "lease is not renewable")
         token.expires_at = self.now() + token.ttl
         return self.auth(token)
 
     def auth(self, token: _Token) -> dict[str, Any]:
+        """Return the `auth` block of a login or renewal response."""
         return {
             "client_token": token.id,
             "policies": list(token.policies),
@@ -300,8 +328,9 @@ class SimulatedVault:
 
 
 def _matches(pattern: str, path: str) -> bool:
-    text = re.escape(pattern.removesuffix("*")).replace(r"\+", "[^/]+")
-    return re.fullmatch(text + (".*" if pattern.endswith("*") else ""), path) is not None
+    """Return whether a path matches a policy's path pattern."""
+    regex = re.escape(pattern.removesuffix("*")).replace(r"\+", "[^/]+")
+    return re.fullmatch(regex + (".*" if pattern.endswith("*") else ""), path) is not None
 
 
 # --- the API -------------------------------------------------------------------------------------
@@ -315,33 +344,33 @@ def vault_app(vault: SimulatedVault) -> Starlette:
         try:
             body = _read(raw)
             with vault.lock:
-                answer = _answer(vault, request, request.path_params["path"], body)
+                response = _answer(vault, request, request.path_params["path"], body)
         except VaultError as error:
             return JSONResponse(error.body(), error.status)
-        return Response(status_code=204) if answer is None else answer
+        return Response(status_code=204) if response is None else response
 
     methods = ["GET", "POST", "PUT", "PATCH", "DELETE", "LIST"]
     return Starlette(routes=[Route("/v1/{path:path}", serve, methods=methods)])
 
 
 def _read(raw: bytes) -> Any:
-    """Return the body of a request, unless it is larger than a server takes by default."""
+    """Parse a JSON request body, and enforce the size limits that Vault has by default."""
     if len(raw) > LARGEST_REQUEST:
         raise VaultError(413, "http: request body too large")
     body = json.loads(raw) if raw else {}
-    waiting = [body]
-    while waiting:
-        value = waiting.pop()
+    unchecked = [body]
+    while unchecked:
+        value = unchecked.pop()
         if isinstance(value, str) and len(value.encode()) > LARGEST:
             raise VaultError(500, "JSON string value exceeds allowed length")
         if isinstance(value, dict):
             if len(value) > MOST_ENTRIES:
                 raise VaultError(500, "JSON object exceeds allowed entry count")
-            waiting += value.values()
+            unchecked += value.values()
         if isinstance(value, list):
             if len(value) > MOST_ENTRIES:
                 raise VaultError(500, "JSON array exceeds allowed element count")
-            waiting += value
+            unchecked += value
     return body
 
 
@@ -349,13 +378,13 @@ _UNITS = {"h": 3600, "m": 60, "s": 1}
 
 
 def _duration(text: str) -> timedelta:
-    """Read a duration such as `1h30m`; `-1s` switches the deletion off for the whole engine."""
+    """Parse a duration such as `1h30m` or `-1s`."""
     seconds = sum(int(count) * _UNITS[unit] for count, unit in re.findall(r"(\d+)([hms])", text))
     return timedelta(seconds=-seconds if text.startswith("-") else seconds)
 
 
 def _answer(vault: SimulatedVault, request: Request, path: str, body: Any) -> Response | None:
-    """Answer a call; None means success without a body."""
+    """Authorize and execute one API request. Return None for a success without a body."""
     method = "POST" if request.method == "PUT" else request.method
     if method == "GET" and request.query_params.get("list") == "true":
         method = "LIST"
@@ -364,8 +393,10 @@ def _answer(vault: SimulatedVault, request: Request, path: str, body: Any) -> Re
         health = {"initialized": True, "sealed": vault.sealed, "version": VERSION}
         if path == "sys/health":
             health["standby"] = vault.sealed
-        asked = request.query_params.get("sealedcode", "503")
-        return JSONResponse(health, int(asked) if vault.sealed and path == "sys/health" else 200)
+        sealed_status = request.query_params.get("sealedcode", "503")
+        return JSONResponse(
+            health, int(sealed_status) if vault.sealed and path == "sys/health" else 200
+        )
     if vault.sealed:
         raise VaultError(503, "Vault is sealed")
     match method, path.split("/", 2):
@@ -382,14 +413,14 @@ def _answer(vault: SimulatedVault, request: Request, path: str, body: Any) -> Re
             holder = vault.check(token, path, "update")
             return _ok(
                 {
-                    each: sorted(vault.capabilities(holder, each)) or ["deny"]
-                    for each in body["paths"]
+                    queried_path: sorted(vault.capabilities(holder, queried_path)) or ["deny"]
+                    for queried_path in body["paths"]
                 }
             )
         case "GET", ["sys", "internal", "ui/mounts"]:
             vault.check(token, "auth/token/lookup-self", "read")
             return _ok({"auth": {}, "secret": {"secret/": _MOUNT}})
-        case "GET", ["sys", "internal", where] if where.startswith("ui/mounts/secret/"):
+        case "GET", ["sys", "internal", subpath] if subpath.startswith("ui/mounts/secret/"):
             vault.check(token, "auth/token/lookup-self", "read")
             return _ok(_MOUNT)
         case "GET", ["secret", "data", name]:
@@ -417,9 +448,11 @@ def _answer(vault: SimulatedVault, request: Request, path: str, body: Any) -> Re
             return None
         case "LIST", ["secret", "metadata", *folder]:
             name = folder[0].strip("/") if folder else ""
-            place = f"secret/metadata/{name}".rstrip("/")
-            with_slash = vault.may(token, f"{place}/", "list")  # Vault takes a rule for either
-            vault.check(token, f"{place}/" if with_slash else place, "list")
+            folder_path = f"secret/metadata/{name}".rstrip("/")
+            with_slash = vault.may(
+                token, f"{folder_path}/", "list"
+            )  # Vault accepts either spelling.
+            vault.check(token, f"{folder_path}/" if with_slash else folder_path, "list")
             return _ok({"keys": vault.names(name)})
         case "GET", ["secret", "metadata", name]:
             vault.check(token, path, "read")
@@ -438,7 +471,7 @@ def _answer(vault: SimulatedVault, request: Request, path: str, body: Any) -> Re
 
 
 def _merged(old: Any, patch: Any) -> Any:
-    """Return what a JSON merge patch makes of a value (RFC 7396)."""
+    """Apply a JSON merge patch (RFC 7396) to a value and return the result."""
     if not isinstance(patch, dict):
         return patch
     merged = dict(old) if isinstance(old, dict) else {}
@@ -455,6 +488,7 @@ def _ok(data: Any = None, auth: Any = None) -> Response:
 
 
 def _envelope(data: Any, auth: Any = None) -> dict[str, Any]:
+    """Wrap `data` and `auth` in the fields that every Vault response has."""
     return {
         "request_id": str(uuid.uuid4()),
         "lease_id": "",

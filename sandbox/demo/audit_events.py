@@ -1,4 +1,4 @@
-"""What happened, according to the audit trail: moments to show, and counts."""
+"""Follows the daemon's audit trail, and turns it into display events and counts for the demo."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 DAEMON = "daemon"
-"""The target of a moment that concerns the whole process."""
+"""The target name that is shown for an event that concerns the whole process."""
 
 SHORT = 8
-"""Digits of a hash that are shown."""
+"""The number of digits of a key hash that the demo shows."""
 
 _EVENTS = {
     "key.create": "born",
@@ -37,7 +37,13 @@ _REASONS = {
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """Something that happened to a target, in a word or two."""
+    """One line of the demo's event list.
+
+    Attributes:
+        what: a label of one or two words, such as ``served``.
+        key: the shortened hash of the key concerned, if any.
+        note: a short explanation, if any.
+    """
 
     at: datetime
     target: str
@@ -47,44 +53,44 @@ class Moment:
 
 
 class Trail:
-    """Follows an audit file while it is written."""
+    """Reads an audit file incrementally while the daemon writes it, like ``tail -f``."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._offset = 0
-        self._rest = b""
+        self._partial_line = b""
         self.rotations = 0
-        self.born: set[str] = set()
-        """Hashes of the keys that rotator knows it has made."""
+        self.created: set[str] = set()
+        """The hashes of the keys whose creation rotator has recorded."""
         self.deleted: defaultdict[str, set[str]] = defaultdict(set)
         """The hashes of deleted keys, by target."""
 
     def read(self) -> list[Moment]:
-        """Return what was written since the last call."""
+        """Read the lines added since the last call, update the counts, and return their events."""
         if not self._path.exists():
             return []
         with self._path.open("rb") as file:
             file.seek(self._offset)
-            fresh = file.read()
-        self._offset += len(fresh)
-        *lines, self._rest = (self._rest + fresh).split(b"\n")
-        moments = []
+            new_bytes = file.read()
+        self._offset += len(new_bytes)
+        *lines, self._partial_line = (self._partial_line + new_bytes).split(b"\n")
+        events = []
         for line in lines:
             try:
                 record = json.loads(line)
-            except ValueError:  # the daemon was killed in the middle of this line
+            except ValueError:  # The daemon was killed while it was writing this line.
                 continue
             self._count(record)
-            if moment := _moment(record):
-                moments.append(moment)
-        return moments
+            if event := _moment(record):
+                events.append(event)
+        return events
 
     def _count(self, record: dict[str, Any]) -> None:
         if record.get("result") != "done":
             return
         match record["event"]:
             case "key.create":
-                self.born.add(record["key_hash"])
+                self.created.add(record["key_hash"])
             case "key.delete":
                 self.deleted[record["target"]].add(record["key_hash"])
             case "ledger.change":
@@ -92,7 +98,7 @@ class Trail:
 
 
 def _moment(record: dict[str, Any]) -> Moment | None:
-    """Return what the demo shows of one line of the trail."""
+    """Convert an audit record to a display event, or return None if the demo does not show it."""
     event, reason = record["event"], record.get("reason")
     at = datetime.fromisoformat(record["ts"])
     target = record.get("target") or DAEMON
@@ -104,9 +110,11 @@ def _moment(record: dict[str, Any]) -> Moment | None:
         if record["result"] == "found":
             return Moment(at, target, "found", key, "its plaintext is lost")
         return Moment(at, target, "not found", key, "nothing was made")
-    what = _LEDGER_CHANGES.get(record["change"]) if event == "ledger.change" else _EVENTS.get(event)
-    if what is None:
+    label = (
+        _LEDGER_CHANGES.get(record["change"]) if event == "ledger.change" else _EVENTS.get(event)
+    )
+    if label is None:
         return None
     if record["result"] != "done":
         return Moment(at, target, f"{event} {record['result']}", key, record.get("error") or "")
-    return Moment(at, target, what, key, record.get("detail") or _REASONS.get(reason or "", ""))
+    return Moment(at, target, label, key, record.get("detail") or _REASONS.get(reason or "", ""))

@@ -1,4 +1,4 @@
-"""``python -m sandbox demo``: rotate keys for a while, kill the daemon once, and judge."""
+"""``python -m sandbox demo``: rotates keys, kills the daemon once, and checks the outcome."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from sandbox.server import Sandbox
 
 _TICK = 0.1
 _LONGER = 40.0
-"""Seconds to wait at most, on a slow machine, until the life of a key is over."""
+"""The extra seconds that a slow machine gets until every target has had an old key deleted."""
 
 
 @click.command(short_help="Watch rotator replace keys, for half a minute.")
@@ -71,6 +71,8 @@ def demo(*, seconds: int, keep: Path | None) -> None:
 
 
 class _Demo:
+    """One run of the demo: the sandbox, the applications, the daemon and the display."""
+
     def __init__(self, stack: ExitStack, folder: Path, seconds: int) -> None:
         self._seconds = seconds
         self._sandbox = stack.enter_context(Sandbox())
@@ -84,83 +86,88 @@ class _Demo:
         self._start = time.monotonic()
         self._screen = screen()
         self._targets: dict[str, Any] = {}
-        self._lost: str | None = None
+        self._lost_hash: str | None = None
         self._killed = False
-        self._stopped = False
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            old = signal.signal(number, self._stop)
-            stack.callback(signal.signal, number, old)
+        self._interrupted = False
+        for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            previous_handler = signal.signal(signal_number, self._handle_signal)
+            stack.callback(signal.signal, signal_number, previous_handler)
 
-    def _stop(self, *_: object) -> None:
-        if self._stopped:
-            raise KeyboardInterrupt  # the second Ctrl-C quits at once
-        self._stopped = True
+    def _handle_signal(self, *_: object) -> None:
+        if self._interrupted:
+            raise KeyboardInterrupt  # A second Ctrl-C quits immediately.
+        self._interrupted = True
 
     def run(self) -> list[str]:
-        """Run the demo, print what was found, and return the problems."""
+        """Run the demo, print its summary, and return the problems that were found."""
         problems = []
         with self._screen:
             self._daemon.start()
-            accident = self._accident()
+            crash = self._crash_scenario()
             ticks = 0
             while not self._is_over():
                 time.sleep(_TICK)
-                self._tell()
-                next(accident, None)
+                self._show_new_events()
+                next(crash, None)
                 if ticks % 4 == 0:
                     self._draw()
                 ticks += 1
             if (code := self._daemon.exit_code() or self._daemon.stop()) != 0:
                 problems.append(f"the daemon did not stop properly (exit code {code})")
-            time.sleep(2 * _TICK)  # the applications go on without the daemon
+            time.sleep(2 * _TICK)  # Show that the applications keep working without the daemon.
             report = self._applications.stop()
-            self._tell()
+            self._show_new_events()
             self._draw()
-        verdict = judge(self._sandbox, self._audit, self._trail, report, self._lost)
-        problems += verdict.problems
+        result = judge(self._sandbox, self._audit, self._trail, report, self._lost_hash)
+        problems += result.problems
         retiring = sum(len(target["retiring"]) for target in self._targets.values())
-        deleted = sum(len(hashes - {self._lost}) for hashes in self._trail.deleted.values())
+        deleted = sum(len(hashes - {self._lost_hash}) for hashes in self._trail.deleted.values())
         click.echo(f"demo: {deleted} old keys deleted; {retiring} still retiring")
-        if self._lost is not None and not problems:
+        if self._lost_hash is not None and not problems:
             click.echo("demo: the restarted daemon found and removed the key that it had lost")
         for problem in problems:
             click.echo(f"demo: WRONG: {problem}")
-        click.echo(f"demo: {verdict.summary}")
+        click.echo(f"demo: {result.summary}")
         return problems
 
     def _is_over(self) -> bool:
-        if self._stopped or (self._daemon.exit_code() is not None and not self._killed):
+        """Return whether to stop: on a signal, an unplanned daemon exit, or when time is up."""
+        if self._interrupted or (self._daemon.exit_code() is not None and not self._killed):
             return True
         elapsed = time.monotonic() - self._start
-        finished = lives_are_over(self._trail, self._lost) or self._applications.report().failures
+        finished = (
+            lives_are_over(self._trail, self._lost_hash) or self._applications.report().failures
+        )
         return elapsed > self._seconds + (0 if finished else _LONGER)
 
-    def _tell(self) -> None:
-        for moment in self._trail.read():
-            self._screen.tell(moment)
+    def _show_new_events(self) -> None:
+        for event in self._trail.read():
+            self._screen.add_event(event)
 
     def _draw(self) -> None:
-        out = StringIO()
-        with redirect_stdout(out):
+        """Run ``rotator status --json`` in this process and redraw the display from its output."""
+        output = StringIO()
+        with redirect_stdout(output):
             cli(["--config", str(self._config), "status", "--json"], standalone_mode=False)
-        if out.getvalue():
-            targets = json.loads(out.getvalue())["targets"]
+        if output.getvalue():
+            targets = json.loads(output.getvalue())["targets"]
             self._targets = {target["name"]: target for target in targets}
         running = self._daemon.exit_code() is None
         state = "running" if running else "killed" if self._killed else "stopped"
         headline = f"daemon {state:7}  {self._trail.rotations} rotations"
         self._screen.show(headline, self._targets, self._applications.report())
 
-    def _accident(self) -> Iterator[None]:
-        """Kill the daemon at the worst moment; goes on a little at each tick.
+    def _crash_scenario(self) -> Iterator[None]:
+        """Kill the daemon at the worst moment, then restart it. Advance this generator every tick.
 
-        OpenRouter has made a key and shown its value once, in an answer that nobody received.
+        The worst moment is after OpenRouter has created a key, but before the daemon has received
+        the response. That response is the only place where the key's plaintext ever appears.
         """
         if self._seconds < 15:
             return
         while time.monotonic() < self._start + 0.35 * self._seconds:
             yield
-        held = Fault(
+        delay_response = Fault(
             kind=FaultKind.LATENCY,
             api="openrouter",
             method="POST",
@@ -168,36 +175,41 @@ class _Demo:
             effect=True,
             seconds=30,
         )
-        fault = self._sandbox.faults.add(held)
+        fault = self._sandbox.faults.add(delay_response)
         suspect, since = None, 0.0
         while True:
             yield
-            found = self._key_without_answer() if self._sandbox.faults.hits(fault) else None
-            if found != suspect:  # other answers may be on their way: look again
-                suspect, since = found, time.monotonic()
-            elif found is not None:
-                # One accident is enough to follow, so wait a moment until other targets are idle.
-                hash_, name = found
-                others = (t["claim"] for t in self._targets.values() if t["name"] != name)
-                if not any(others) or time.monotonic() > since + 1:
+            candidate = (
+                self._find_unacknowledged_key() if self._sandbox.faults.hits(fault) else None
+            )
+            # An ordinary response may still be in flight, so require the same key on two ticks.
+            if candidate != suspect:
+                suspect, since = candidate, time.monotonic()
+            elif candidate is not None:
+                # A single interrupted rotation is easier to follow, so let the others finish.
+                key_hash, name = candidate
+                other_claims = (
+                    target["claim"] for target in self._targets.values() if target["name"] != name
+                )
+                if not any(other_claims) or time.monotonic() > since + 1:
                     break
         self._killed = True
         self._daemon.kill()
         self._sandbox.faults.clear()
-        self._lost = hash_
+        self._lost_hash = key_hash
         now = datetime.now(UTC)
-        self._screen.tell(Moment(now, DAEMON, "killed", note=f"kill -9, rotating {name}"))
+        self._screen.add_event(Moment(now, DAEMON, "killed", note=f"kill -9, rotating {name}"))
         note = "made, but nobody received its value"
-        self._screen.tell(Moment(now, name, "lost", hash_[:SHORT], note))
+        self._screen.add_event(Moment(now, name, "lost", key_hash[:SHORT], note))
         for _ in range(5):
             yield
         self._daemon.start()
         self._killed = False
 
-    def _key_without_answer(self) -> tuple[str, str] | None:
-        """Return the hash and target of a key that rotator asked for and does not know yet."""
+    def _find_unacknowledged_key(self) -> tuple[str, str] | None:
+        """Return the hash and target of a created key that is not in the audit trail yet."""
         for key in self._sandbox.account.all_keys():
             marker = parse_marker(key["name"])
-            if marker is not None and key["hash"] not in self._trail.born:
+            if marker is not None and key["hash"] not in self._trail.created:
                 return key["hash"], marker.target
         return None

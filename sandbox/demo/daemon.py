@@ -1,4 +1,4 @@
-"""The demo's daemon: ``rotator run`` in a process of its own, which ends with the demo."""
+"""Runs ``rotator run`` for the demo in a child process that exits when the demo does."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 
 class Daemon:
-    """``rotator run``; it can be started again after its end."""
+    """A ``rotator run`` child process that can be killed and started again."""
 
     def __init__(self, config: Path, log: Path) -> None:
         self._config = config
@@ -18,7 +18,7 @@ class Daemon:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Start it. It has a session of its own, so that Ctrl-C reaches only the demo."""
+        """Start the daemon in its own session, so that Ctrl-C reaches only the demo."""
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
                 [sys.executable, "-m", "sandbox.demo.daemon", str(self._config)],
@@ -29,17 +29,17 @@ class Daemon:
             )
 
     def exit_code(self) -> int | None:
-        """Return how it ended, or None while it runs."""
+        """Return the daemon's exit code, or None if it has not exited."""
         return None if self._process is None else self._process.poll()
 
     def kill(self) -> None:
-        """End it at once, as the loss of its machine would (SIGKILL)."""
+        """Send SIGKILL, which simulates the loss of the daemon's machine, and wait for the exit."""
         if self._process is not None:
             self._process.kill()
             self._process.communicate()
 
     def stop(self) -> int | None:
-        """Ask it to stop (SIGTERM) and return its exit code; None if it had to be killed."""
+        """Send SIGTERM and return the exit code, or None if the daemon had to be killed."""
         assert self._process is not None
         self._process.terminate()
         try:
@@ -51,7 +51,7 @@ class Daemon:
 
 
 def _end_with_the_demo() -> None:
-    """Wait until the demo's end closes standard input, however the demo ended."""
+    """Exit when standard input is closed, which happens even if the demo process is killed."""
     while os.read(0, 1):
         pass
     os._exit(1)

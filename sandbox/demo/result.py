@@ -1,4 +1,4 @@
-"""What the demo proves: counted from the simulated services, not from what rotator says."""
+"""Checks the demo's outcome against the state of the simulated services and the audit trail."""
 
 from __future__ import annotations
 
@@ -19,25 +19,32 @@ from sandbox.vault import VaultError
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The demo's last words; nothing is wrong if there are no problems."""
+    """The demo's one-line summary and its problems. No problems means success."""
 
     summary: str
     problems: list[str]
 
 
 def lives_are_over(trail: Trail, lost: str | None) -> bool:
-    """Tell whether each target saw a served key deleted, and whether the lost key is deleted."""
+    """Return whether every target has had an old key deleted, and the lost key is deleted too."""
     return _is_removed(trail, lost) and all(trail.deleted[name] - {lost} for name in NAMES)
 
 
 def _is_removed(trail: Trail, lost: str | None) -> bool:
+    """Return whether the key that the crash lost has been deleted, or no key was lost."""
     return lost is None or any(lost in hashes for hashes in trail.deleted.values())
 
 
 def judge(
     sandbox: Sandbox, audit_file: Path, trail: Trail, report: Report, lost: str | None
 ) -> Verdict:
-    """Judge once the daemon and the applications have stopped; `lost` is the lost key's hash."""
+    """Check for failed requests, invalid served keys, orphaned keys and a broken audit chain.
+
+    Call this after the daemon and the applications have stopped.
+
+    Args:
+        lost: the hash of the key whose creation the crash interrupted, if any.
+    """
     ledgers = [ledger for name in NAMES if (ledger := _ledger(sandbox, name))]
     served = {name: served_hash(sandbox, name) for name in NAMES}
     orphans = _orphans(sandbox, ledgers, set(served.values()))
@@ -45,18 +52,18 @@ def judge(
     audit = verify_audit_trail([(audit_file.name, read_lines(audit_file))], expected_heads=heads)
 
     problems = []
-    for name, hash_ in served.items():
-        if failures := [each for each in report.failures if each.target == name]:
+    for name, key_hash in served.items():
+        if failures := [failure for failure in report.failures if failure.target == name]:
             first = failures[0]
             key = (first.key_hash or "none")[:SHORT]
             problems.append(
                 f"{name}: {_many(len(failures), 'call')} failed, first by {first.what} with key {key}"
             )
-        if hash_ is None or not sandbox.account.works(hash_):
+        if key_hash is None or not sandbox.account.works(key_hash):
             problems.append(f"{name}: the served key does not work")
         if not trail.deleted[name] - {lost}:
             problems.append(f"{name}: no old key was deleted")
-    problems += [f"{hash_[:SHORT]} is neither served nor in a ledger" for hash_ in orphans]
+    problems += [f"{key_hash[:SHORT]} is neither served nor in a ledger" for key_hash in orphans]
     if lost is not None and not _is_removed(trail, lost):
         problems.append(f"{lost[:SHORT]} was lost by the killed daemon and is not removed")
     problems += map(str, audit.problems)
@@ -75,12 +82,12 @@ def _many(count: int, name: str) -> str:
 def _ledger(sandbox: Sandbox, name: str) -> Ledger | None:
     try:
         return decode_ledger(sandbox.vault.read(f"rotator/{ledger_document_name(name)}")["data"])
-    except VaultError:  # there is none
+    except VaultError:  # The target has no ledger yet.
         return None
 
 
 def _orphans(sandbox: Sandbox, ledgers: list[Ledger], served: set[str | None]) -> list[str]:
-    """Return the keys that still exist, but that are neither served nor in a ledger."""
+    """Return the hashes of existing keys that are not served, retiring or covered by a claim."""
     known = served | {key.hash for ledger in ledgers for key in ledger.retiring}
     claimed = {ledger.claim.nonce for ledger in ledgers if ledger.claim is not None}
     orphans = []

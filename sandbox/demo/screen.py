@@ -1,4 +1,4 @@
-"""How the demo is shown: a live screen on a terminal, otherwise one plain line for each event."""
+"""The demo's display: a live screen on a terminal, otherwise one plain line for each event."""
 
 from __future__ import annotations
 
@@ -36,24 +36,28 @@ _STYLES = {
 
 
 class Lines:
-    """One plain line for each event."""
+    """The display for pipes and files, which prints one plain line for each event."""
 
     def __init__(self) -> None:
         self.start = datetime.now(UTC)
 
-    def tell(self, moment: Moment) -> None:
-        """Show something that happened."""
-        click.echo(self.line(moment))
+    def add_event(self, event: Moment) -> None:
+        """Show an event."""
+        click.echo(self.format_event(event))
 
     def show(self, headline: str, targets: Mapping[str, Any], report: Report) -> None:
-        """Show how things are: `targets` as ``rotator status --json`` prints them, by name."""
+        """Show the current status. The plain display does nothing here.
 
-    def line(self, moment: Moment) -> str:
-        """Return a moment as a line that is safe for a terminal."""
-        seconds = max(0.0, (moment.at - self.start).total_seconds())
+        Args:
+            targets: the targets from ``rotator status --json``, by name.
+        """
+
+    def format_event(self, event: Moment) -> str:
+        """Format an event as one line, with control characters escaped."""
+        seconds = max(0.0, (event.at - self.start).total_seconds())
         return escape_controls(
-            f"{seconds:5.1f}s  {moment.target:{_NAME}}  {moment.what:10}  "
-            f"{moment.key:{SHORT}}  {moment.note}".rstrip()
+            f"{seconds:5.1f}s  {event.target:{_NAME}}  {event.what:10}  "
+            f"{event.key:{SHORT}}  {event.note}".rstrip()
         )
 
     def __enter__(self) -> Self:
@@ -64,16 +68,16 @@ class Lines:
 
 
 class LiveScreen(Lines):
-    """A screen that is drawn again several times a second."""
+    """The display for terminals, which is redrawn several times per second."""
 
     def __init__(self, console: Console) -> None:
         super().__init__()
         self._console = console
-        self._moments: deque[Moment] = deque(maxlen=40)
+        self._events: deque[Moment] = deque(maxlen=40)
         self._live = Live(console=console, auto_refresh=False, vertical_overflow="crop")
 
-    def tell(self, moment: Moment) -> None:
-        self._moments.append(moment)
+    def add_event(self, event: Moment) -> None:
+        self._events.append(event)
 
     def show(self, headline: str, targets: Mapping[str, Any], report: Report) -> None:
         now = datetime.now(UTC)
@@ -84,11 +88,11 @@ class LiveScreen(Lines):
         for name in NAMES:
             rows += _target(name, targets.get(name), report, now)
         rows += [Text(), Text("audit trail", style="bold")]
-        # The terminal's last row stays free: writing to it would scroll the first one away.
+        # Leave the terminal's last row empty, because writing to it would scroll the screen.
         height = self._console.height - 1
-        for moment in list(self._moments)[-max(1, height - len(rows)) :]:
-            style = "bold red" if "." in moment.what else _STYLES.get(moment.what, "")
-            rows.append(Text(self.line(moment), style=style))
+        for event in list(self._events)[-max(1, height - len(rows)) :]:
+            style = "bold red" if "." in event.what else _STYLES.get(event.what, "")
+            rows.append(Text(self.format_event(event), style=style))
         rows += [Text()] * (height - len(rows))
         if not self._console.encoding.startswith("utf"):
             rows = [Text(row.plain.translate({9608: "#", 9617: ".", 9492: "-"})) for row in rows]
@@ -105,7 +109,7 @@ class LiveScreen(Lines):
 
 
 def screen() -> Lines:
-    """Return the screen that fits to where standard output goes."""
+    """Return the live screen if standard output is a capable terminal, else the plain display."""
     console = Console(highlight=False, emoji=False, markup=False)
     return LiveScreen(console) if console.is_terminal and not console.is_dumb_terminal else Lines()
 
@@ -117,38 +121,42 @@ def _calls(calls: int, failed: int) -> Text:
 
 
 def _target(name: str, target: Any, report: Report, now: datetime) -> list[Text]:
-    """Return two rows: the served key, and the keys that it replaced."""
-    calls = _calls(*report.of(name))
-    row = Text(f"{name:{_NAME}}  ", "bold")
+    """Render a target as two rows: the served key, and the old keys that are retiring."""
+    calls = _calls(*report.counts_for(name))
+    label = Text(f"{name:{_NAME}}  ", "bold")
     if target is None or target["served"] is None:
-        return [Text.assemble(row, f"{'not seen yet':{SHORT + _BAR + 23}}", calls), Text()]
+        return [Text.assemble(label, f"{'not seen yet':{SHORT + _BAR + 23}}", calls), Text()]
     served = target["served"]
     age = _seconds(served["minted_at"], now)
-    left = -_seconds(target["next_due"], now)
-    full = round(_BAR * min(1.0, age / (age + left))) if left > 0 else _BAR
+    seconds_left = -_seconds(target["next_due"], now)
+    filled_cells = round(_BAR * min(1.0, age / (age + seconds_left))) if seconds_left > 0 else _BAR
     if target["next_due"] is None or target["state"] in {"disabled", "held", "failing", "foreign"}:
         due = target["state"]
     else:
-        due = f"next in {left:.0f}s" if left > 0.5 else "rotating"
-    first = Text.assemble(
-        row,
+        due = f"next in {seconds_left:.0f}s" if seconds_left > 0.5 else "rotating"
+    served_row = Text.assemble(
+        label,
         (f"{served['hash'][:SHORT]}  ", "bold green"),
-        ("█" * full, "green"),
-        ("░" * (_BAR - full), "dim"),
+        ("█" * filled_cells, "green"),
+        ("░" * (_BAR - filled_cells), "dim"),
         f" {age:4.1f}s  {due:13}",
         calls,
     )
-    old = []
+    old_keys = []
     for key in target["retiring"]:
-        left = -_seconds(key["until"], now)
-        old.append(
-            f"{key['hash'][:SHORT]} {key['stage']}" + (f" {left:.0f}s" if left > 0.5 else "")
+        seconds_left = -_seconds(key["until"], now)
+        old_keys.append(
+            f"{key['hash'][:SHORT]} {key['stage']}"
+            + (f" {seconds_left:.0f}s" if seconds_left > 0.5 else "")
         )
-    return [first, Text(_fitted(" " * (_NAME + 2) + ("└ " if old else ""), old), "dim")]
+    return [
+        served_row,
+        Text(_fitted(" " * (_NAME + 2) + ("└ " if old_keys else ""), old_keys), "dim"),
+    ]
 
 
 def _fitted(prefix: str, keys: list[str]) -> str:
-    """Return a line of old keys for a narrow terminal. Those that do not fit are only counted."""
+    """Join the old keys into a line that fits 80 columns. Keys that do not fit become ``+N``."""
     for shown in range(len(keys), 0, -1):
         more = [f"+{len(keys) - shown}"] if shown < len(keys) else []
         if len(line := prefix + "  ".join((*keys[:shown], *more))) <= _OLD_KEYS_WIDTH:
@@ -157,4 +165,5 @@ def _fitted(prefix: str, keys: list[str]) -> str:
 
 
 def _seconds(since: str | None, now: datetime) -> float:
+    """Return the seconds since an ISO timestamp: negative for a future time, 0 for None."""
     return 0.0 if since is None else (now - datetime.fromisoformat(since)).total_seconds()

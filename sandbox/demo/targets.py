@@ -1,4 +1,4 @@
-"""The demo's targets: a key made by hand for each, and an application that uses it."""
+"""The demo's targets, each with a manually created key and an application that uses the key."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from sandbox.server import Sandbox
 from sandbox.vault import VaultError
 
 NAMES = ("support-bot", "chat-frontend", "billing-api", "evals")
-"""In the order in which rotator gets to them: their jitter comes from the name."""
+"""The target names, in the order of their rotation. A target's jitter derives from its name."""
 
 POLICY = "every 3-5s, grace 2s, quiet for 1s, quarantine 2s"
 
 CACHE_FOR = 0.8
-"""Seconds for which an application uses a key before it reads it again; less than the grace."""
+"""The seconds for which an application caches its key. This is shorter than the grace period."""
 
 _FIELD = "OPENROUTER_API_KEY"
 
@@ -45,16 +45,16 @@ policy = "seconds"
 
 
 def serve_hand_made_keys(sandbox: Sandbox) -> None:
-    """Make a key for each target as a person would, and put it into Vault."""
+    """Create a key for each target without rotator, and write the key to Vault."""
     for name in NAMES:
-        made = sandbox.account.create_key(
+        created = sandbox.account.create_key(
             f"Bearer {sandbox.management_key}", {"name": f"{name}, made by hand"}
         )
-        sandbox.vault.write(f"apps/{name}", {_FIELD: made["key"]})
+        sandbox.vault.write(f"apps/{name}", {_FIELD: created["key"]})
 
 
 def applications(sandbox: Sandbox) -> ConsumerFleet:
-    """Return one application for each target, not yet started. They may only read their secrets."""
+    """Return a consumer for each target, not yet started, with read-only access to Vault."""
     sandbox.vault.add_policy("applications", {"secret/data/apps/*": {"read"}})
     return ConsumerFleet(
         [ConsumerTarget(name, "secret", f"apps/{name}", _FIELD) for name in NAMES],
@@ -67,7 +67,7 @@ def applications(sandbox: Sandbox) -> ConsumerFleet:
 
 
 def served_hash(sandbox: Sandbox, name: str) -> str | None:
-    """Return the hash of the key that Vault serves for a target; None if there is no value."""
+    """Return the hash of the key in a target's secret, or None if the secret has no key."""
     try:
         value = sandbox.vault.read(f"apps/{name}")["data"].get(_FIELD)
     except VaultError:

@@ -1,9 +1,10 @@
-"""A simulated OpenRouter account, and its API.
+"""A simulated OpenRouter account and its HTTP API.
 
-The behavior follows https://openrouter.ai/docs and the official Python SDK. Where they are silent,
-the account does what is harder for its user, except for the assumptions listed in `Deviations`.
+The behavior follows https://openrouter.ai/docs and the official Python SDK. Where those sources are
+silent, the simulation chooses the behavior that is harder for a client, except for the assumptions
+that `Deviations` lists.
 
-To change the account, set the attributes that `AccountState` documents.
+To configure the account, set the attributes that `AccountState` documents.
 """
 
 from sandbox.openrouter.account import OpenRouterAccount

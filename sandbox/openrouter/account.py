@@ -24,14 +24,14 @@ class OpenRouterAccount(
     WorkspaceEndpoints,
     RateLimits,
 ):
-    """An account with its keys. It may be used from any thread.
+    """A thread-safe simulated account with its keys.
 
-    The methods that take `authorization` are calls of the API, and raise ApiError. The others are
-    what a person does in the console, or what only tests can see.
+    A method that takes `authorization` implements an API endpoint and raises `ApiError`. The other
+    methods simulate an operator in the OpenRouter console, or let tests inspect the state.
 
     Args:
         now: returns the current time.
-        rng: makes keys and identifiers; if there is none, they are unpredictable.
+        rng: generates keys and identifiers. Without it, they are cryptographically random.
     """
 
     def __init__(self, *, now: Callable[[], datetime], rng: random.Random | None = None) -> None:

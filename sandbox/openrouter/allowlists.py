@@ -11,7 +11,10 @@ from sandbox.openrouter.state import AccountState
 from sandbox.openrouter.windows import render_time
 
 LISTS = {"/byok": "allowed_api_key_hashes", "/observability/destinations": "api_key_hashes"}
-"""The field that says which keys may use a provider key, or send logs to a destination; null is all."""
+"""The name of the allowlist field of BYOK credentials and of log destinations, by API path.
+
+The field lists the keys that may use the resource. Null means all keys.
+"""
 
 _AS_MADE: dict[str, dict[str, Any]] = {
     "/byok": {
@@ -45,17 +48,20 @@ _AS_MADE: dict[str, dict[str, Any]] = {
 
 
 class AllowlistEndpoints(AccountState):
+    """Endpoints for the two resources that have an allowlist. `path` selects the resource type."""
+
     def add_list(self, path: str, *hashes: str, workspace: str | None = None, **fields: Any) -> str:
-        """Make a provider key or a destination in the console, for some keys or for all; return its id.
+        """Create a BYOK credential or a log destination in the console, and return its ID.
 
         Args:
-            fields: override those of the API. With `workspace_id=None`, a BYOK credential belongs
-                to the whole account.
+            hashes: the keys on the allowlist. Without any, all keys are allowed.
+            fields: override the resource's API fields. With `workspace_id=None`, a BYOK credential
+                belongs to the whole account.
         """
         with self._lock:
-            identity, now = self._new_id(), render_time(self.now())
-            self._lists.setdefault(path, {})[identity] = {
-                "id": identity,
+            resource_id, now = self._new_id(), render_time(self.now())
+            self._lists.setdefault(path, {})[resource_id] = {
+                "id": resource_id,
                 "name": "made by hand",
                 "workspace_id": workspace or self.default_workspace,
                 "created_at": now,
@@ -64,7 +70,7 @@ class AllowlistEndpoints(AccountState):
                 LISTS[path]: list(hashes) or None,
                 **fields,
             }
-            return identity
+            return resource_id
 
     def add_name_filtered_destination(
         self, operator: str, value: str, *, workspace: str | None = None
@@ -74,56 +80,60 @@ class AllowlistEndpoints(AccountState):
         rules = {"enabled": True, "groups": [{"logic": "and", "rules": [rule]}]}
         return self.add_list("/observability/destinations", workspace=workspace, filter_rules=rules)
 
-    def listed_in(self, path: str, identity: str) -> list[str] | None:
-        """Return which keys something is for, or None for all."""
+    def listed_in(self, path: str, resource_id: str) -> list[str] | None:
+        """Return the key hashes on a resource's allowlist, or None if all keys are allowed."""
         with self._lock:
-            hashes: list[str] | None = self._lists[path][identity][LISTS[path]]
+            hashes: list[str] | None = self._lists[path][resource_id][LISTS[path]]
             return hashes
 
     def list_lists(
         self, path: str, authorization: str | None, query: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """GET /byok or /observability/destinations: a page of one workspace's."""
+        """GET /byok or /observability/destinations: return one page of a workspace's resources."""
         with self._lock:
-            self._require_right(authorization, path)
-            asked = parse(Listing, query)
-            workspace = self._workspace(asked.workspace_id, missing=404)
+            self._require_permission(authorization, path)
+            page = parse(Listing, query)
+            workspace = self._resolve_workspace(page.workspace_id, missing=404)
             owners = (
                 {workspace} if self.deviations.account_wide_byok_unlisted else {workspace, None}
             )
-            every = self._lists.get(path, {}).values()
-            rows = [dict(row) for row in every if row["workspace_id"] in owners]
-            return {"data": rows[asked.offset :][: asked.limit], "total_count": len(rows)}
+            resources = self._lists.get(path, {}).values()
+            rows = [dict(row) for row in resources if row["workspace_id"] in owners]
+            return {"data": rows[page.offset :][: page.limit], "total_count": len(rows)}
 
-    def get_list(self, path: str, authorization: str | None, identity: str) -> dict[str, Any]:
-        """GET of one of them."""
+    def get_list(self, path: str, authorization: str | None, resource_id: str) -> dict[str, Any]:
+        """GET /byok/{id} or /observability/destinations/{id}: return one resource."""
         with self._lock:
-            self._require_right(authorization, path)
-            row = self._lists.get(path, {}).get(identity)
-            if row is None or not self._sees(row["workspace_id"] or self.only_workspace):
+            self._require_permission(authorization, path)
+            row = self._lists.get(path, {}).get(resource_id)
+            if row is None or not self._is_in_scope(row["workspace_id"] or self.only_workspace):
                 raise ApiError(404, "Resource not found")
             return {"data": dict(row)}
 
     def change_list(
-        self, path: str, authorization: str | None, identity: str, body: Mapping[str, Any]
+        self, path: str, authorization: str | None, resource_id: str, body: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """PATCH of one: it replaces the whole list, and refuses one with a key that is gone."""
+        """PATCH a resource: replace its whole allowlist. A deleted or unknown key causes a 400."""
         with self._lock:
-            row = self.get_list(path, authorization, identity)["data"]
+            row = self.get_list(path, authorization, resource_id)["data"]
             changes = parse(ListChange, body).model_dump(exclude_unset=True)
             hashes = changes.get(LISTS[path]) or []
-            if sum(self._listable(hash_, path, row) for hash_ in set(hashes)) < len(hashes):
+            if sum(self._can_be_allowlisted(hash_, path, row) for hash_ in set(hashes)) < len(
+                hashes
+            ):
                 raise ApiError(400, "Some API keys do not belong to this account")
-            changes = {name: each for name, each in changes.items() if name in row}
-            self._lists[path][identity] = row | changes | {"updated_at": render_time(self.now())}
-            return self.get_list(path, authorization, identity)
+            changes = {name: value for name, value in changes.items() if name in row}
+            self._lists[path][resource_id] = row | changes | {"updated_at": render_time(self.now())}
+            return self.get_list(path, authorization, resource_id)
 
-    def _listable(self, hash_: str, path: str, row: Mapping[str, Any]) -> bool:
+    def _can_be_allowlisted(self, hash_: str, path: str, row: Mapping[str, Any]) -> bool:
+        """Return whether a PATCH of the resource `row` may include this key in the allowlist."""
         key = self._keys.get(hash_)
         if key is None or not key.visible(self.now()):
             return False
-        # A listed key may stay after a move, but a BYOK credential takes no new key from elsewhere.
+        # A listed key may stay after it moves to another workspace, but a workspace's BYOK
+        # credential does not accept a new key from another workspace.
         if hash_ in (row[LISTS[path]] or ()):
             return True
         pinned_elsewhere = path == "/byok" and row["workspace_id"] not in {None, key.workspace_id}
-        return self._sees(key.workspace_id) and not pinned_elsewhere
+        return self._is_in_scope(key.workspace_id) and not pinned_elsewhere

@@ -34,6 +34,8 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
     def route(
         method: str, path: str, call: Callable[..., dict[str, Any]], *, status: int = 200
     ) -> Route:
+        """Route to an account method: pass authorization, path parameters, then body or query."""
+
         async def endpoint(request: Request) -> Response:
             arguments: list[Any] = [request.headers.get("authorization")]
             arguments += request.path_params.values()
@@ -47,16 +49,16 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
 
         return Route(PREFIX + path, endpoint, methods=[method])
 
-    async def refused(_: Request, error: Exception) -> Response:
+    async def handle_api_error(_: Request, error: Exception) -> Response:
         assert isinstance(error, ApiError)
         if account.deviations.errors_without_code:
             return JSONResponse({"message": error.message}, error.status, error.headers)
-        return error.answer()
+        return error.response()
 
-    async def unknown(request: Request, error: Exception) -> Response:
+    async def handle_unknown_route(request: Request, error: Exception) -> Response:
         status = getattr(error, "status_code", 404)
         message = f"{request.method} {request.url.path} is not part of the sandbox"
-        return ApiError(status, message).answer()
+        return ApiError(status, message).response()
 
     return Starlette(
         routes=[
@@ -91,7 +93,11 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
             ),
             route("POST", "/chat/completions", account.complete),
         ],
-        exception_handlers={ApiError: refused, 404: unknown, 405: unknown},
+        exception_handlers={
+            ApiError: handle_api_error,
+            404: handle_unknown_route,
+            405: handle_unknown_route,
+        },
     )
 
 
@@ -108,6 +114,7 @@ def _extended(response: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any
 
 
 def _json_object(raw: bytes) -> dict[str, Any]:
+    """Parse a request body, and raise a 400 unless it is a JSON object."""
     try:
         body = json.loads(raw)
     except ValueError:

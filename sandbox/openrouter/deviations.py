@@ -11,19 +11,22 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class Deviations:
-    """Ways in which the real provider might differ from what rotator assumes."""
+    """Ways in which the real provider might differ from what rotator assumes.
+
+    Each comment states an assumption, and the switches below the comment violate it.
+    """
 
     # `last_used_at` follows every use promptly.
     last_used_at_frozen: bool = False
     """`last_used_at` keeps its current value. Spending is still counted."""
     last_used_at_lag_seconds: float = 0
-    """A use appears in `last_used_at` only after this time."""
+    """A request appears in `last_used_at` only after this delay."""
     last_used_at_ignores_free_calls: bool = False
-    """A call to a `:free` model does not move `last_used_at`."""
+    """A call to a `:free` model does not update `last_used_at`."""
     last_used_at_missing: bool = False
     """Responses omit the field."""
     key_lookup_counts_as_use: bool = False
-    """`GET /key` moves `last_used_at`."""
+    """`GET /key` updates `last_used_at`."""
 
     # A limit is never stored higher than it was sent.
     limit_rounded_up_to_decimals: int | None = None
@@ -55,21 +58,21 @@ class Deviations:
     unreported_propagation_seconds: float = 0
     """A disabled or deleted key is accepted for this much longer than the response says."""
     enable_lag_seconds: float = 0
-    """An enabled key gets 401 for this time."""
+    """A re-enabled key gets 401 for this long."""
 
     # Credits bought minus credits used is the balance.
     billed_by_invoice: bool = False
     """`GET /credits` shows that nothing was bought, and calls succeed regardless."""
 
-    # A new key exists everywhere immediately.
+    # A new key is visible and usable immediately.
     new_key_read_lag_seconds: float = 0
-    """The management API treats a new key as unknown for this time."""
+    """The management API treats a new key as unknown for this long."""
     new_key_auth_lag_seconds: float = 0
-    """A new key gets 401 for this time."""
+    """A new key gets 401 for this long."""
 
     # A workspace's BYOK listing includes the credentials of the whole account.
     account_wide_byok_unlisted: bool = False
-    """Credentials without a workspace are in no listing."""
+    """Credentials without a workspace do not appear in any listing."""
 
     # A 404 for a hash means that the key was deleted.
     other_workspace_key_not_found: bool = False
@@ -107,4 +110,4 @@ class Deviations:
 
     # Usage windows reset at midnight UTC.
     usage_reset_lag_seconds: float = 0
-    """The management API shows the previous window's usage for this time after midnight."""
+    """The management API shows the previous window's usage for this long after midnight."""

@@ -11,7 +11,7 @@ USER = "user_sandbox"
 
 
 class ApiError(Exception):
-    """An answer of the API other than success."""
+    """An error response of the API."""
 
     def __init__(
         self,
@@ -32,5 +32,5 @@ class ApiError(Exception):
             error["metadata"] = dict(self.metadata)
         return {"error": error, "user_id": USER}
 
-    def answer(self) -> Response:
+    def response(self) -> Response:
         return JSONResponse(self.body(), self.status, self.headers)

@@ -13,102 +13,111 @@ from sandbox.openrouter.windows import render_time
 
 class GuardrailEndpoints(AccountState):
     def add_guardrail(self, *hashes: str, workspace: str | None = None) -> str:
-        """Make a guardrail in the console, give it to some keys, and return its id."""
+        """Create a guardrail in the console, assign it to the given keys, and return its ID."""
         with self._lock:
-            identity = self._new_id()
-            self._guardrails[identity] = {
-                "id": identity,
+            guardrail_id = self._new_id()
+            self._guardrails[guardrail_id] = {
+                "id": guardrail_id,
                 "name": "made by hand",
                 "workspace_id": workspace or self.default_workspace,
                 "created_at": render_time(self.now()),
                 "include_byok_in_budgets": False,
             }
-            for each in hashes:
-                self._assign(identity, each)
-            return identity
+            for hash_ in hashes:
+                self._assign(guardrail_id, hash_)
+            return guardrail_id
 
     def guardrail_of(self, hash_: str) -> str | None:
-        """Return the id of the guardrail that a key has, or None."""
+        """Return the ID of a key's guardrail, or None."""
         with self._lock:
             row = self._assignments.get(hash_)
             return None if row is None else row["guardrail_id"]
 
-    def take_out(self, hash_: str) -> None:
-        """Take a key out of its guardrail in the console."""
+    def unassign_guardrail(self, hash_: str) -> None:
+        """Remove a key's guardrail in the console."""
         with self._lock:
             self._unassign(hash_)
 
     def list_guardrails(
         self, authorization: str | None, query: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """GET /guardrails: a page of one workspace's."""
+        """GET /guardrails: return one page of a workspace's guardrails."""
         with self._lock:
-            self._require_right(authorization, "/guardrails")
-            asked = parse(Listing, query)
-            workspace = self._workspace(asked.workspace_id, missing=404)
-            rows = [each for each in self._guardrails.values() if each["workspace_id"] == workspace]
-            return {"data": rows[asked.offset :][: asked.limit], "total_count": len(rows)}
+            self._require_permission(authorization, "/guardrails")
+            page = parse(Listing, query)
+            workspace = self._resolve_workspace(page.workspace_id, missing=404)
+            rows = [row for row in self._guardrails.values() if row["workspace_id"] == workspace]
+            return {"data": rows[page.offset :][: page.limit], "total_count": len(rows)}
 
-    def list_assignments(self, authorization: str | None, *asked: Any) -> dict[str, Any]:
-        """GET /guardrails/assignments/keys, or of one guardrail.
+    def list_assignments(self, authorization: str | None, *arguments: Any) -> dict[str, Any]:
+        """GET /guardrails/assignments/keys or /guardrails/{id}/assignments/keys: return one page.
 
-        Rows of deleted keys are counted, but not shown: a page may be short before the end.
+        Assignments of deleted keys are counted but not returned, so a page other than the last can
+        be short.
+
+        Args:
+            arguments: the guardrail's ID if the path has one, followed by the query parameters.
         """
         with self._lock:
-            self._require_right(authorization, "/guardrails")
-            *wanted, query = asked
+            self._require_permission(authorization, "/guardrails")
+            *guardrail_ids, query = arguments
             page = parse(Listing, query)
-            if wanted:
-                self._require_guardrail(*wanted)
+            if guardrail_ids:
+                self._require_guardrail(*guardrail_ids)
             elif page.workspace_id is None and self.only_workspace is None:
-                wanted = list(self._guardrails)
+                guardrail_ids = list(self._guardrails)
             else:
-                workspace = self._workspace(page.workspace_id, missing=404)
+                workspace = self._resolve_workspace(page.workspace_id, missing=404)
                 guardrails = self._guardrails.values()
-                wanted = [row["id"] for row in guardrails if row["workspace_id"] == workspace]
-            listed = set(wanted)
+                guardrail_ids = [
+                    row["id"] for row in guardrails if row["workspace_id"] == workspace
+                ]
+            listed = set(guardrail_ids)
             rows = [row for row in self._assignments.values() if row["guardrail_id"] in listed]
-            shown = rows[page.offset :][: page.limit]
-            data = [each for each in shown if not self._keys[each["key_hash"]].deleted]
+            page_rows = rows[page.offset :][: page.limit]
+            data = [row for row in page_rows if not self._keys[row["key_hash"]].deleted]
             return {"data": data, "total_count": len(rows)}
 
     def assign(
-        self, authorization: str | None, identity: str, body: Mapping[str, Any]
+        self, authorization: str | None, guardrail_id: str, body: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """POST /guardrails/{id}/assignments/keys: moves keys, and passes over unknown ones."""
+        """POST /guardrails/{id}/assignments/keys: move keys to the guardrail, if they exist."""
         with self._lock:
-            known = self._assignable(authorization, identity, body)
-            workspace = self._guardrails[identity]["workspace_id"]
-            if any(self._keys[each].workspace_id != workspace for each in known):
+            known = self._validate_assignment(authorization, guardrail_id, body)
+            workspace = self._guardrails[guardrail_id]["workspace_id"]
+            if any(self._keys[hash_].workspace_id != workspace for hash_ in known):
                 raise ApiError(400, "The key is in another workspace than the guardrail")
-            for each in known:
-                self._assign(identity, each)
+            for hash_ in known:
+                self._assign(guardrail_id, hash_)
             return {"assigned_count": len(known)}
 
     def unassign(
-        self, authorization: str | None, identity: str, body: Mapping[str, Any]
+        self, authorization: str | None, guardrail_id: str, body: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """POST /guardrails/{id}/assignments/keys/remove: of this guardrail only."""
+        """POST /guardrails/{id}/assignments/keys/remove: remove keys from this guardrail only."""
         with self._lock:
-            known = self._assignable(authorization, identity, body)
-            found = [each for each in known if self.guardrail_of(each) == identity]
-            for each in found:
-                self._unassign(each)
-            return {"unassigned_count": len(found)}
+            known = self._validate_assignment(authorization, guardrail_id, body)
+            assigned = [hash_ for hash_ in known if self.guardrail_of(hash_) == guardrail_id]
+            for hash_ in assigned:
+                self._unassign(hash_)
+            return {"unassigned_count": len(assigned)}
 
-    def _require_guardrail(self, identity: str) -> None:
-        guardrail = self._guardrails.get(identity)
-        if guardrail is None or not self._sees(guardrail["workspace_id"]):
+    def _require_guardrail(self, guardrail_id: str) -> None:
+        guardrail = self._guardrails.get(guardrail_id)
+        if guardrail is None or not self._is_in_scope(guardrail["workspace_id"]):
             raise ApiError(404, "Resource not found")
 
-    def _assignable(
-        self, authorization: str | None, identity: str, body: Mapping[str, Any]
+    def _validate_assignment(
+        self, authorization: str | None, guardrail_id: str, body: Mapping[str, Any]
     ) -> list[str]:
-        """Return the known keys of a request. A workspace-scoped key may name no unknown key."""
-        self._require_right(authorization, "/guardrails")
-        self._require_guardrail(identity)
+        """Authorize an assignment request, and return the hashes in it that name existing keys.
+
+        For a workspace-scoped management key, an unknown hash is an error instead of being skipped.
+        """
+        self._require_permission(authorization, "/guardrails")
+        self._require_guardrail(guardrail_id)
         hashes = parse(Assignment, body).key_hashes
-        known = self._live(hashes)
+        known = self._existing_hashes(hashes)
         if self.only_workspace is not None and set(known) != set(hashes):
             raise ApiError(400, "One or more API keys were not found in this workspace")
         return known
@@ -126,12 +135,12 @@ class GuardrailEndpoints(AccountState):
             elif current is not None and policy.synced_from == current:
                 policy.assigned.discard(hash_)
 
-    def _assign(self, identity: str, hash_: str) -> None:
+    def _assign(self, guardrail_id: str, hash_: str) -> None:
         key = self._keys[hash_]
-        self._sync_policies(hash_, identity)
+        self._sync_policies(hash_, guardrail_id)
         self._assignments[hash_] = {
             "id": self._new_id(),
-            "guardrail_id": identity,
+            "guardrail_id": guardrail_id,
             "key_hash": hash_,
             "key_name": key.name,
             "key_label": key.label,

@@ -15,17 +15,17 @@ from sandbox.openrouter.state import AccountState
 from sandbox.openrouter.windows import render_time
 
 PAGE = 100
-"""Keys on a page of the listing."""
+"""The number of keys on one page of the key listing."""
 
 
 class KeyEndpoints(AccountState):
     def add_management_key(
         self, plaintext: str | None = None, *, expires_at: datetime | None = None
     ) -> str:
-        """Make a management key and return its plaintext."""
+        """Create a management key and return its plaintext."""
         with self._lock:
-            plaintext = plaintext or f"sk-or-mgmt-{self._bytes(32).hex()}"
-            key = self._add(plaintext, "management", self.default_workspace or "")
+            plaintext = plaintext or f"sk-or-mgmt-{self._random_bytes(32).hex()}"
+            key = self._add_key(plaintext, "management", self.default_workspace or "")
             key.management, key.expires_at = True, expires_at
             return plaintext
 
@@ -46,107 +46,112 @@ class KeyEndpoints(AccountState):
             self._keys[hash_].unknown_settings[name] = value
 
     def works(self, hash_: str) -> bool:
-        """Tell whether calls with this key are accepted (its limit aside)."""
+        """Return whether a key passes authentication. Its spending limit is not considered."""
         with self._lock:
             key = self._keys.get(hash_)
-            return key is not None and key.works(self.now()) and not self._lives_too_long(key)
+            return key is not None and key.works(self.now()) and not self._exceeds_max_lifetime(key)
 
     def all_keys(self) -> list[dict[str, Any]]:
-        """Return every key there ever was, oldest first, including deleted and management keys."""
+        """Return all keys ever created, oldest first, including deleted and management keys."""
         with self._lock:
             now = self.now()
             return [
-                {**key.as_listed(now), "deleted": key.deleted, "management": key.management}
+                {
+                    **key.to_management_json(now),
+                    "deleted": key.deleted,
+                    "management": key.management,
+                }
                 for key in self._keys.values()
             ]
 
     def list_keys(self, authorization: str | None, query: Mapping[str, Any]) -> dict[str, Any]:
-        """GET /keys: a page of one workspace's keys, newest first."""
+        """GET /keys: return one page of a workspace's keys, newest first."""
         with self._lock:
             self._require_management(authorization)
-            asked, now = parse(KeyListing, query), self.now()
-            workspace = self._workspace(asked.workspace_id, missing=404)
-            found = [
+            request, now = parse(KeyListing, query), self.now()
+            workspace = self._resolve_workspace(request.workspace_id, missing=404)
+            matching = [
                 key
                 for key in reversed(self._keys.values())
                 if key.workspace_id == workspace
                 and key.visible(now)
-                and (asked.include_disabled or not key.disabled)
-                and (asked.include_expired or not key.expired(now))
-                and (asked.tag is None or key.has_tag(asked.tag))
-                and asked.creator_user_id in {None, key.creator_user_id}
+                and (request.include_disabled or not key.disabled)
+                and (request.include_expired or not key.expired(now))
+                and (request.tag is None or key.has_tag(request.tag))
+                and request.creator_user_id in {None, key.creator_user_id}
             ]
             self._key_listings += 1
             if self.deviations.unstable_listing_order and self._key_listings % 2:
-                found.reverse()
-            page = found[asked.offset :][: self.deviations.short_page_size or PAGE]
-            return {"data": [self._shown(key) for key in page]}
+                matching.reverse()
+            page = matching[request.offset :][: self.deviations.short_page_size or PAGE]
+            return {"data": [self._render_key(key) for key in page]}
 
     def create_key(self, authorization: str | None, body: Mapping[str, Any]) -> dict[str, Any]:
-        """POST /keys: the only answer that ever holds the plaintext, as `key`."""
+        """POST /keys: create a key. This is the only response that contains its plaintext."""
         with self._lock:
             self._require_management(authorization, writes=True)
-            asked, now = parse(NewKey, body), self.now()
-            expires_at = asked.expires_at and datetime.fromisoformat(asked.expires_at)
+            request, now = parse(NewKey, body), self.now()
+            expires_at = request.expires_at and datetime.fromisoformat(request.expires_at)
             if expires_at and expires_at <= now:
                 raise ApiError(400, "Invalid request parameters: expires_at is in the past")
-            workspace = self._workspace(asked.workspace_id, missing=400)
-            deviations, limit = self.deviations, self._stored_limit(asked.limit)
-            if deviations.creator_refused and asked.creator_user_id is not None:
+            workspace = self._resolve_workspace(request.workspace_id, missing=400)
+            deviations, limit = self.deviations, self._stored_limit(request.limit)
+            if deviations.creator_refused and request.creator_user_id is not None:
                 raise ApiError(400, "creator_user_id is not a member of this workspace")
-            plaintext = f"sk-or-v1-{self._bytes(32).hex()}"
-            key = self._add(plaintext, self._stored_name(asked.name), workspace)
-            key.limit, key.limit_reset = limit, asked.limit_reset
-            key.include_byok_in_limit = asked.include_byok_in_limit
+            plaintext = f"sk-or-v1-{self._random_bytes(32).hex()}"
+            key = self._add_key(plaintext, self._stored_name(request.name), workspace)
+            key.limit, key.limit_reset = limit, request.limit_reset
+            key.include_byok_in_limit = request.include_byok_in_limit
             key.expires_at = expires_at or None
-            key.creator_user_id = None if deviations.creator_ignored else asked.creator_user_id
-            key.external_user = None if asked.external is None else asked.external.user
-            key.tags = [tag.model_dump() for tag in asked.tags]
-            key.hidden_until = self._after(deviations.new_key_read_lag_seconds)
-            key.rejected_until = self._after(deviations.new_key_auth_lag_seconds)
-            return {"key": plaintext, "data": self._shown(key)}
+            key.creator_user_id = None if deviations.creator_ignored else request.creator_user_id
+            key.external_user = None if request.external is None else request.external.user
+            key.tags = [tag.model_dump() for tag in request.tags]
+            key.hidden_until = self._delay_end(deviations.new_key_read_lag_seconds)
+            key.rejected_until = self._delay_end(deviations.new_key_auth_lag_seconds)
+            return {"key": plaintext, "data": self._render_key(key)}
 
     def get_key(self, authorization: str | None, hash_: str) -> dict[str, Any]:
-        """GET /keys/{hash}: a key of any workspace, whatever its state."""
+        """GET /keys/{hash}: return a key of any workspace, even if it is disabled or expired."""
         with self._lock:
             self._require_management(authorization)
-            return {"data": self._shown(self._key(hash_))}
+            return {"data": self._render_key(self._key(hash_))}
 
     def update_key(
         self, authorization: str | None, hash_: str, body: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """PATCH /keys/{hash}: change what is named; unknown fields are ignored.
+        """PATCH /keys/{hash}: change the fields in the body. Unknown fields are ignored.
 
         Only the request that disables an enabled key returns `propagation_seconds`.
         """
         with self._lock:
             key = self._writable_key(authorization, hash_)
-            changes, was_disabled = self._changes(parse(KeyChange, body)), key.disabled
+            changes, was_disabled = self._patch_values(parse(KeyChange, body)), key.disabled
             if changes.get("workspace_id", key.workspace_id) != key.workspace_id:
                 self._leave_workspace(key)
             self._set_disabled(key, disabled=changes.pop("disabled", was_disabled))
             for name, value in changes.items():
                 setattr(key, name, value)
             key.updated_at = self.now()
-            response: dict[str, Any] = {"data": self._shown(key)}
+            response: dict[str, Any] = {"data": self._render_key(key)}
             if key.disabled and not was_disabled:
                 response["propagation_seconds"] = self.propagation_seconds
             return response
 
     def delete_key(self, authorization: str | None, hash_: str) -> dict[str, Any]:
-        """DELETE /keys/{hash}: final; a second one is a 404."""
+        """DELETE /keys/{hash}: delete a key permanently. Repeating the request returns 404."""
         with self._lock:
             self._delete(self._writable_key(authorization, hash_))
             return {"deleted": True, "propagation_seconds": self.propagation_seconds}
 
     def _writable_key(self, authorization: str | None, hash_: str) -> Key:
+        """Return a key after checking that the caller may change it."""
         if self.deviations.existence_checked_before_permission:
             self._require_management(authorization)
             self._key(hash_)
         self._require_management(authorization, writes=True)
         return self._key(hash_)
 
-    def _changes(self, request: KeyChange) -> dict[str, Any]:
+    def _patch_values(self, request: KeyChange) -> dict[str, Any]:
         """Return the values that a PATCH stores, by attribute of the key."""
         names = set(request.model_fields_set)
         if not names:
@@ -157,7 +162,7 @@ class KeyEndpoints(AccountState):
         if self.deviations.patch_ignores_null:
             changes = {name: value for name, value in changes.items() if value is not None}
         if "workspace_id" in changes:
-            changes["workspace_id"] = self._workspace(request.workspace_id, missing=400)
+            changes["workspace_id"] = self._resolve_workspace(request.workspace_id, missing=400)
         if "limit" in changes:
             changes["limit"] = self._stored_limit(request.limit)
         if "name" in changes:
@@ -165,6 +170,7 @@ class KeyEndpoints(AccountState):
         return changes
 
     def _stored_limit(self, limit: float | None) -> float | None:
+        """Return the limit to store for a requested limit, after applying the deviations."""
         if limit == 0 and self.deviations.zero_limit_refused:
             raise ApiError(400, "Invalid request parameters: limit: must be greater than 0")
         if limit is None or (limit == 0 and self.deviations.zero_limit_stored_as_null):
@@ -175,12 +181,13 @@ class KeyEndpoints(AccountState):
         return float(Decimal(repr(limit)).quantize(Decimal(10) ** -decimals, ROUND_CEILING))
 
     def _stored_name(self, name: str) -> str:
+        """Return the name to store for a requested name, after applying the deviations."""
         if self.deviations.name_punctuation_replaced:
             name = re.sub("[/@+]", "_", name)
         return name[: self.deviations.name_truncated_to]
 
     def _leave_workspace(self, key: Key) -> None:
-        """Drop the guardrail and the policies of a key that moves: they belong to its workspace."""
+        """Remove a moving key's guardrail and policies, which belong to its old workspace."""
         self._assignments.pop(key.hash, None)
         for policy in self._policies.values():
             policy.assigned.discard(key.hash)
@@ -190,7 +197,7 @@ class KeyEndpoints(AccountState):
         if disabled:
             self._begin_revocation(key)
         elif key.disabled:
-            key.rejected_until = self._after(self.deviations.enable_lag_seconds)
+            key.rejected_until = self._delay_end(self.deviations.enable_lag_seconds)
         key.disabled = disabled
 
     def _delete(self, key: Key) -> None:
@@ -198,21 +205,22 @@ class KeyEndpoints(AccountState):
         key.deleted = True
 
     def _begin_revocation(self, key: Key) -> None:
+        """Start the propagation delay during which a disabled or deleted key is still accepted."""
         # A second revocation neither extends the first nor makes a rejected key work again.
         if not (key.disabled or key.deleted):
             unreported = self.deviations.unreported_propagation_seconds
-            key.accepted_until = self._after(self.propagation_seconds + unreported)
+            key.accepted_until = self._delay_end(self.propagation_seconds + unreported)
 
-    def _shown(self, key: Key) -> dict[str, Any]:
-        """Return a key as the management API shows it."""
+    def _render_key(self, key: Key) -> dict[str, Any]:
+        """Return a key as the management API shows it, after applying the deviations."""
         now, deviations = self.now(), self.deviations
-        shown = key.as_listed(now - timedelta(seconds=deviations.usage_reset_lag_seconds))
+        fields = key.to_management_json(now - timedelta(seconds=deviations.usage_reset_lag_seconds))
         if key.unreported_uses:
             latest = now - timedelta(seconds=deviations.last_used_at_lag_seconds)
             reported = [use for use in key.unreported_uses if use <= latest]
-            shown["last_used_at"] = render_time(max(reported, default=key.last_used_at))
+            fields["last_used_at"] = render_time(max(reported, default=key.last_used_at))
         if deviations.last_used_at_missing:
-            del shown["last_used_at"]
+            del fields["last_used_at"]
         if deviations.creator_hidden:
-            shown["creator_user_id"] = None
-        return shown | self.unknown_key_fields | key.unknown_settings
+            fields["creator_user_id"] = None
+        return fields | self.unknown_key_fields | key.unknown_settings

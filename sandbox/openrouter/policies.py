@@ -65,25 +65,25 @@ class PolicyEndpoints(AccountState):
                 self._assign_policy(policy, hash_)
             return policy.id
 
-    def assign_policy(self, identity: str, hash_: str) -> None:
+    def assign_policy(self, policy_id: str, hash_: str) -> None:
         """Assign a policy in the console. It replaces the key's policy of the same type."""
         with self._lock:
-            self._assign_policy(self._policies[identity], hash_)
+            self._assign_policy(self._policies[policy_id], hash_)
 
-    def unassign_policy(self, identity: str, hash_: str) -> None:
+    def unassign_policy(self, policy_id: str, hash_: str) -> None:
         """Remove a policy from a key in the console."""
         with self._lock:
-            self._policies[identity].assigned.discard(hash_)
+            self._policies[policy_id].assigned.discard(hash_)
 
-    def delete_policy(self, identity: str) -> None:
+    def delete_policy(self, policy_id: str) -> None:
         """Delete a policy, with its assignments, in the console."""
         with self._lock:
-            del self._policies[identity]
+            del self._policies[policy_id]
 
-    def opt_out(self, identity: str, hash_: str) -> None:
+    def opt_out(self, policy_id: str, hash_: str) -> None:
         """Exempt a key from a default policy in the console, leaving it no policy of that type."""
         with self._lock:
-            default = self._policies[identity]
+            default = self._policies[policy_id]
             for policy in self._workspace_policies(default.workspace_id, default.type):
                 policy.assigned.discard(hash_)
             default.opted_out.add(hash_)
@@ -97,28 +97,28 @@ class PolicyEndpoints(AccountState):
     def list_policies(
         self, policy_type: PolicyType, authorization: str | None, query: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """GET of a path in `POLICY_PATHS`: all of a workspace's, unless the query asks for a page."""
+        """GET a path in `POLICY_PATHS`: list a workspace's policies, paginated only on request."""
         with self._lock:
-            self._require_policies(authorization, POLICY_PATHS[policy_type])
+            self._require_policy_access(authorization, POLICY_PATHS[policy_type])
             page = parse(Listing, query)
             workspace = self._policy_workspace(page.workspace_id, policy_type)
             policies = self._workspace_policies(workspace, policy_type)
             paged = "offset" in query or "limit" in query
-            shown = policies[page.offset :][: page.limit] if paged else policies
-            return {"data": list(map(self._summary, shown)), "total_count": len(policies)}
+            listed = policies[page.offset :][: page.limit] if paged else policies
+            return {"data": list(map(self._render_summary, listed)), "total_count": len(policies)}
 
     def get_policy(
         self,
         policy_type: PolicyType,
         authorization: str | None,
-        identity: str,
+        policy_id: str,
         query: Mapping[str, Any],
     ) -> dict[str, Any]:
-        """GET of one policy, with the hashes of its keys."""
+        """GET one policy, with the hashes of the keys that it applies to or that override it."""
         with self._lock:
-            self._require_policies(authorization, POLICY_PATHS[policy_type])
+            self._require_policy_access(authorization, POLICY_PATHS[policy_type])
             workspace = self._policy_workspace(parse(Listing, query).workspace_id, policy_type)
-            policy = self._policy(identity, workspace, policy_type)
+            policy = self._policy(policy_id, workspace, policy_type)
             overridden = [
                 hash_
                 for other in self._workspace_policies(workspace, policy_type)
@@ -126,30 +126,33 @@ class PolicyEndpoints(AccountState):
                 for hash_ in other.assigned
             ]
             keys = {
-                "api_key_hashes": self._live(sorted(policy.assigned)),
-                "opted_out_api_key_hashes": self._live(sorted(policy.opted_out)),
-                "overridden_api_key_hashes": self._live(sorted(overridden)),
+                "api_key_hashes": self._existing_hashes(sorted(policy.assigned)),
+                "opted_out_api_key_hashes": self._existing_hashes(sorted(policy.opted_out)),
+                "overridden_api_key_hashes": self._existing_hashes(sorted(overridden)),
             }
             return {"data": _described(policy) | keys | {"member_ids": []}}
 
     def get_policy_assignment(
         self, authorization: str | None, hash_: str, query: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """GET /guardrails/policies/assignments/api-keys/{hash}: it needs write access."""
+        """GET /guardrails/policies/assignments/api-keys/{hash}. This read requires write access."""
         with self._lock:
-            self._require_policies(authorization, POLICY_ASSIGNMENTS, writes=True)
+            self._require_policy_access(authorization, POLICY_ASSIGNMENTS, writes=True)
             request = parse(PolicyQuery, query)
-            key = self._subject(hash_, request)
+            key = self._assignment_key(hash_, request)
             return {"data": self._policy_state(key, request.policy_type)}
 
     def change_policy_assignment(
         self, authorization: str | None, hash_: str, body: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """PUT /guardrails/policies/assignments/api-keys/{hash}: a compare-and-set."""
+        """PUT /guardrails/policies/assignments/api-keys/{hash}: assign or unassign a policy.
+
+        This is a compare-and-set: it returns 409 unless `expected_assignment` is the current state.
+        """
         with self._lock:
-            self._require_policies(authorization, POLICY_ASSIGNMENTS, writes=True)
+            self._require_policy_access(authorization, POLICY_ASSIGNMENTS, writes=True)
             request = parse(PolicyChange, body)
-            key = self._subject(hash_, request)
+            key = self._assignment_key(hash_, request)
             policy = self._policy(request.policy_id, key.workspace_id, request.policy_type)
             before = self._policy_state(key, policy.type)
             if request.expected_assignment.model_dump() != before:
@@ -160,36 +163,39 @@ class PolicyEndpoints(AccountState):
                 policy.assigned.discard(hash_)
             return {"data": self._policy_state(key, policy.type) != before}
 
-    def _require_policies(
+    def _require_policy_access(
         self, authorization: str | None, path: str, *, writes: bool = False
     ) -> None:
-        self._require_right(authorization, path)
+        self._require_permission(authorization, path)
         if not self.policies_available:
             raise ApiError(404, "Resource not found")
         self._require_management(authorization, writes=writes)
 
-    def _policy_workspace(self, identity: uuid.UUID | None, policy_type: PolicyType) -> str:
+    def _policy_workspace(self, workspace_id: uuid.UUID | None, policy_type: PolicyType) -> str:
+        """Resolve the workspace of a policy request, and check access to the policy type."""
         if policy_type == "rate_limit" and (
             self.only_workspace is not None or not self.rate_limit_policies_available
         ):
             raise ApiError(403, "Rate limit policies are not available to this management key")
-        if identity is None and self.only_workspace is None:
+        if workspace_id is None and self.only_workspace is None:
             raise ApiError(400, "workspace_id is required for an organization management key")
-        return self._workspace(identity, missing=404)
+        return self._resolve_workspace(workspace_id, missing=404)
 
-    def _subject(self, hash_: str, request: PolicyQuery | PolicyChange) -> Key:
+    def _assignment_key(self, hash_: str, request: PolicyQuery | PolicyChange) -> Key:
+        """Return the key that an assignment request names, if it is in the request's workspace."""
         workspace = self._policy_workspace(request.workspace_id, request.policy_type)
-        if not self._live([hash_]) or self._keys[hash_].workspace_id != workspace:
+        if not self._existing_hashes([hash_]) or self._keys[hash_].workspace_id != workspace:
             raise ApiError(400, "The API key was not found in this workspace")
         return self._keys[hash_]
 
-    def _policy(self, identity: str, workspace: str, policy_type: PolicyType) -> Policy:
-        policy = self._policies.get(identity)
+    def _policy(self, policy_id: str, workspace: str, policy_type: PolicyType) -> Policy:
+        policy = self._policies.get(policy_id)
         if policy is None or (policy.workspace_id, policy.type) != (workspace, policy_type):
             raise ApiError(404, "Resource not found")
         return policy
 
     def _policy_state(self, key: Key, policy_type: PolicyType) -> dict[str, Any]:
+        """Return a key's assignment state for one policy type, as the API shows it."""
         assigned, inherited = self._policies_for(key, policy_type)
         policies = self._workspace_policies(key.workspace_id, policy_type)
         return {
@@ -198,8 +204,12 @@ class PolicyEndpoints(AccountState):
             "opted_out": any(key.hash in policy.opted_out for policy in policies),
         }
 
-    def _summary(self, policy: Policy) -> dict[str, Any]:
-        counts = {"api_key_count": len(self._live(list(policy.assigned))), "member_count": 0}
+    def _render_summary(self, policy: Policy) -> dict[str, Any]:
+        """Return a policy as the policy listing shows it."""
+        counts = {
+            "api_key_count": len(self._existing_hashes(list(policy.assigned))),
+            "member_count": 0,
+        }
         if policy.synced_from is None:
             return _described(policy) | counts
         legacy = {"is_legacy_mapped": True, "legacy_guardrail_ids": [policy.synced_from]}
@@ -207,6 +217,7 @@ class PolicyEndpoints(AccountState):
 
 
 def _described(policy: Policy) -> dict[str, Any]:
+    """Return the fields that a policy has in both the listing and the single-policy response."""
     return {
         "id": policy.id,
         "name": f"{policy.type} policy",

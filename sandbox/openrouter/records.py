@@ -22,7 +22,7 @@ BudgetScope = Literal[
 
 
 def key_hash(plaintext: str) -> str:
-    """Return the hash by which the API names a key."""
+    """Return the hash by which the API identifies a key."""
     return hashlib.sha256(plaintext.encode()).hexdigest()
 
 
@@ -39,16 +39,16 @@ class Budget:
     id: str = "2c5b0b8e-7d3c-4f0e-9a51-6d1f5a0c7e42"
     """The ID of the guardrail policy, or of the workspace's budget."""
 
-    def as_shown(self, spend: float, now: datetime) -> dict[str, Any]:
-        """Return what `GET /key` says of it."""
-        ends = window_end(self.reset_interval, now)
+    def to_json(self, spend: float, now: datetime) -> dict[str, Any]:
+        """Return the budget as `GET /key` shows it, given the spending in the current window."""
+        resets_at = window_end(self.reset_interval, now)
         return {
             "scope": self.scope,
             "limit_usd": self.limit_usd,
             "spend_usd": spend,
             "remaining_usd": self.limit_usd - spend,
             "reset_interval": self.reset_interval,
-            "resets_at": None if ends is None else f"{ends:%Y-%m-%dT%H:%M:%S}.000Z",
+            "resets_at": None if resets_at is None else f"{resets_at:%Y-%m-%dT%H:%M:%S}.000Z",
             "include_byok": self.include_byok,
             "guardrail_id": None if self.scope in {"workspace", "key_limit"} else self.id,
             "budget_id": self.id if self.scope == "workspace" else None,
@@ -72,7 +72,7 @@ class Policy:
 
 @dataclass(slots=True)
 class Key:
-    """A key as the account keeps it: by its hash, never with its plaintext."""
+    """A stored key. The account keeps only the hash, never the plaintext."""
 
     hash: str
     label: str
@@ -93,20 +93,21 @@ class Key:
     unreported_uses: list[datetime] = field(default_factory=list)
     """Uses that `last_used_at` does not show yet."""
     accepted_until: datetime | None = None
-    """When the last disable or delete has propagated."""
+    """The time until which the key is still accepted after a disable or delete."""
     rejected_until: datetime | None = None
-    """When the creation or the last enable has propagated."""
+    """The time until which the key is still rejected after its creation or an enable."""
     hidden_until: datetime | None = None
-    """When the management API begins to show the key."""
+    """The time until which the management API does not show the new key."""
     tags: list[dict[str, Any]] = field(default_factory=list)
     unknown_settings: dict[str, Any] = field(default_factory=dict)
     spent: dict[datetime, tuple[float, float]] = field(default_factory=dict)
-    """USD by UTC day: OpenRouter's credits, and through the caller's own provider keys (BYOK)."""
+    """The USD spent on each UTC day, as a pair: OpenRouter credits, and BYOK spending."""
 
     def expired(self, now: datetime) -> bool:
         return self.expires_at is not None and self.expires_at <= now
 
     def works(self, now: datetime) -> bool:
+        """Return whether the key is accepted at this time, considering propagation delays."""
         if self.expired(now) or _before(now, self.rejected_until):
             return False
         return not (self.deleted or self.disabled) or _before(now, self.accepted_until)
@@ -129,23 +130,26 @@ class Key:
         self.spent[day] = (before[0] + usd, before[1] + byok)
 
     def usage(self, reset: Reset | None, now: datetime) -> tuple[float, float]:
-        """Return what was spent in the current window, without and with the caller's own keys."""
+        """Return the credit spending and the BYOK spending in the current window."""
         start = window_start(reset, now)
         days = [spent for day, spent in self.spent.items() if day >= start]
         return sum(usd for usd, _ in days), sum(byok for _, byok in days)
 
     def remaining(self, now: datetime) -> float | None:
-        """Return what is left of the limit. It may be negative, after the limit was lowered."""
+        """Return the unspent part of the limit, which is negative if the limit was exceeded."""
         if self.limit is None:
             return None
-        return self.limit - self.counted(self.limit_reset, now, byok=self.include_byok_in_limit)
+        return self.limit - self.counted_usage(
+            self.limit_reset, now, byok=self.include_byok_in_limit
+        )
 
-    def counted(self, reset: Reset | None, now: datetime, *, byok: bool) -> float:
-        """Return what counts for a limit or budget in its current window."""
+    def counted_usage(self, reset: Reset | None, now: datetime, *, byok: bool) -> float:
+        """Return the spending that counts toward a limit or budget in its current window."""
         return sum(self.usage(reset, now)[: 2 if byok else 1])
 
-    def _shared(self, now: datetime) -> dict[str, Any]:
-        shown: dict[str, Any] = {
+    def _common_fields(self, now: datetime) -> dict[str, Any]:
+        """Return the fields that `GET /key` and the management API have in common."""
+        fields: dict[str, Any] = {
             "label": self.label,
             "limit": self.limit,
             "limit_remaining": self.remaining(now),
@@ -159,11 +163,11 @@ class Key:
         windows: tuple[Reset | None, ...] = (None, "daily", "weekly", "monthly")
         for reset in windows:
             suffix = "" if reset is None else f"_{reset}"
-            shown[f"usage{suffix}"], shown[f"byok_usage{suffix}"] = self.usage(reset, now)
-        return shown
+            fields[f"usage{suffix}"], fields[f"byok_usage{suffix}"] = self.usage(reset, now)
+        return fields
 
-    def as_listed(self, now: datetime) -> dict[str, Any]:
-        """Return what the calls under `/keys` answer with."""
+    def to_management_json(self, now: datetime) -> dict[str, Any]:
+        """Return the key as the endpoints under `/keys` show it."""
         return {
             "hash": self.hash,
             "name": self.name,
@@ -174,13 +178,13 @@ class Key:
             "last_used_at": render_time(self.last_used_at),
             "external_user": self.external_user,
             "tags": [dict(tag) for tag in self.tags],
-            **self._shared(now),
+            **self._common_fields(now),
         }
 
-    def as_own(self, now: datetime, budgets: list[dict[str, Any]]) -> dict[str, Any]:
-        """Return what `GET /key` answers its caller with: no hash, no name, no state."""
+    def to_current_key_json(self, now: datetime, budgets: list[dict[str, Any]]) -> dict[str, Any]:
+        """Return the key as `GET /key` shows it, which omits the hash, the name and `disabled`."""
         return {
-            **self._shared(now),
+            **self._common_fields(now),
             "workspace_id": None if self.management else self.workspace_id,
             "organization_id": None,
             "budgets": budgets,
@@ -194,10 +198,10 @@ class Key:
         }
 
 
-def _before(now: datetime, moment: datetime | None) -> bool:
-    return moment is not None and now < moment
+def _before(now: datetime, deadline: datetime | None) -> bool:
+    return deadline is not None and now < deadline
 
 
 def first_to_refuse(budgets: list[dict[str, Any]]) -> dict[str, Any] | None:
-    """Return the spent budget that is checked first, otherwise the one with the least left."""
+    """Return the first exhausted budget in enforcement order, or else the one with least left."""
     return min(budgets, key=lambda budget: max(budget["remaining_usd"], 0), default=None)

@@ -13,6 +13,8 @@ from sandbox.openrouter.windows import Reset
 
 
 class _Sent(BaseModel):
+    """Base class of request bodies. Values are not coerced to another JSON type."""
+
     model_config = ConfigDict(strict=True)
 
 
@@ -46,7 +48,7 @@ class NewKey(_Sent):
     limit: Limit | None = None
     limit_reset: Reset | None = None
     include_byok_in_limit: bool = False
-    # Other time zones are refused by the real API too.
+    # The real API also rejects time zones other than UTC.
     expires_at: (
         Annotated[str, Field(pattern=r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z$")] | None
     ) = None
@@ -95,6 +97,8 @@ class ListChange(_Sent):
 
 
 class Listing(BaseModel):
+    """The query parameters of a paginated listing."""
+
     offset: int = Field(0, ge=0)
     limit: int = Field(50, ge=1, le=100)
     include_disabled: bool = False
@@ -115,10 +119,13 @@ class PolicyQuery(BaseModel):
 Sent = TypeVar("Sent", bound=BaseModel)
 
 
-def parse(model: type[Sent], sent: Any) -> Sent:
+def parse(model: type[Sent], value: Any) -> Sent:
+    """Validate a body or query against a model, or raise a 400 that names the first error."""
     try:
-        return model.model_validate(sent)
+        return model.model_validate(value)
     except ValidationError as error:
-        first = error.errors()[0]
-        where = ".".join(map(str, first["loc"]))
-        raise ApiError(400, f"Invalid request parameters: {where}: {first['msg']}") from None
+        first_error = error.errors()[0]
+        location = ".".join(map(str, first_error["loc"]))
+        raise ApiError(
+            400, f"Invalid request parameters: {location}: {first_error['msg']}"
+        ) from None

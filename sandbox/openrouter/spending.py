@@ -17,23 +17,23 @@ _BLOCKED = {
     "workspace": ("openrouter_workspace_budget", "Workspace budget limit exceeded"),
     "key_limit": ("openrouter_key_limit", "Key limit exceeded"),
 }
-"""What a refused call is told, by the scope of the spent budget."""
+"""The `limit_source` and the message of a rejected request, by the exhausted budget's scope."""
 
 
 class SpendingEndpoints(AccountState):
     def spend(self, hash_: str, usd: float, *, byok: float = 0.0) -> None:
-        """Count spending of a key without a call."""
+        """Record spending and a use of a key, without a request."""
         with self._lock:
             self._keys[hash_].spend(usd, byok, self.now())
             self._record_use(self._keys[hash_])
 
-    def settle(self, hash_: str, usd: float) -> None:
-        """Count the cost of an earlier call: spending grows, and `last_used_at` stays."""
+    def add_delayed_spending(self, hash_: str, usd: float) -> None:
+        """Record the late-billed cost of an earlier request. `last_used_at` does not change."""
         with self._lock:
             self._keys[hash_].spend(usd, 0.0, self.now())
 
     def current_key(self, authorization: str | None) -> dict[str, Any]:
-        """GET /key: the caller's own key."""
+        """GET /key: return the key with which the request is authenticated."""
         with self._lock:
             key = self._authenticate(authorization)
             if key.management and self.deviations.key_lookup_refuses_management_keys:
@@ -42,35 +42,39 @@ class SpendingEndpoints(AccountState):
                 raise ApiError(403, "Requests from this IP address are not allowed")
             if self.deviations.key_lookup_counts_as_use:
                 self._record_use(key)
-            return {"data": key.as_own(self.now(), self._budgets(key))}
+            return {"data": key.to_current_key_json(self.now(), self._budgets(key))}
 
     def credits(self, authorization: str | None) -> dict[str, Any]:
-        """GET /credits: what the account bought and used, in USD."""
+        """GET /credits: return the credits that the account has bought and used, in USD."""
         with self._lock:
             self._require_management(authorization)
-            self._require_sight(None)
+            self._require_scope(None)
             bought = 0.0 if self.deviations.billed_by_invoice else self.total_credits
-            return {"data": {"total_credits": bought, "total_usage": self._used()}}
+            return {"data": {"total_credits": bought, "total_usage": self._total_usage()}}
 
     def complete(self, authorization: str | None, body: Mapping[str, Any]) -> dict[str, Any]:
-        """POST /chat/completions: spend the cost of one call.
+        """POST /chat/completions: check policies, budgets and credits, and charge one completion.
 
-        A spent limit is a 403, as callers report, although one page of the documentation says 402.
+        An exhausted limit returns 403, as users of the real API report, although one page of the
+        documentation says 402.
         """
         with self._lock:
             key, now = self._authenticate(authorization), self.now()
             if key.management:
                 raise ApiError(403, "Management keys cannot be used for inference")
             model = str(body.get("model", "sandbox/echo"))
-            self._require_model(key, model)
+            self._require_allowed_model(key, model)
             budget = first_to_refuse(self._budgets(key))
             if budget is not None and budget["remaining_usd"] <= 0:
-                source, refusal = _BLOCKED[budget["scope"]]
-                told = ("scope", "limit_usd", "spend_usd", "resets_at")
-                metadata = {"limit_source": source, **{name: budget[name] for name in told}}
+                source, reason = _BLOCKED[budget["scope"]]
+                budget_fields = ("scope", "limit_usd", "spend_usd", "resets_at")
+                metadata = {
+                    "limit_source": source,
+                    **{name: budget[name] for name in budget_fields},
+                }
                 window = budget["reset_interval"] or "total"
-                raise ApiError(403, f"{refusal} ({window} limit)", metadata)
-            if self._used() >= self.total_credits and not self.deviations.billed_by_invoice:
+                raise ApiError(403, f"{reason} ({window} limit)", metadata)
+            if self._total_usage() >= self.total_credits and not self.deviations.billed_by_invoice:
                 raise ApiError(402, "Insufficient credits", {"limit_source": "openrouter_credits"})
             free = model.endswith(":free")
             key.spend(0.0 if free else self.completion_cost, 0.0, now)
@@ -88,6 +92,7 @@ class SpendingEndpoints(AccountState):
             }
 
     def _record_use(self, key: Key) -> None:
+        """Update a key's `last_used_at`, unless a deviation freezes or delays the update."""
         if self.deviations.last_used_at_frozen:
             return
         if self.deviations.last_used_at_lag_seconds:
@@ -96,7 +101,7 @@ class SpendingEndpoints(AccountState):
             key.last_used_at = self.now()
             key.unreported_uses.clear()
 
-    def _require_model(self, key: Key, model: str) -> None:
+    def _require_allowed_model(self, key: Key, model: str) -> None:
         assigned, inherited = self._policies_for(key, "model_availability")
         for policy in assigned + inherited:
             allowed = policy.config.get("allowed_models")
@@ -109,12 +114,15 @@ class SpendingEndpoints(AccountState):
         budgets = [budget for budget in self.budgets if budget.of in owners]
         budgets += self._policy_budgets(key)
         if key.limit is not None and not (key.limit == 0 and self.deviations.zero_limit_unlimited):
-            own = (key.limit, key.limit_reset, key.include_byok_in_limit)
-            budgets.append(Budget("key_limit", key.hash, *own))
+            key_limit = (key.limit, key.limit_reset, key.include_byok_in_limit)
+            budgets.append(Budget("key_limit", key.hash, *key_limit))
         budgets.sort(key=lambda budget: get_args(BudgetScope).index(budget.scope))
-        return [budget.as_shown(self._spent(budget, key), self.now()) for budget in budgets]
+        return [
+            budget.to_json(self._budget_spending(budget, key), self.now()) for budget in budgets
+        ]
 
     def _policy_budgets(self, key: Key) -> list[Budget]:
+        """Return the budgets from a key's assigned or inherited budget policies."""
         assigned, inherited = self._policies_for(key, "budget")
         return [
             Budget(
@@ -129,13 +137,14 @@ class SpendingEndpoints(AccountState):
             if policy.config["limit_usd"] is not None
         ]
 
-    def _spent(self, budget: Budget, key: Key) -> float:
-        """Return the spending that a budget counts when this key makes a call."""
+    def _budget_spending(self, budget: Budget, key: Key) -> float:
+        """Return the spending that counts toward a budget, which may include that of other keys."""
         keys, creator, now = [key], key.creator_user_id, self.now()
         if budget.scope == "workspace":
             keys = [other for other in self._keys.values() if other.workspace_id == budget.of]
         elif budget.scope in {"member", "workspace_default_member"} and creator is not None:
             keys = [other for other in self._keys.values() if other.creator_user_id == creator]
         return sum(
-            other.counted(budget.reset_interval, now, byok=budget.include_byok) for other in keys
+            other.counted_usage(budget.reset_interval, now, byok=budget.include_byok)
+            for other in keys
         )

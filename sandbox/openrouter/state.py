@@ -22,25 +22,29 @@ class AccountState:
 
     def __init__(self, *, now: Callable[[], datetime], rng: random.Random | None = None) -> None:
         self.now = now
-        """The account's clock. Replace it, and it is ahead of the others or behind them."""
+        """The account's clock. Replace it to simulate clock skew."""
         self.changes_per_day: int | None = None
-        """How many calls may create, change or delete keys until midnight UTC."""
+        """The daily quota of requests that create, change or delete keys. It resets at 00:00
+        UTC.
+        """
         self.calls_per_minute: dict[str, int] = {}
-        """How many calls an IP address may send in a minute, by endpoint, such as `GET /keys`.
+        """The requests per minute that one IP address may send, by endpoint, such as `GET /keys`.
 
-        `PATCH /keys/{hash}` stands for `DELETE` as well.
+        `PATCH /keys/{hash}` also covers `DELETE`.
         """
         self.max_lifetime: timedelta | None = None
-        """Calls are refused if their key lives on for longer than this, or has no end."""
+        """Requests are rejected if their key expires later than this from now, or never expires."""
         self.budgets: list[Budget] = []
         self.withheld: set[str] = set()
-        """What management keys have no right to: `/guardrails`, a path below it, or a path of `LISTS`."""
+        """The path prefixes that management keys may not access, such as `/guardrails` or
+        `/byok`.
+        """
         self.only_workspace: str | None = None
         """The workspace to which management keys are scoped; None for the whole organization."""
         self.read_only = False
-        """Whether management keys may change no key."""
+        """Whether management keys are read-only."""
         self.total_credits = 1000.0
-        """What was bought, in USD."""
+        """The credits that the account has bought, in USD."""
         self.completion_cost = 0.000_01
         """What a completion costs, in USD. A `:free` model costs nothing."""
         self.propagation_seconds: float = 0
@@ -55,7 +59,9 @@ class AccountState:
         """Additional fields of every successful HTTP response, and of the objects in its `data`."""
         self.deviations = Deviations()
         self.default_workspace: str | None = None
-        self._bytes: Callable[[int], bytes] = secrets.token_bytes if rng is None else rng.randbytes
+        self._random_bytes: Callable[[int], bytes] = (
+            secrets.token_bytes if rng is None else rng.randbytes
+        )
         self._lock = threading.RLock()
         self._keys: dict[str, Key] = {}
         self._keys_by_digest: dict[str, Key] = {}
@@ -68,40 +74,46 @@ class AccountState:
         self._workspaces: dict[str, dict[str, Any]] = {}
 
     def _new_id(self) -> str:
-        return str(uuid.UUID(bytes=self._bytes(16), version=4))
+        return str(uuid.UUID(bytes=self._random_bytes(16), version=4))
 
-    def _after(self, seconds: float) -> datetime | None:
-        """Return when a delay ends. No delay is None, which stays true if the clock is set back."""
+    def _delay_end(self, seconds: float) -> datetime | None:
+        """Return when a delay ends, or None for no delay, which is immune to a clock set back."""
         return self.now() + timedelta(seconds=seconds) if seconds else None
 
-    def _add(self, plaintext: str, name: str, workspace: str) -> Key:
+    def _add_key(self, plaintext: str, name: str, workspace: str) -> Key:
+        """Store a new key under its hash and return the record."""
         head, _, rest = plaintext.rpartition("-")
         label = f"{head}-{rest[:3]}...{rest[-3:]}"
         key = Key(key_hash(plaintext), label, name, workspace, self.now())
         self._keys_by_digest[key.hash] = key
         if self.deviations.opaque_hashes:
-            key.hash = self._bytes(32).hex()
+            key.hash = self._random_bytes(32).hex()
         self._keys[key.hash] = key
         return key
 
     def _key(self, hash_: str) -> Key:
+        """Return a key that the management key can access, or raise a 404 or 403."""
         key = self._keys.get(hash_)
         if key is None or not key.visible(self.now()):
             raise ApiError(404, "Resource not found")
-        if self.deviations.other_workspace_key_not_found and not self._sees(key.workspace_id):
+        if self.deviations.other_workspace_key_not_found and not self._is_in_scope(
+            key.workspace_id
+        ):
             raise ApiError(404, "Resource not found")
-        self._require_sight(key.workspace_id)
+        self._require_scope(key.workspace_id)
         return key
 
-    def _live(self, hashes: list[str]) -> list[str]:
-        """Return the hashes that name a key which the management key can find."""
+    def _existing_hashes(self, hashes: list[str]) -> list[str]:
+        """Return the distinct hashes that name a key which the management key can access."""
         keys, now = (self._keys.get(hash_) for hash_ in dict.fromkeys(hashes)), self.now()
         return [
-            key.hash for key in keys if key and key.visible(now) and self._sees(key.workspace_id)
+            key.hash
+            for key in keys
+            if key and key.visible(now) and self._is_in_scope(key.workspace_id)
         ]
 
     def _policies_for(self, key: Key, policy_type: PolicyType) -> tuple[list[Policy], list[Policy]]:
-        """Return a key's assigned policies of one type, and the default policies that it inherits."""
+        """Return a key's assigned policies of one type, and the default policies it inherits."""
         policies = self._workspace_policies(key.workspace_id, policy_type)
         assigned = [policy for policy in policies if key.hash in policy.assigned]
         if assigned:
@@ -125,22 +137,25 @@ class AccountState:
         policy.assigned.add(hash_)
 
     def _authenticate(self, authorization: str | None) -> Key:
+        """Return the key in an Authorization header. Raise a 401 or 403 if it is not accepted."""
         scheme, _, plaintext = (authorization or "").partition(" ")
         if scheme.lower() != "bearer" or not plaintext:
             raise ApiError(401, "Missing Authentication header")
         key = self._keys_by_digest.get(key_hash(plaintext))
         if key is None or not key.works(self.now()):
             raise ApiError(401, "User not found.")
-        if self._lives_too_long(key):
+        if self._exceeds_max_lifetime(key):
             raise ApiError(403, "This API key exceeds the maximum lifetime that the account allows")
         return key
 
-    def _lives_too_long(self, key: Key) -> bool:
+    def _exceeds_max_lifetime(self, key: Key) -> bool:
+        """Return whether a key violates the account's `max_lifetime`."""
         if self.max_lifetime is None or key.management:
             return False
         return key.expires_at is None or key.expires_at > self.now() + self.max_lifetime
 
-    def _manages(self, authorization: str | None) -> bool:
+    def _is_management_key(self, authorization: str | None) -> bool:
+        """Return whether an Authorization header contains a valid management key."""
         with suppress(ApiError):
             return self._authenticate(authorization).management
         return False
@@ -151,30 +166,34 @@ class AccountState:
         if writes and self.read_only:
             raise ApiError(403, "This management key may only read")
 
-    def _sees(self, workspace: str | None) -> bool:
+    def _is_in_scope(self, workspace: str | None) -> bool:
+        """Return whether the management key's scope includes a workspace."""
         return self.only_workspace in {None, workspace}
 
-    def _require_sight(self, workspace: str | None) -> None:
-        """Refuse what is not of the only workspace. None is what belongs to the whole account."""
-        if not self._sees(workspace):
+    def _require_scope(self, workspace: str | None) -> None:
+        """Raise a 403 if a workspace is out of scope. None stands for account-wide resources."""
+        if not self._is_in_scope(workspace):
             raise ApiError(403, "This management key has no access to that")
 
-    def _require_right(self, authorization: str | None, path: str) -> None:
+    def _require_permission(self, authorization: str | None, path: str) -> None:
+        """Raise unless the caller has a management key with permission for the path."""
         self._require_management(authorization)
         if path.startswith(tuple(self.withheld)):
             raise ApiError(403, f"This management key has no permission for {path}")
 
-    def _workspace(self, identity: uuid.UUID | None, *, missing: int) -> str:
-        if identity is None and self.only_workspace is not None:
+    def _resolve_workspace(self, workspace_id: uuid.UUID | None, *, missing: int) -> str:
+        """Resolve a request's workspace, or the default. An unknown ID raises status `missing`."""
+        if workspace_id is None and self.only_workspace is not None:
             return self.only_workspace
-        if identity is None:
+        if workspace_id is None:
             if self.default_workspace is None:
                 raise ApiError(400, "There is no default workspace: name one by workspace_id")
             return self.default_workspace
-        if str(identity) not in self._workspaces:
+        if str(workspace_id) not in self._workspaces:
             raise ApiError(missing, "Workspace not found")
-        self._require_sight(str(identity))
-        return str(identity)
+        self._require_scope(str(workspace_id))
+        return str(workspace_id)
 
-    def _used(self) -> float:
+    def _total_usage(self) -> float:
+        """Return the credits that all keys have ever spent, in USD."""
         return sum(key.usage(None, self.now())[0] for key in self._keys.values())

@@ -6,16 +6,16 @@ from datetime import UTC, datetime, timedelta
 from typing import Literal
 
 Reset = Literal["daily", "weekly", "monthly"]
-"""When a limit resets: at midnight UTC of each day, Monday, or first of a month."""
+"""When a limit resets: at midnight UTC every day, on Mondays, or on the first of the month."""
 
 
-def render_time(moment: datetime | None) -> str | None:
-    """Return a time as the documentation's sample answers show it."""
-    return None if moment is None else moment.astimezone(UTC).isoformat(timespec="microseconds")
+def render_time(at: datetime | None) -> str | None:
+    """Format a time like the sample responses in OpenRouter's documentation."""
+    return None if at is None else at.astimezone(UTC).isoformat(timespec="microseconds")
 
 
 def window_start(reset: Reset | None, now: datetime) -> datetime:
-    """Return when the current day, week or month began; without a reset, the beginning of time."""
+    """Return the start of the current day, week or month, or the earliest time for no reset."""
     day = now.astimezone(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
     match reset:
         case "daily":
@@ -28,7 +28,7 @@ def window_start(reset: Reset | None, now: datetime) -> datetime:
 
 
 def window_end(reset: Reset | None, now: datetime) -> datetime | None:
-    """Return when the next day, week or month begins; without a reset there is none."""
+    """Return the start of the next day, week or month, or None for no reset."""
     start = window_start(reset, now)
     match reset:
         case "daily":

@@ -13,11 +13,11 @@ from sandbox.openrouter.windows import render_time
 
 class WorkspaceEndpoints(AccountState):
     def add_workspace(self, name: str, slug: str) -> str:
-        """Make a workspace and return its id."""
+        """Create a workspace and return its ID."""
         with self._lock:
-            identity = self._new_id()
-            self._workspaces[identity] = {
-                "id": identity,
+            workspace_id = self._new_id()
+            self._workspaces[workspace_id] = {
+                "id": workspace_id,
                 "name": name,
                 "slug": slug,
                 "description": None,
@@ -34,26 +34,26 @@ class WorkspaceEndpoints(AccountState):
                 "is_observability_broadcast_enabled": False,
                 "is_observability_io_logging_enabled": False,
             }
-            return identity
+            return workspace_id
 
     def log_selected_keys(self, workspace: str) -> None:
-        """Select in the console of which keys a workspace logs input and output."""
+        """Restrict a workspace's input and output logging to selected keys, in the console."""
         with self._lock:
             self._workspaces[workspace]["io_logging_api_key_ids"] = [1]
 
-    def delete_workspace(self, identity: str) -> None:
-        """Delete a workspace in the console, if need be the default one."""
+    def delete_workspace(self, workspace_id: str) -> None:
+        """Delete a workspace in the console. The default workspace can be deleted too."""
         with self._lock:
-            del self._workspaces[identity]
-            if identity == self.default_workspace:
+            del self._workspaces[workspace_id]
+            if workspace_id == self.default_workspace:
                 self.default_workspace = None
 
     def list_workspaces(
         self, authorization: str | None, query: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """GET /workspaces: a page of the account's workspaces, oldest first."""
+        """GET /workspaces: return one page of the account's workspaces, oldest first."""
         with self._lock:
             self._require_management(authorization)
-            self._require_sight(None)
-            asked, rows = parse(Listing, query), list(self._workspaces.values())
-            return {"data": rows[asked.offset :][: asked.limit], "total_count": len(rows)}
+            self._require_scope(None)
+            page, rows = parse(Listing, query), list(self._workspaces.values())
+            return {"data": rows[page.offset :][: page.limit], "total_count": len(rows)}

@@ -236,8 +236,8 @@ def test_a_fault_strikes_only_what_it_names_and_only_so_often() -> None:
         ("vault", "GET", "/v1/secret/data/apps/a"),
         ("vault", "POST", "/v1/secret/metadata/apps/a"),
     ):
-        assert faults.strike(api, method, path) == []
-    struck = [bool(faults.strike("vault", "POST", "/v1/s/data/apps/a/b")) for _ in range(3)]
+        assert faults.trigger(api, method, path) == []
+    struck = [bool(faults.trigger("vault", "POST", "/v1/s/data/apps/a/b")) for _ in range(3)]
 
     assert struck == [True, True, False]
     assert faults.hits(number) == 2
@@ -247,7 +247,7 @@ def test_a_probability_strikes_the_same_calls_for_the_same_seed() -> None:
     def strikes(seed: int) -> list[bool]:
         faults = Faults()
         faults.add(Fault(kind=FaultKind.CUT, count=None, probability=0.3, seed=seed))
-        return [bool(faults.strike("vault", "GET", "/")) for _ in range(1000)]
+        return [bool(faults.trigger("vault", "GET", "/")) for _ in range(1000)]
 
     assert strikes(1) == strikes(1)
     assert strikes(1) != strikes(2)

@@ -244,7 +244,7 @@ def test_a_free_model_costs_nothing_and_counts_as_a_use(caller: Caller) -> None:
 
 def test_late_settlement_adds_spending_without_a_use(caller: Caller) -> None:
     _, key = caller.create()
-    caller.account.settle(key["hash"], 2)
+    caller.account.add_delayed_spending(key["hash"], 2)
     assert (caller.look(key)["usage"], caller.look(key)["last_used_at"]) == (2, None)
 
 

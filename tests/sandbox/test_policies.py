@@ -134,7 +134,7 @@ def test_a_migrated_policy_follows_its_guardrail_but_not_the_reverse(
     assert key.read().policy_ids == []
     sdk.guardrails.bulk_assign_keys(id=guardrail, key_hashes=[key.hash])
     assert key.read().policy_ids == [policy]
-    account.take_out(key.hash)
+    account.unassign_guardrail(key.hash)
     account.assign_policy(policy, key.hash)
     assert account.guardrail_of(key.hash) is None
 
