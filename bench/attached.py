@@ -14,7 +14,7 @@ from pathlib import Path
 
 from bench.servers import FIELD
 from sandbox.config import write_config
-from sandbox.openrouter import LISTS
+from sandbox.openrouter import ALLOWLIST_FIELDS
 from sandbox.server import Sandbox
 
 
@@ -34,7 +34,7 @@ def main() -> None:
         ]
         served = account.list_keys(authorization, {"offset": keys - 1})["data"][0]["hash"]
         account.add_guardrail(served, *other_hashes)
-        for path in LISTS:
+        for path in ALLOWLIST_FIELDS:
             account.add_list(path, served, other_hashes[0])
         sandbox.calls.reset()
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)

@@ -24,11 +24,11 @@ from pathlib import Path
 import httpx
 import hvac
 
-from bench.servers import FIELD, Servers, servers
+from bench.servers import FIELD, Servers, start_servers
 from tests.support.programs import find_program
 from tests.support.servers.vault_cluster import VaultCluster
 
-GROUP = """
+GROUP_TEMPLATE = """
 [daemon]
 heartbeat = "2s"
 watch = "{watch}"
@@ -41,14 +41,14 @@ members = ["secret/customers", "secret/more-customers"]
 secret = "secret/customer-keys/{{member}}"
 key = {{ limit = 20.0, limit_reset = "monthly" }}
 """
-CALM = 'every = "30d"'
-ROUND = 'every = "30s"\nmin_age = "29s"\ngrace = "1h"'
-PER_SECRET = 5000
-PAUSE = threading.Event()
-CHANCE = random.Random(7)  # noqa: S311 - not used for secrets
+IDLE_POLICY = 'every = "30d"'
+ROTATING_POLICY = 'every = "30s"\nmin_age = "29s"\ngrace = "1h"'
+CUSTOMERS_PER_LIST = 5000
+NEVER_SET = threading.Event()
+RANDOM = random.Random(7)  # noqa: S311 - not used for secrets
 
 
-class Shop:
+class CustomerLoad:
     """Simulates the customers and the sign-up service."""
 
     def __init__(self, services: Servers) -> None:
@@ -63,8 +63,8 @@ class Shop:
         """Write `count` customers to the two customer lists."""
         names = [f"c{number:05}" for number in range(count)]
         for path, listed_names in (
-            ("customers", names[:PER_SECRET]),
-            ("more-customers", names[PER_SECRET:]),
+            ("customers", names[:CUSTOMERS_PER_LIST]),
+            ("more-customers", names[CUSTOMERS_PER_LIST:]),
         ):
             settings = {name: {"state": "active", "limit": 20 + len(name)} for name in listed_names}
             self.kv.create_or_update_secret(path, settings)
@@ -90,21 +90,21 @@ class Shop:
         self.http.patch(url, headers=headers, json={"data": {name: {}}}).raise_for_status()
         started = time.perf_counter()
         while self.read_key(name) is None:
-            PAUSE.wait(0.05)
+            NEVER_SET.wait(0.05)
         return time.perf_counter() - started
 
     def consume(self, count: int, stopped: threading.Event) -> None:
         """Call OpenRouter as random customers with their served keys, until `stopped` is set."""
         client = httpx.Client(timeout=60)
         while not stopped.is_set():
-            name = f"c{CHANCE.randrange(count):05}"
+            name = f"c{RANDOM.randrange(count):05}"
             if key := self.read_key(name):
                 headers = {"Authorization": f"Bearer {key}"}
                 response = client.get(f"{self.services.openrouter}/key", headers=headers)
                 self.calls += 1
                 if response.status_code != 200:
                     self.rejected.append(name)
-            PAUSE.wait(0.02)
+            NEVER_SET.wait(0.02)
 
 
 class Daemon:
@@ -115,7 +115,7 @@ class Daemon:
         command = services.configure(())
         head = Path(command[-1]).read_text().replace("audit.jsonl", f"{name}.jsonl")
         head = head.replace("6000", "6000\nwrites_per_day = 1000000")
-        self._path.write_text(head + GROUP.format(policy=policy, watch=watch))
+        self._path.write_text(head + GROUP_TEMPLATE.format(policy=policy, watch=watch))
         self._command = [*command[:-1], str(self._path), "run"]
         self._environment = services.environment
         self._log = (services.folder / f"{name}.log").open("a")
@@ -139,7 +139,7 @@ class Daemon:
         return ticks / os.sysconf("SC_CLK_TCK"), memory
 
 
-def served(services: Servers, *daemons: str) -> int:
+def count_served_customers(services: Servers, *daemons: str) -> int:
     """Count the original customers for whom the daemons' audit trails record a published key."""
     trails = [services.folder / f"{name}.jsonl" for name in daemons]
     lines = [line for trail in trails if trail.exists() for line in trail.read_text().splitlines()]
@@ -149,14 +149,14 @@ def served(services: Servers, *daemons: str) -> int:
     return sum(target.startswith("customers/c") for target in targets)  # Excludes new sign-ups.
 
 
-def until(
+def wait_for_count(
     count_done: Callable[[], int], goal: int, label: str, on_poll: Callable[[], None]
 ) -> float:
     """Poll until `count_done` reaches `goal`, print progress, and return the elapsed seconds."""
     started = last_printed = time.perf_counter()
     while (count := count_done()) < goal:
         on_poll()
-        PAUSE.wait(1)
+        NEVER_SET.wait(1)
         if time.perf_counter() - last_printed > 15:
             last_printed = time.perf_counter()
             print(f"    {count} of {goal} {label} after {last_printed - started:.0f} s", flush=True)
@@ -164,11 +164,11 @@ def until(
 
 
 @contextmanager
-def on_raft() -> Iterator[Servers]:
+def start_raft_servers() -> Iterator[Servers]:
     """Yield a simulated OpenRouter, and a real Vault with Raft storage on disk as in production."""
     binary = find_program("vault")
     with ExitStack() as stack:
-        services = stack.enter_context(servers())
+        services = stack.enter_context(start_servers())
         cluster = stack.enter_context(VaultCluster(binary, services.folder, 1, raft=True))
         yield Servers(
             services.folder,
@@ -184,20 +184,25 @@ def main() -> None:
     parser.add_argument("--members", type=int, default=10_000)
     customer_count = parser.parse_args().members
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Unwind, to stop the child processes.
-    with on_raft() as services, ExitStack() as daemons:
-        customers, stopped = Shop(services), threading.Event()
+    with start_raft_servers() as services, ExitStack() as daemons:
+        customers, stopped = CustomerLoad(services), threading.Event()
         customers.write_lists(customer_count)
         print(f"{customer_count} customers")
-        first_daemon = Daemon(services, "one", CALM, "1m")
+        first_daemon = Daemon(services, "one", IDLE_POLICY, "1m")
         daemons.callback(first_daemon.kill)
-        seconds = until(lambda: served(services, "one"), customer_count, "first keys", lambda: None)
+        seconds = wait_for_count(
+            lambda: count_served_customers(services, "one"),
+            customer_count,
+            "first keys",
+            lambda: None,
+        )
         print(
             f"  first keys          {seconds:7.0f} s   {customer_count / seconds:.0f} a second",
             flush=True,
         )
-        PAUSE.wait(65)
+        NEVER_SET.wait(65)
         before = first_daemon.usage()[0]
-        PAUSE.wait(50)
+        NEVER_SET.wait(50)
         after, memory = first_daemon.usage()
         print(f"  idle                {(after - before) / 0.5:7.2f} % of a core")
         print(f"  memory              {memory:7.0f} MiB", flush=True)
@@ -205,22 +210,25 @@ def main() -> None:
 
         consumer = threading.Thread(target=customers.consume, args=(customer_count, stopped))
         consumer.start()
-        replicas = [Daemon(services, name, ROUND, "1m") for name in "ab"]
+        replicas = [Daemon(services, name, ROTATING_POLICY, "1m") for name in "ab"]
         for replica in replicas:
             daemons.callback(replica.kill)
         latencies: list[float] = []
 
         def sign_up_and_crash() -> None:
-            if not served(services, "a", "b"):
+            if not count_served_customers(services, "a", "b"):
                 return
             latencies.append(customers.sign_up(f"new-{len(latencies)}"))
-            if CHANCE.random() < 0.01:
-                victim = CHANCE.choice(replicas)
+            if RANDOM.random() < 0.01:
+                victim = RANDOM.choice(replicas)
                 victim.kill()
                 victim.start()
 
-        seconds = until(
-            lambda: served(services, "a", "b"), customer_count, "rotations", sign_up_and_crash
+        seconds = wait_for_count(
+            lambda: count_served_customers(services, "a", "b"),
+            customer_count,
+            "rotations",
+            sign_up_and_crash,
         )
         for replica in replicas:
             replica.kill()

@@ -21,21 +21,21 @@ from statistics import median
 import httpx
 import hvac
 
-from bench.servers import FIELD, Servers, servers
+from bench.servers import FIELD, Servers, start_servers
 
 IMPORTS = "import apscheduler, httpx, hvac, structlog, pydantic"
-SETTLE = 90.0
+IDLE_SECONDS = 90.0
 """How long a daemon idles after its first resync. It lists the account's keys once in that time."""
 
 
-def imports() -> float:
+def measure_imports() -> float:
     """Return the seconds that a new interpreter takes to import the libraries and exit."""
     started = time.perf_counter()
     subprocess.run([sys.executable, "-c", IMPORTS], check=True)
     return time.perf_counter() - started
 
 
-def start(services: Servers, command: list[str]) -> float:
+def measure_startup(services: Servers, command: list[str]) -> float:
     """Return the seconds from starting the daemon until it sends READY=1 to systemd's socket."""
     address = services.folder / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket:
@@ -51,14 +51,14 @@ def start(services: Servers, command: list[str]) -> float:
     return seconds
 
 
-def memory(process: subprocess.Popen[str]) -> float:
+def resident_memory(process: subprocess.Popen[str]) -> float:
     """Return a process's resident memory in MiB."""
     status = Path(f"/proc/{process.pid}/status").read_text()
     return int(status.partition("VmRSS:")[2].split()[0]) / 1024
 
 
 @contextmanager
-def looked_at_everything(services: Servers, command: list[str]) -> Iterator[subprocess.Popen[str]]:
+def run_until_resynced(services: Servers, command: list[str]) -> Iterator[subprocess.Popen[str]]:
     """Start a daemon, and yield it after its first resync of all targets."""
     with subprocess.Popen(
         command, env=services.environment, stderr=subprocess.PIPE, text=True
@@ -72,7 +72,7 @@ def looked_at_everything(services: Servers, command: list[str]) -> Iterator[subp
         daemon.terminate()
 
 
-def idle(services: Servers, target_count: int) -> float:
+def measure_idle_memory(services: Servers, target_count: int) -> float:
     """Return the memory in MiB of an idle daemon whose targets all serve a key."""
     names = [f"target-{number:05}" for number in range(target_count)]
     bearer = {"Authorization": f"Bearer {services.management_key}"}
@@ -86,11 +86,11 @@ def idle(services: Servers, target_count: int) -> float:
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(serve_key, names))
     command = [*services.configure(names), "run"]
-    with looked_at_everything(services, command):
+    with run_until_resynced(services, command):
         pass  # The first daemon only creates the ledgers.
-    with looked_at_everything(services, command) as daemon:
-        threading.Event().wait(SETTLE)
-        return memory(daemon)
+    with run_until_resynced(services, command) as daemon:
+        threading.Event().wait(IDLE_SECONDS)
+        return resident_memory(daemon)
 
 
 def main() -> None:
@@ -98,9 +98,11 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=9)
     parser.add_argument("--targets", type=int, default=10_000)
     arguments = parser.parse_args()
-    with servers() as services:
+    with start_servers() as services:
         command = [*services.configure(f"target-{number}" for number in range(1000)), "run"]
-        runs = [(imports(), start(services, command)) for _ in range(arguments.runs)]
+        runs = [
+            (measure_imports(), measure_startup(services, command)) for _ in range(arguments.runs)
+        ]
     bare, ready = (median(samples) for samples in zip(*runs, strict=True))
     print(f"\nstart with 1000 targets, medians of {arguments.runs}")
     print(f"  imports of its libraries  {bare:5.2f} s")
@@ -111,11 +113,14 @@ def main() -> None:
         [sys.executable, "-c", f"{IMPORTS}; input()"], stdin=subprocess.PIPE, text=True
     ) as libraries:
         threading.Event().wait(2)
-        print(f"  its libraries    {memory(libraries):6.0f} MiB")
+        print(f"  its libraries    {resident_memory(libraries):6.0f} MiB")
         libraries.communicate("\n")
     for targets in (arguments.targets // 10, arguments.targets):
-        with servers() as services:
-            print(f"  {targets:6} targets   {idle(services, targets):6.0f} MiB", flush=True)
+        with start_servers() as services:
+            print(
+                f"  {targets:6} targets   {measure_idle_memory(services, targets):6.0f} MiB",
+                flush=True,
+            )
     print("  target: 150 MiB for 10,000 targets, growing linearly")
 
 

@@ -20,7 +20,7 @@ from typing import Any
 
 import hvac
 
-from bench.servers import FIELD, Servers, servers
+from bench.servers import FIELD, Servers, start_servers
 from rotator.adapters.clock import SystemClock
 from sandbox.config import write_config
 from sandbox.server import Sandbox
@@ -28,7 +28,7 @@ from sandbox.server import Sandbox
 THREADS = 8  # rotator's default
 
 
-def vault_calls() -> None:
+def print_vault_calls() -> None:
     """Print the Vault requests of one `rotate NAME` for a target that was rotated before."""
     with Sandbox() as sandbox, tempfile.TemporaryDirectory() as folder:
         target = f'[[target]]\nname = "app"\nsecret = "secret/apps/app"\nfield = "{FIELD}"\n'
@@ -48,7 +48,7 @@ def vault_calls() -> None:
         print(f"  {call}")
 
 
-def calls_for_each_rotation() -> None:
+def print_calls_per_rotation() -> None:
     """Print the requests that a second target adds to `rotate --all`: the cost per rotation."""
     counts = []
     for names in (["a"], ["a", "b"]):
@@ -70,7 +70,7 @@ def calls_for_each_rotation() -> None:
     )
 
 
-def timed(command: list[str], *, check: bool = True, **options: Any) -> tuple[float, float]:
+def time_command(command: list[str], *, check: bool = True, **options: Any) -> tuple[float, float]:
     """Run a command, and return its wall-clock time and its CPU time in seconds."""
     before, started = resource.getrusage(resource.RUSAGE_CHILDREN), time.perf_counter()
     subprocess.run(command, check=check, stdout=subprocess.DEVNULL, text=True, **options)
@@ -78,7 +78,7 @@ def timed(command: list[str], *, check: bool = True, **options: Any) -> tuple[fl
     return seconds, after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
-def bare_loop(services: Servers, names: list[str]) -> str:
+def prepare_bare_loop(services: Servers, names: list[str]) -> str:
     """Write the secrets for `bench.bare`, and return its parameters as JSON.
 
     The baseline writes the same ledger documents that rotator wrote in its last rotation.
@@ -117,18 +117,18 @@ def main() -> None:
     parser.add_argument("--targets", type=int, default=400)
     parser.add_argument("--runs", type=int, default=5)
     arguments = parser.parse_args()
-    vault_calls()
-    calls_for_each_rotation()
+    print_vault_calls()
+    print_calls_per_rotation()
     names = [f"target-{number:04}" for number in range(arguments.targets)]
-    with servers() as services:
+    with start_servers() as services:
         rotate = [*services.configure(names), "rotate", "--all"]
         for _ in range(2):  # Warm up: the first run creates the ledgers, the second replaces a key.
-            timed(rotate, env=services.environment)
-        parameters = bare_loop(services, names)
+            time_command(rotate, env=services.environment)
+        parameters = prepare_bare_loop(services, names)
         bare, product = [], []
         for _ in range(arguments.runs):
-            bare.append(timed([sys.executable, "-m", "bench.bare"], input=parameters))
-            product.append(timed(rotate, env=services.environment))
+            bare.append(time_command([sys.executable, "-m", "bench.bare"], input=parameters))
+            product.append(time_command(rotate, env=services.environment))
     print(f"\nrotate --all: {arguments.targets} targets, {THREADS} threads, a real Vault")
     print(f"{'':12}{'seconds':>9}{'CPU':>11}   medians of {arguments.runs}")
     rows = [[median(samples) for samples in zip(*runs, strict=True)] for runs in (bare, product)]

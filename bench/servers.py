@@ -63,12 +63,12 @@ class Servers:
 
 
 @contextmanager
-def servers() -> Iterator[Servers]:
+def start_servers() -> Iterator[Servers]:
     """Start both servers, and stop them when the context exits."""
     compileall.compile_dir(Path(rotator.__file__).parent, quiet=1)  # Like `pip install`.
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        openrouter = stack.enter_context(_sandbox(folder))
+        openrouter = stack.enter_context(_start_sandbox(folder))
         vault = stack.enter_context(VaultServer(find_program("vault")))
         yield Servers(
             folder=folder,
@@ -80,7 +80,7 @@ def servers() -> Iterator[Servers]:
 
 
 @contextmanager
-def _sandbox(folder: Path) -> Iterator[dict[str, str]]:
+def _start_sandbox(folder: Path) -> Iterator[dict[str, str]]:
     """Run the simulated OpenRouter, and yield the values that it prints, by their labels."""
     command = [sys.executable, "-m", "sandbox", "--no-vault"]
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent.parent)}

@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 import rotator
-from bench.rotate import timed
+from bench.rotate import time_command
 from bench.servers import Servers
 
 CLICK = "import click"
@@ -37,7 +37,9 @@ def main() -> None:
         environment = services.environment
 
         def cpu_seconds(*command: str) -> float:
-            return timed(list(command), check=False, env=environment, stderr=subprocess.DEVNULL)[1]
+            return time_command(
+                list(command), check=False, env=environment, stderr=subprocess.DEVNULL
+            )[1]
 
         status = subprocess.run(
             [*rotator_command, "status"],

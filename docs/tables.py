@@ -45,15 +45,15 @@ from rotator.web.metrics import METRIC_DEFINITIONS
 
 DOCS = Path(__file__).parent
 ROOT = DOCS.parent
-TABLE = re.compile(
+TABLE_PATTERN = re.compile(
     r"^(<!-- table: (\w+)(?: of (.+?))?(?: from (\S+))? -->\n)(?:\|.*\n)*", re.MULTILINE
 )
-FIELDS = re.compile(r'Fields of ([^:\n]+):\n(.*?)\s*"""', re.DOTALL)
+FIELDS_PATTERN = re.compile(r'Fields of ([^:\n]+):\n(.*?)\s*"""', re.DOTALL)
 
 Row = tuple[str, ...]
 
 
-def reasons() -> Iterator[Row]:
+def reason_rows() -> Iterator[Row]:
     """Yield the header and a row for each reason code that needs an operator's attention."""
     yield "code", "meaning"
     yield from (
@@ -61,7 +61,7 @@ def reasons() -> Iterator[Row]:
     )
 
 
-def metrics() -> Iterator[Row]:
+def metric_rows() -> Iterator[Row]:
     yield "metric", "labels", "meaning"
     for metric in METRIC_DEFINITIONS:
         yield (
@@ -71,7 +71,7 @@ def metrics() -> Iterator[Row]:
         )
 
 
-def settings() -> Iterator[Row]:
+def setting_rows() -> Iterator[Row]:
     """Yield the header and a row for each setting, with its default and its docstring.
 
     A setting with no docstring, or with the same docstring as an earlier setting, refers to the
@@ -81,11 +81,11 @@ def settings() -> Iterator[Row]:
     defaults: dict[str, list[str]] = {}
     texts: dict[str, str] = {}
     first_key_by_name: dict[str, str] = {}
-    for key, table, name in keys():
-        defaults.setdefault(key, []).append(default(table.model_fields[name]))
+    for key, table, name in iter_settings():
+        defaults.setdefault(key, []).append(format_default(table.model_fields[name]))
         if key in texts:
             continue  # An earlier Vault auth method has the same setting.
-        text = texts_below(table).get(name)
+        text = attribute_docstrings(table).get(name)
         assert text or name in first_key_by_name, f"{table.__name__}.{name} needs a docstring"
         is_duplicate = text in texts.values()
         texts[key] = text if text and not is_duplicate else f"As for `{first_key_by_name[name]}`."
@@ -103,7 +103,7 @@ def settings() -> Iterator[Row]:
         )
 
 
-def keys() -> Iterator[tuple[str, type[ConfigTable], str]]:
+def iter_settings() -> Iterator[tuple[str, type[ConfigTable], str]]:
     """Yield each setting's dotted key, the model of its table, and its field name in that model."""
 
     def walk(table: type[ConfigTable], prefix: str) -> Iterator[tuple[str, type[ConfigTable], str]]:
@@ -123,7 +123,7 @@ def keys() -> Iterator[tuple[str, type[ConfigTable], str]]:
 
 
 @cache
-def texts_below(cls: type) -> dict[str, str]:
+def attribute_docstrings(cls: type) -> dict[str, str]:
     """Return the docstring of each attribute or enum member of a class, parsed from the source."""
     docstrings = {}
     for owner in reversed([base for base in cls.__mro__ if base.__module__.startswith("rotator.")]):
@@ -138,15 +138,15 @@ def texts_below(cls: type) -> dict[str, str]:
     return docstrings
 
 
-def default(field: FieldInfo) -> str:
+def format_default(field: FieldInfo) -> str:
     """Format a setting's default for the table: ``required``, ``none`` or the TOML value."""
     if field.is_required():
         return "required"
     value = field.get_default(call_default_factory=True)
-    return "none" if value is None else f"`{json.dumps(value, default=written)}`"
+    return "none" if value is None else f"`{json.dumps(value, default=format_setting_value)}`"
 
 
-def written(value: object) -> str:
+def format_setting_value(value: object) -> str:
     """Format a parsed setting, such as a duration, as the string that the configuration uses."""
     match value:
         case timedelta():
@@ -158,7 +158,7 @@ def written(value: object) -> str:
     return str(value)
 
 
-def events() -> Iterator[Row]:
+def event_rows() -> Iterator[Row]:
     """Yield the header and a row for each audit event, with its docstring up to ``Attributes:``."""
     yield "event", "what happens"
     for event in EVENT_TYPES:
@@ -166,15 +166,17 @@ def events() -> Iterator[Row]:
         yield f"`{event.name}`", text
 
 
-def results() -> Iterator[Row]:
+def result_rows() -> Iterator[Row]:
     """Yield the header and a row for each result code of a command."""
     yield "`result`", "meaning"
     for code in ResultCode:
-        assert code.name in texts_below(ResultCode), f"ResultCode.{code.name} needs a docstring"
-        yield f"`{code}`", texts_below(ResultCode)[code.name]
+        assert code.name in attribute_docstrings(ResultCode), (
+            f"ResultCode.{code.name} needs a docstring"
+        )
+        yield f"`{code}`", attribute_docstrings(ResultCode)[code.name]
 
 
-def fields(command: str) -> Iterator[Row]:
+def field_rows(command: str) -> Iterator[Row]:
     """Yield the header and a row for each field of a command's ``--json`` output.
 
     Every documented field must occur in the command's sample in json-samples.json.
@@ -183,27 +185,29 @@ def fields(command: str) -> Iterator[Row]:
     yield "field", "meaning"
     for names, text in (
         entry
-        for documented_command, section in sections()
+        for documented_command, section in find_field_sections()
         if documented_command == command
-        for entry in entries(section)
+        for entry in parse_field_entries(section)
     ):
         unknown = [name for name in names if f'"{name}":' not in sample]
         assert not unknown, f"the sample of {command} in json-samples.json has no {unknown}"
-        meaning = re.sub(r"{([A-Z]\w+)}", lambda match: words()[match[1]], text)
+        meaning = re.sub(r"{([A-Z]\w+)}", lambda match: placeholder_texts()[match[1]], text)
         yield ", ".join(f"`{name}`" for name in names), meaning
 
 
 @cache
-def sections() -> list[tuple[str, str]]:
+def find_field_sections() -> list[tuple[str, str]]:
     """Return the command and text of each ``Fields of COMMAND:`` section in the CLI's source."""
     # Reverse order puts the per-target fields of `status` before its top-level fields.
     paths = sorted(ROOT.glob("rotator/cli/**/*.py"), reverse=True)
     return [
-        section for path in paths for section in FIELDS.findall(path.read_text(encoding="utf-8"))
+        section
+        for path in paths
+        for section in FIELDS_PATTERN.findall(path.read_text(encoding="utf-8"))
     ]
 
 
-def entries(section: str) -> Iterator[tuple[list[str], str]]:
+def parse_field_entries(section: str) -> Iterator[tuple[list[str], str]]:
     """Parse a ``Fields of`` section, and yield the field names and the text of each entry."""
     for entry in re.split(r"\n(?! {12})", section):
         match = re.fullmatch(r" {8}(\w+(?:, \w+)*): (.+)", entry, re.DOTALL)
@@ -214,10 +218,10 @@ def entries(section: str) -> Iterator[tuple[list[str], str]]:
 
 
 @cache
-def words() -> dict[str, str]:
+def placeholder_texts() -> dict[str, str]:
     """Return, for each placeholder, the enum's values and their docstrings as one line of text."""
     enums: dict[str, dict[str, str | None]] = {
-        enum.__name__: {member: texts_below(enum).get(member.name) for member in enum}
+        enum.__name__: {member: attribute_docstrings(enum).get(member.name) for member in enum}
         for enum in (TargetState, RetirementStage, HistoryEntryKind, KeyRole)
     }
     del enums["TargetState"][TargetState.UNSEEN]  # Only the status page and metrics use it.
@@ -230,40 +234,40 @@ def words() -> dict[str, str]:
     }
 
 
-def rules() -> list[dict[str, Any]]:
+def load_alert_rules() -> list[dict[str, Any]]:
     """Return the Prometheus alerting rules from deploy/."""
     document = yaml.safe_load((ROOT / "deploy" / "prometheus" / "rules.yaml").read_bytes())
     return [rule for group in document["groups"] for rule in group["rules"]]
 
 
-def alerts() -> Iterator[Row]:
+def alert_rows() -> Iterator[Row]:
     """Yield the header and a row for each alert, with placeholders for its template variables."""
     yield "alert", "severity", "what happened"
-    for rule in rules():
+    for rule in load_alert_rules():
         name, summary = rule["alert"], rule["annotations"]["summary"]
         summary = re.sub(r"{{ *\$labels\.(\w+).*?}}", lambda match: match[1].upper(), summary)
         summary = re.sub(r"{{.*?}}", "N", summary)
         yield f"[`{name}`](runbook.md#{name.lower()})", rule["labels"]["severity"], summary
 
 
-KINDS: dict[str, Callable[..., Iterator[Row]]] = {
-    "reasons": reasons,
-    "metrics": metrics,
-    "settings": settings,
-    "events": events,
-    "results": results,
-    "fields": fields,
-    "alerts": alerts,
+ROW_GENERATORS: dict[str, Callable[..., Iterator[Row]]] = {
+    "reasons": reason_rows,
+    "metrics": metric_rows,
+    "settings": setting_rows,
+    "events": event_rows,
+    "results": result_rows,
+    "fields": field_rows,
+    "alerts": alert_rows,
 }
 
 
-def filled(page: str) -> str:
+def fill_tables(page: str) -> str:
     """Return the text of a page with all of its marked tables regenerated."""
-    start_keys = {f"`{first}`" for *_, first in TABLE.findall(page)}
+    start_keys = {f"`{first}`" for *_, first in TABLE_PATTERN.findall(page)}
 
     def table(match: re.Match[str]) -> str:
         marker, kind, argument, first = match.groups()
-        header, *rows = KINDS[kind](argument) if argument else KINDS[kind]()
+        header, *rows = ROW_GENERATORS[kind](argument) if argument else ROW_GENERATORS[kind]()
         row_keys = [row[0] for row in rows]
         start = row_keys.index(f"`{first}`") if first else 0
         end = next(
@@ -272,48 +276,51 @@ def filled(page: str) -> str:
         )
         return (
             marker
-            + line(header)
+            + format_row(header)
             + "|---" * len(header)
             + "|\n"
-            + "".join(map(line, rows[start:end]))
+            + "".join(map(format_row, rows[start:end]))
         )
 
-    return TABLE.sub(table, page)
+    return TABLE_PATTERN.sub(table, page)
 
 
-def line(row: Row) -> str:
+def format_row(row: Row) -> str:
     """Format a Markdown table row, with pipes escaped and whitespace collapsed."""
     cells = (cell.replace("|", r"\|") for cell in row)
     return " ".join(" | ".join(("", *cells, "")).split()) + "\n"
 
 
-class Plain(GenerateJsonSchema):
+class UntitledJsonSchema(GenerateJsonSchema):
     """JSON Schema generator that omits field titles, which would only repeat the field names."""
 
     def field_title_should_be_set(self, schema: object) -> bool:  # noqa: ARG002
         return False
 
 
-def schema() -> str:
+def render_audit_schema() -> str:
     """Return the JSON Schema for one line of the audit trail."""
     event_type: Any = Annotated[Union[*event_models().values()], Field(discriminator="event")]
-    json_schema = TypeAdapter(event_type).json_schema(schema_generator=Plain)
+    json_schema = TypeAdapter(event_type).json_schema(schema_generator=UntitledJsonSchema)
     return json.dumps(json_schema | {"title": "A line of rotator's audit trail"}, indent=2) + "\n"
 
 
-def outdated(docs: Path = DOCS) -> dict[Path, str]:
+def find_outdated_files(docs: Path = DOCS) -> dict[Path, str]:
     """Return the generated files that are out of date, each with its expected content."""
     expected = {
-        path: filled(path.read_text(encoding="utf-8")) for path in sorted(docs.glob("*.md"))
+        path: fill_tables(path.read_text(encoding="utf-8")) for path in sorted(docs.glob("*.md"))
     }
     commands_on_pages = {
-        command for text in expected.values() for _, _, command, _ in TABLE.findall(text) if command
+        command
+        for text in expected.values()
+        for _, _, command, _ in TABLE_PATTERN.findall(text)
+        if command
     }
-    unmatched = commands_on_pages ^ {command for command, _ in sections()}
+    unmatched = commands_on_pages ^ {command for command, _ in find_field_sections()}
     assert not unmatched, (
         f'each "Fields of …:" needs a "<!-- table: fields of … -->", and vice versa: {unmatched}'
     )
-    expected[docs / "audit-event.schema.json"] = schema()
+    expected[docs / "audit-event.schema.json"] = render_audit_schema()
     meanings = {str(reason): reason.meaning for reason in Reason}
     expected[docs / "reasons.json"] = json.dumps(meanings, indent=2, ensure_ascii=False) + "\n"
     return {
@@ -322,7 +329,7 @@ def outdated(docs: Path = DOCS) -> dict[Path, str]:
 
 
 if __name__ == "__main__":
-    stale_files = outdated()
+    stale_files = find_outdated_files()
     if "--check" in sys.argv:
         sys.exit(
             "".join(f'{path.name} is outdated: run "make docs"\n' for path in stale_files) or None

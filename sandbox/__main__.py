@@ -8,12 +8,12 @@ from pathlib import Path
 
 import click
 
-from sandbox.config import CONFIG, write_config
+from sandbox.config import CONFIG_FILE_NAME, write_config
 from sandbox.demo.command import demo
 from sandbox.server import Sandbox
 
-FOLDER = "try-out"
-YOURS = "\n# From here on, this file stays as it is when the sandbox starts again.\n"
+OUTPUT_DIRECTORY = "try-out"
+USER_SETTINGS_MARKER = "\n# From here on, this file stays as it is when the sandbox starts again.\n"
 """Separates the generated part of the configuration from the part that the user may edit.
 
 Existing files are split at this exact text, so changing it would discard the user's edits.
@@ -98,15 +98,17 @@ def sandbox(
         click.echo(f"OpenRouter      {services.openrouter_url}")
         click.echo(f"Management key  {services.management_key}")
         if not no_vault:
-            folder = Path(FOLDER).absolute()
+            folder = Path(OUTPUT_DIRECTORY).absolute()
             folder.mkdir(exist_ok=True)
-            previous_config = folder / CONFIG
+            previous_config = folder / CONFIG_FILE_NAME
             user_settings = (
-                previous_config.read_text("utf-8").partition(YOURS)[2]
+                previous_config.read_text("utf-8").partition(USER_SETTINGS_MARKER)[2]
                 if previous_config.exists()
                 else ""
             )
-            config = write_config(services, folder, YOURS + (user_settings or SETTINGS))
+            config = write_config(
+                services, folder, USER_SETTINGS_MARKER + (user_settings or SETTINGS)
+            )
             click.echo(f"Vault           {services.vault_url}")
             click.echo(f"Vault token     {services.vault_token}")
             click.echo("\nIn another terminal:")

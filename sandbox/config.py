@@ -7,10 +7,10 @@ from pathlib import Path
 
 from sandbox.server import Sandbox
 
-CONFIG = "config.toml"
-AUDIT = "audit.jsonl"
+CONFIG_FILE_NAME = "config.toml"
+AUDIT_FILE_NAME = "audit.jsonl"
 
-_SERVICES = """\
+_CONNECTION_TEMPLATE = """\
 instance = "sandbox"
 
 [openrouter]
@@ -51,10 +51,10 @@ def write_config(sandbox: Sandbox, folder: Path, settings: str) -> Path:
         "vault": sandbox.vault_url,
         "management_key": str(folder / "management-key"),
         "vault_token": str(folder / "vault-token"),
-        "audit": str(folder / AUDIT),
+        "audit": str(folder / AUDIT_FILE_NAME),
     }
     # A JSON string is also a valid TOML string.
     quoted = {name: json.dumps(value, ensure_ascii=False) for name, value in values.items()}
-    config = folder / CONFIG
-    config.write_text(_SERVICES.format(**quoted) + settings, encoding="utf-8")
+    config = folder / CONFIG_FILE_NAME
+    config.write_text(_CONNECTION_TEMPLATE.format(**quoted) + settings, encoding="utf-8")
     return config

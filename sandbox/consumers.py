@@ -18,7 +18,7 @@ from datetime import UTC, datetime
 from typing import Self
 from urllib.parse import urlsplit
 
-_COMPLETION = json.dumps(
+_COMPLETION_REQUEST = json.dumps(
     {"model": "sandbox/echo", "messages": [{"role": "user", "content": "ping"}]}
 )
 
@@ -201,7 +201,9 @@ class ConsumerFleet:
             key_hash = hashlib.sha256(key.encode()).hexdigest()
             headers = {"Authorization": f"Bearer {key}", "Content-Type": "application/json"}
             try:
-                status, body = provider.call("POST", "/chat/completions", headers, _COMPLETION)
+                status, body = provider.call(
+                    "POST", "/chat/completions", headers, _COMPLETION_REQUEST
+                )
                 cause = "" if status == 200 and json.loads(body) else f"HTTP {status}"
             except (OSError, http.client.HTTPException, ValueError) as error:
                 status, cause = 0, type(error).__name__

@@ -147,7 +147,7 @@ class Call:
 
 
 @dataclass(slots=True)
-class Calls:
+class CallLog:
     """A log of all requests that arrived, including those that failed or were rejected."""
 
     _calls: list[Call] = field(default_factory=list)
@@ -191,7 +191,7 @@ class FaultyApi:
         error: Callable[[int], Any],
         now: Callable[[], datetime],
         faults: Faults,
-        calls: Calls,
+        calls: CallLog,
     ) -> None:
         self._name = name
         self._app = app

@@ -18,7 +18,7 @@ from starlette.routing import Route
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
-from sandbox.faults import Calls, Fault, Faults, FaultyApi
+from sandbox.faults import CallLog, Fault, Faults, FaultyApi
 from sandbox.openrouter import PREFIX, ApiError, OpenRouterAccount, openrouter_app
 from sandbox.vault import SimulatedVault, VaultError, vault_app
 
@@ -27,7 +27,7 @@ def _utc_now() -> datetime:
     return datetime.now(UTC)
 
 
-class _Protocol(H11Protocol):
+class _TransportPassingProtocol(H11Protocol):
     """uvicorn's HTTP protocol, extended to pass the transport so that a fault can close it."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -61,7 +61,7 @@ class Sandbox:
     ) -> None:
         rng = None if seed is None else Random(seed)
         self.faults = Faults()
-        self.calls = Calls()
+        self.calls = CallLog()
         self.account = OpenRouterAccount(now=now, rng=rng)
         self.management_key = self.account.add_management_key(management_key)
         self.vault = SimulatedVault(now=now, rng=rng)
@@ -79,7 +79,7 @@ class Sandbox:
                 **shared,
             )
         ]
-        self._sockets = [_listen(openrouter_port)]
+        self._sockets = [_bind_loopback(openrouter_port)]
         if with_vault:
             self._apis.append(
                 FaultyApi(
@@ -91,7 +91,7 @@ class Sandbox:
                 )
             )
             try:
-                self._sockets.append(_listen(vault_port))
+                self._sockets.append(_bind_loopback(vault_port))
             except OSError:
                 self._sockets[0].close()
                 raise
@@ -164,7 +164,9 @@ class Sandbox:
                 timeout_keep_alive=60,
             )
             config.load()
-            protocol_factory = partial(_Protocol, config=config, server_state=state, app_state={})
+            protocol_factory = partial(
+                _TransportPassingProtocol, config=config, server_state=state, app_state={}
+            )
             servers.append(await self._loop.create_server(protocol_factory, sock=listener))
         self._ready.set()
         await self._stopping.wait()
@@ -177,7 +179,7 @@ class Sandbox:
             await asyncio.sleep(0)
 
 
-def _listen(port: int) -> socket.socket:
+def _bind_loopback(port: int) -> socket.socket:
     """Return a socket that is bound to a loopback port. The event loop starts listening on it."""
     # asyncio sets TCP_NODELAY only if IPPROTO_TCP is explicit. Without it, a response takes 40 ms.
     listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)

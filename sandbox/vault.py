@@ -25,14 +25,14 @@ from starlette.routing import Route
 
 VERSION = "1.21.0"
 """The Vault version that is imitated."""
-KEPT_VERSIONS = 10
-LARGEST = 1024 * 1024
+MAX_VERSIONS = 10
+MAX_VALUE_BYTES = 1024 * 1024
 """The maximum size of a string in a request, and of an entry in Vault's Raft storage."""
-BESIDE = 256
+ENTRY_OVERHEAD_BYTES = 256
 """The bytes of a storage entry that are not the secret's data."""
-MOST_ENTRIES = 10_000
+MAX_JSON_ENTRIES = 10_000
 """The maximum number of entries in a JSON object or array in a request."""
-LARGEST_REQUEST = 32 * 1024 * 1024
+MAX_REQUEST_BYTES = 32 * 1024 * 1024
 CAS_MISMATCH = "check-and-set parameter did not match the current version"
 
 _MOUNT = {
@@ -155,7 +155,7 @@ class SimulatedVault:
             if cas is not None and cas != current:
                 raise VaultError(400, CAS_MISMATCH)
             encoded = json.dumps(data, separators=(",", ":"), ensure_ascii=False).encode()
-            if len(encoded) + BESIDE > LARGEST:
+            if len(encoded) + ENTRY_OVERHEAD_BYTES > MAX_VALUE_BYTES:
                 problem = "put failed due to value being too large"
                 raise VaultError(500, f"1 error occurred:\n\t* {problem}")
             lifetime, now = self._version_lifetime(path), self.now()
@@ -163,7 +163,7 @@ class SimulatedVault:
             versions[current + 1] = Version(
                 deepcopy(dict(data)), self._timestamp(now), deletion_time
             )
-            versions.pop(current + 1 - KEPT_VERSIONS, None)
+            versions.pop(current + 1 - MAX_VERSIONS, None)
             self.secrets[path] = versions
             return {**versions[current + 1].metadata(), "version": current + 1}
 
@@ -297,7 +297,7 @@ class SimulatedVault:
         return {
             capability
             for pattern, allowed in rules
-            if _matches(pattern, path)
+            if _matches_policy_path(pattern, path)
             for capability in allowed
         }
 
@@ -327,7 +327,7 @@ class SimulatedVault:
         }
 
 
-def _matches(pattern: str, path: str) -> bool:
+def _matches_policy_path(pattern: str, path: str) -> bool:
     """Return whether a path matches a policy's path pattern."""
     regex = re.escape(pattern.removesuffix("*")).replace(r"\+", "[^/]+")
     return re.fullmatch(regex + (".*" if pattern.endswith("*") else ""), path) is not None
@@ -342,9 +342,9 @@ def vault_app(vault: SimulatedVault) -> Starlette:
     async def serve(request: Request) -> Response:
         raw = await request.body()
         try:
-            body = _read(raw)
+            body = _parse_body(raw)
             with vault.lock:
-                response = _answer(vault, request, request.path_params["path"], body)
+                response = _handle_request(vault, request, request.path_params["path"], body)
         except VaultError as error:
             return JSONResponse(error.body(), error.status)
         return Response(status_code=204) if response is None else response
@@ -353,37 +353,41 @@ def vault_app(vault: SimulatedVault) -> Starlette:
     return Starlette(routes=[Route("/v1/{path:path}", serve, methods=methods)])
 
 
-def _read(raw: bytes) -> Any:
+def _parse_body(raw: bytes) -> Any:
     """Parse a JSON request body, and enforce the size limits that Vault has by default."""
-    if len(raw) > LARGEST_REQUEST:
+    if len(raw) > MAX_REQUEST_BYTES:
         raise VaultError(413, "http: request body too large")
     body = json.loads(raw) if raw else {}
     unchecked = [body]
     while unchecked:
         value = unchecked.pop()
-        if isinstance(value, str) and len(value.encode()) > LARGEST:
+        if isinstance(value, str) and len(value.encode()) > MAX_VALUE_BYTES:
             raise VaultError(500, "JSON string value exceeds allowed length")
         if isinstance(value, dict):
-            if len(value) > MOST_ENTRIES:
+            if len(value) > MAX_JSON_ENTRIES:
                 raise VaultError(500, "JSON object exceeds allowed entry count")
             unchecked += value.values()
         if isinstance(value, list):
-            if len(value) > MOST_ENTRIES:
+            if len(value) > MAX_JSON_ENTRIES:
                 raise VaultError(500, "JSON array exceeds allowed element count")
             unchecked += value
     return body
 
 
-_UNITS = {"h": 3600, "m": 60, "s": 1}
+_SECONDS_PER_UNIT = {"h": 3600, "m": 60, "s": 1}
 
 
-def _duration(text: str) -> timedelta:
+def _parse_duration(text: str) -> timedelta:
     """Parse a duration such as `1h30m` or `-1s`."""
-    seconds = sum(int(count) * _UNITS[unit] for count, unit in re.findall(r"(\d+)([hms])", text))
+    seconds = sum(
+        int(count) * _SECONDS_PER_UNIT[unit] for count, unit in re.findall(r"(\d+)([hms])", text)
+    )
     return timedelta(seconds=-seconds if text.startswith("-") else seconds)
 
 
-def _answer(vault: SimulatedVault, request: Request, path: str, body: Any) -> Response | None:
+def _handle_request(
+    vault: SimulatedVault, request: Request, path: str, body: Any
+) -> Response | None:
     """Authorize and execute one API request. Return None for a success without a body."""
     method = "POST" if request.method == "PUT" else request.method
     if method == "GET" and request.query_params.get("list") == "true":
@@ -401,17 +405,17 @@ def _answer(vault: SimulatedVault, request: Request, path: str, body: Any) -> Re
         raise VaultError(503, "Vault is sealed")
     match method, path.split("/", 2):
         case "POST", ["auth", "approle", "login"]:
-            return _ok(auth=vault.login(body.get("role_id"), body.get("secret_id")))
+            return _success_response(auth=vault.login(body.get("role_id"), body.get("secret_id")))
         case "GET", ["auth", "token", "lookup-self"]:
-            return _ok(vault.lookup(vault.check(token, path, "read")))
+            return _success_response(vault.lookup(vault.check(token, path, "read")))
         case "POST", ["auth", "token", "renew-self"]:
-            return _ok(auth=vault.renew(vault.check(token, path, "update")))
+            return _success_response(auth=vault.renew(vault.check(token, path, "update")))
         case "POST", ["auth", "token", "revoke-self"]:
             vault.revoke(vault.check(token, path, "update").id)
             return None
         case "POST", ["sys", "capabilities-self"]:
             holder = vault.check(token, path, "update")
-            return _ok(
+            return _success_response(
                 {
                     queried_path: sorted(vault.capabilities(holder, queried_path)) or ["deny"]
                     for queried_path in body["paths"]
@@ -419,32 +423,34 @@ def _answer(vault: SimulatedVault, request: Request, path: str, body: Any) -> Re
             )
         case "GET", ["sys", "internal", "ui/mounts"]:
             vault.check(token, "auth/token/lookup-self", "read")
-            return _ok({"auth": {}, "secret": {"secret/": _MOUNT}})
+            return _success_response({"auth": {}, "secret": {"secret/": _MOUNT}})
         case "GET", ["sys", "internal", subpath] if subpath.startswith("ui/mounts/secret/"):
             vault.check(token, "auth/token/lookup-self", "read")
-            return _ok(_MOUNT)
+            return _success_response(_MOUNT)
         case "GET", ["secret", "data", name]:
             vault.check(token, path, "read")
-            return _ok(vault.read(name, int(request.query_params.get("version", 0))))
+            return _success_response(vault.read(name, int(request.query_params.get("version", 0))))
         case "POST", ["secret", "data", name]:
             vault.check(token, path, "update" if name in vault.secrets else "create")
             cas = body.get("options", {}).get("cas")
-            return _ok(vault.write(name, body["data"], cas))
+            return _success_response(vault.write(name, body["data"], cas))
         case "PATCH", ["secret", "data", name]:
             vault.check(token, path, "patch")
             cas = body.get("options", {}).get("cas")
-            return _ok(vault.write(name, _merged(vault.read(name)["data"], body["data"]), cas))
+            return _success_response(
+                vault.write(name, _apply_merge_patch(vault.read(name)["data"], body["data"]), cas)
+            )
         case "DELETE", ["secret", "data", name]:
             vault.check(token, path, "delete")
             vault.delete(name)
             return None
         case "POST", ["secret", "config"]:
             vault.check(token, path, "update")
-            vault.delete_version_after[""] = _duration(body["delete_version_after"])
+            vault.delete_version_after[""] = _parse_duration(body["delete_version_after"])
             return None
         case "POST", ["secret", "metadata", name]:
             vault.check(token, path, "update" if name in vault.secrets else "create")
-            vault.delete_version_after[name] = _duration(body["delete_version_after"])
+            vault.delete_version_after[name] = _parse_duration(body["delete_version_after"])
             return None
         case "LIST", ["secret", "metadata", *folder]:
             name = folder[0].strip("/") if folder else ""
@@ -453,10 +459,10 @@ def _answer(vault: SimulatedVault, request: Request, path: str, body: Any) -> Re
                 token, f"{folder_path}/", "list"
             )  # Vault accepts either spelling.
             vault.check(token, f"{folder_path}/" if with_slash else folder_path, "list")
-            return _ok({"keys": vault.names(name)})
+            return _success_response({"keys": vault.names(name)})
         case "GET", ["secret", "metadata", name]:
             vault.check(token, path, "read")
-            return _ok(vault.metadata(name))
+            return _success_response(vault.metadata(name))
         case "DELETE", ["secret", "metadata", name]:
             vault.check(token, path, "delete")
             vault.secrets.pop(name, None)
@@ -470,7 +476,7 @@ def _answer(vault: SimulatedVault, request: Request, path: str, body: Any) -> Re
     raise VaultError(404, f'no handler for route "{path}". route entry not found.')
 
 
-def _merged(old: Any, patch: Any) -> Any:
+def _apply_merge_patch(old: Any, patch: Any) -> Any:
     """Apply a JSON merge patch (RFC 7396) to a value and return the result."""
     if not isinstance(patch, dict):
         return patch
@@ -479,11 +485,11 @@ def _merged(old: Any, patch: Any) -> Any:
         if value is None:
             merged.pop(name, None)
         else:
-            merged[name] = _merged(merged.get(name), value)
+            merged[name] = _apply_merge_patch(merged.get(name), value)
     return merged
 
 
-def _ok(data: Any = None, auth: Any = None) -> Response:
+def _success_response(data: Any = None, auth: Any = None) -> Response:
     return JSONResponse(_envelope(data, auth))
 
 

@@ -9,13 +9,13 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-DAEMON = "daemon"
+DAEMON_TARGET = "daemon"
 """The target name that is shown for an event that concerns the whole process."""
 
-SHORT = 8
+SHORT_HASH_LENGTH = 8
 """The number of digits of a key hash that the demo shows."""
 
-_EVENTS = {
+_EVENT_LABELS = {
     "key.create": "born",
     "secret.publish": "served",
     "key.disable": "disabled",
@@ -26,8 +26,8 @@ _EVENTS = {
     "process.stop": "stopped",
     "target.attention": "attention",
 }
-_LEDGER_CHANGES = {"create": "adopted", "take_over": "taken over"}
-_REASONS = {
+_LEDGER_CHANGE_LABELS = {"create": "adopted", "take_over": "taken over"}
+_REASON_NOTES = {
     "never_served": "orphan",
     "claim_expired": "claim expired",
     "deadline": "drain deadline",
@@ -36,7 +36,7 @@ _REASONS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class DemoEvent:
     """One line of the demo's event list.
 
     Attributes:
@@ -52,7 +52,7 @@ class Moment:
     note: str = ""
 
 
-class Trail:
+class AuditFollower:
     """Reads an audit file incrementally while the daemon writes it, like ``tail -f``."""
 
     def __init__(self, path: Path) -> None:
@@ -65,7 +65,7 @@ class Trail:
         self.deleted: defaultdict[str, set[str]] = defaultdict(set)
         """The hashes of deleted keys, by target."""
 
-    def read(self) -> list[Moment]:
+    def read(self) -> list[DemoEvent]:
         """Read the lines added since the last call, update the counts, and return their events."""
         if not self._path.exists():
             return []
@@ -81,7 +81,7 @@ class Trail:
             except ValueError:  # The daemon was killed while it was writing this line.
                 continue
             self._count(record)
-            if event := _moment(record):
+            if event := _to_demo_event(record):
                 events.append(event)
         return events
 
@@ -97,24 +97,28 @@ class Trail:
                 self.rotations += record["change"] == "promote"
 
 
-def _moment(record: dict[str, Any]) -> Moment | None:
+def _to_demo_event(record: dict[str, Any]) -> DemoEvent | None:
     """Convert an audit record to a display event, or return None if the demo does not show it."""
     event, reason = record["event"], record.get("reason")
     at = datetime.fromisoformat(record["ts"])
-    target = record.get("target") or DAEMON
-    key = (record.get("key_hash") or "")[:SHORT]
+    target = record.get("target") or DAEMON_TARGET
+    key = (record.get("key_hash") or "")[:SHORT_HASH_LENGTH]
     if record["phase"] == "intent":
         drained = event == "key.disable" and reason == "drained"
-        return Moment(at, target, "drained", key, "proven quiet") if drained else None
+        return DemoEvent(at, target, "drained", key, "proven quiet") if drained else None
     if event == "step.settled" and record["op"].endswith("/mint"):
         if record["result"] == "found":
-            return Moment(at, target, "found", key, "its plaintext is lost")
-        return Moment(at, target, "not found", key, "nothing was made")
+            return DemoEvent(at, target, "found", key, "its plaintext is lost")
+        return DemoEvent(at, target, "not found", key, "nothing was made")
     label = (
-        _LEDGER_CHANGES.get(record["change"]) if event == "ledger.change" else _EVENTS.get(event)
+        _LEDGER_CHANGE_LABELS.get(record["change"])
+        if event == "ledger.change"
+        else _EVENT_LABELS.get(event)
     )
     if label is None:
         return None
     if record["result"] != "done":
-        return Moment(at, target, f"{event} {record['result']}", key, record.get("error") or "")
-    return Moment(at, target, label, key, record.get("detail") or _REASONS.get(reason or "", ""))
+        return DemoEvent(at, target, f"{event} {record['result']}", key, record.get("error") or "")
+    return DemoEvent(
+        at, target, label, key, record.get("detail") or _REASON_NOTES.get(reason or "", "")
+    )

@@ -17,17 +17,17 @@ import click
 
 from rotator.cli.app import cli
 from rotator.core.keys.marker import parse_marker
-from sandbox.config import AUDIT, write_config
-from sandbox.demo.audit_events import DAEMON, SHORT, Moment, Trail
+from sandbox.config import AUDIT_FILE_NAME, write_config
+from sandbox.demo.audit_events import DAEMON_TARGET, SHORT_HASH_LENGTH, AuditFollower, DemoEvent
 from sandbox.demo.daemon import Daemon
-from sandbox.demo.result import judge, lives_are_over
-from sandbox.demo.screen import screen
-from sandbox.demo.targets import SETTINGS, applications, serve_hand_made_keys
+from sandbox.demo.result import check_outcome, has_completed_lifecycles
+from sandbox.demo.screen import create_screen
+from sandbox.demo.targets import SETTINGS, create_consumers, create_initial_keys
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
 
-_TICK = 0.1
-_LONGER = 40.0
+_TICK_SECONDS = 0.1
+_MAX_OVERTIME_SECONDS = 40.0
 """The extra seconds that a slow machine gets until every target has had an old key deleted."""
 
 
@@ -76,15 +76,15 @@ class _Demo:
     def __init__(self, stack: ExitStack, folder: Path, seconds: int) -> None:
         self._seconds = seconds
         self._sandbox = stack.enter_context(Sandbox())
-        serve_hand_made_keys(self._sandbox)
+        create_initial_keys(self._sandbox)
         self._config = write_config(self._sandbox, folder, SETTINGS)
-        self._audit = folder / AUDIT
-        self._trail = Trail(self._audit)
-        self._applications = stack.enter_context(applications(self._sandbox))
+        self._audit = folder / AUDIT_FILE_NAME
+        self._trail = AuditFollower(self._audit)
+        self._applications = stack.enter_context(create_consumers(self._sandbox))
         self._daemon = Daemon(self._config, folder / "daemon.log")
         stack.callback(self._daemon.kill)
         self._start = time.monotonic()
-        self._screen = screen()
+        self._screen = create_screen()
         self._targets: dict[str, Any] = {}
         self._lost_hash: str | None = None
         self._killed = False
@@ -106,7 +106,7 @@ class _Demo:
             crash = self._crash_scenario()
             ticks = 0
             while not self._is_over():
-                time.sleep(_TICK)
+                time.sleep(_TICK_SECONDS)
                 self._show_new_events()
                 next(crash, None)
                 if ticks % 4 == 0:
@@ -114,11 +114,13 @@ class _Demo:
                 ticks += 1
             if (code := self._daemon.exit_code() or self._daemon.stop()) != 0:
                 problems.append(f"the daemon did not stop properly (exit code {code})")
-            time.sleep(2 * _TICK)  # Show that the applications keep working without the daemon.
+            time.sleep(
+                2 * _TICK_SECONDS
+            )  # Show that the applications keep working without the daemon.
             report = self._applications.stop()
             self._show_new_events()
             self._draw()
-        result = judge(self._sandbox, self._audit, self._trail, report, self._lost_hash)
+        result = check_outcome(self._sandbox, self._audit, self._trail, report, self._lost_hash)
         problems += result.problems
         retiring = sum(len(target["retiring"]) for target in self._targets.values())
         deleted = sum(len(hashes - {self._lost_hash}) for hashes in self._trail.deleted.values())
@@ -136,9 +138,10 @@ class _Demo:
             return True
         elapsed = time.monotonic() - self._start
         finished = (
-            lives_are_over(self._trail, self._lost_hash) or self._applications.report().failures
+            has_completed_lifecycles(self._trail, self._lost_hash)
+            or self._applications.report().failures
         )
-        return elapsed > self._seconds + (0 if finished else _LONGER)
+        return elapsed > self._seconds + (0 if finished else _MAX_OVERTIME_SECONDS)
 
     def _show_new_events(self) -> None:
         for event in self._trail.read():
@@ -198,9 +201,11 @@ class _Demo:
         self._sandbox.faults.clear()
         self._lost_hash = key_hash
         now = datetime.now(UTC)
-        self._screen.add_event(Moment(now, DAEMON, "killed", note=f"kill -9, rotating {name}"))
+        self._screen.add_event(
+            DemoEvent(now, DAEMON_TARGET, "killed", note=f"kill -9, rotating {name}")
+        )
         note = "made, but nobody received its value"
-        self._screen.add_event(Moment(now, name, "lost", key_hash[:SHORT], note))
+        self._screen.add_event(DemoEvent(now, name, "lost", key_hash[:SHORT_HASH_LENGTH], note))
         for _ in range(5):
             yield
         self._daemon.start()

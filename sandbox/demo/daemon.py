@@ -50,7 +50,7 @@ class Daemon:
             self.kill()
 
 
-def _end_with_the_demo() -> None:
+def _exit_when_stdin_closes() -> None:
     """Exit when standard input is closed, which happens even if the demo process is killed."""
     while os.read(0, 1):
         pass
@@ -60,5 +60,5 @@ def _end_with_the_demo() -> None:
 if __name__ == "__main__":
     from rotator.cli.app import cli
 
-    threading.Thread(target=_end_with_the_demo, daemon=True).start()
+    threading.Thread(target=_exit_when_stdin_closes, daemon=True).start()
     cli(["--config", sys.argv[1], "run"], prog_name="rotator")

@@ -11,33 +11,35 @@ from rotator.core.ledger.codec import decode_ledger
 from rotator.core.ledger.model import Ledger
 from rotator.engine.context import ledger_document_name
 from sandbox.consumers import Report
-from sandbox.demo.audit_events import SHORT, Trail
-from sandbox.demo.targets import NAMES, served_hash
+from sandbox.demo.audit_events import SHORT_HASH_LENGTH, AuditFollower
+from sandbox.demo.targets import TARGET_NAMES, served_hash
 from sandbox.server import Sandbox
 from sandbox.vault import VaultError
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class DemoResult:
     """The demo's one-line summary and its problems. No problems means success."""
 
     summary: str
     problems: list[str]
 
 
-def lives_are_over(trail: Trail, lost: str | None) -> bool:
+def has_completed_lifecycles(trail: AuditFollower, lost: str | None) -> bool:
     """Return whether every target has had an old key deleted, and the lost key is deleted too."""
-    return _is_removed(trail, lost) and all(trail.deleted[name] - {lost} for name in NAMES)
+    return _is_lost_key_deleted(trail, lost) and all(
+        trail.deleted[name] - {lost} for name in TARGET_NAMES
+    )
 
 
-def _is_removed(trail: Trail, lost: str | None) -> bool:
+def _is_lost_key_deleted(trail: AuditFollower, lost: str | None) -> bool:
     """Return whether the key that the crash lost has been deleted, or no key was lost."""
     return lost is None or any(lost in hashes for hashes in trail.deleted.values())
 
 
-def judge(
-    sandbox: Sandbox, audit_file: Path, trail: Trail, report: Report, lost: str | None
-) -> Verdict:
+def check_outcome(
+    sandbox: Sandbox, audit_file: Path, trail: AuditFollower, report: Report, lost: str | None
+) -> DemoResult:
     """Check for failed requests, invalid served keys, orphaned keys and a broken audit chain.
 
     Call this after the daemon and the applications have stopped.
@@ -45,9 +47,9 @@ def judge(
     Args:
         lost: the hash of the key whose creation the crash interrupted, if any.
     """
-    ledgers = [ledger for name in NAMES if (ledger := _ledger(sandbox, name))]
-    served = {name: served_hash(sandbox, name) for name in NAMES}
-    orphans = _orphans(sandbox, ledgers, set(served.values()))
+    ledgers = [ledger for name in TARGET_NAMES if (ledger := _read_ledger(sandbox, name))]
+    served = {name: served_hash(sandbox, name) for name in TARGET_NAMES}
+    orphans = _find_orphans(sandbox, ledgers, set(served.values()))
     heads = [head.digest for ledger in ledgers for head in ledger.audit_heads]
     audit = verify_audit_trail([(audit_file.name, read_lines(audit_file))], expected_heads=heads)
 
@@ -55,38 +57,42 @@ def judge(
     for name, key_hash in served.items():
         if failures := [failure for failure in report.failures if failure.target == name]:
             first = failures[0]
-            key = (first.key_hash or "none")[:SHORT]
+            key = (first.key_hash or "none")[:SHORT_HASH_LENGTH]
             problems.append(
-                f"{name}: {_many(len(failures), 'call')} failed, first by {first.what} with key {key}"
+                f"{name}: {_pluralize(len(failures), 'call')} failed, first by {first.what} with key {key}"
             )
         if key_hash is None or not sandbox.account.works(key_hash):
             problems.append(f"{name}: the served key does not work")
         if not trail.deleted[name] - {lost}:
             problems.append(f"{name}: no old key was deleted")
-    problems += [f"{key_hash[:SHORT]} is neither served nor in a ledger" for key_hash in orphans]
-    if lost is not None and not _is_removed(trail, lost):
-        problems.append(f"{lost[:SHORT]} was lost by the killed daemon and is not removed")
+    problems += [
+        f"{key_hash[:SHORT_HASH_LENGTH]} is neither served nor in a ledger" for key_hash in orphans
+    ]
+    if lost is not None and not _is_lost_key_deleted(trail, lost):
+        problems.append(
+            f"{lost[:SHORT_HASH_LENGTH]} was lost by the killed daemon and is not removed"
+        )
     problems += map(str, audit.problems)
     summary = (
-        f"{_many(trail.rotations, 'rotation')}, {_many(report.calls, 'consumer call')}, "
-        f"{len(report.failures):,} failed, {_many(len(orphans), 'orphan')}, "
+        f"{_pluralize(trail.rotations, 'rotation')}, {_pluralize(report.calls, 'consumer call')}, "
+        f"{len(report.failures):,} failed, {_pluralize(len(orphans), 'orphan')}, "
         f"audit chain {'broken' if audit.problems else 'intact'}"
     )
-    return Verdict(summary, problems)
+    return DemoResult(summary, problems)
 
 
-def _many(count: int, name: str) -> str:
+def _pluralize(count: int, name: str) -> str:
     return f"{count:,} {name}{'' if count == 1 else 's'}"
 
 
-def _ledger(sandbox: Sandbox, name: str) -> Ledger | None:
+def _read_ledger(sandbox: Sandbox, name: str) -> Ledger | None:
     try:
         return decode_ledger(sandbox.vault.read(f"rotator/{ledger_document_name(name)}")["data"])
     except VaultError:  # The target has no ledger yet.
         return None
 
 
-def _orphans(sandbox: Sandbox, ledgers: list[Ledger], served: set[str | None]) -> list[str]:
+def _find_orphans(sandbox: Sandbox, ledgers: list[Ledger], served: set[str | None]) -> list[str]:
     """Return the hashes of existing keys that are not served, retiring or covered by a claim."""
     known = served | {key.hash for ledger in ledgers for key in ledger.retiring}
     claimed = {ledger.claim.nonce for ledger in ledgers if ledger.claim is not None}

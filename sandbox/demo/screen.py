@@ -14,12 +14,12 @@ from rich.text import Text
 
 from rotator.cli.output import escape_controls
 from sandbox.consumers import Report
-from sandbox.demo.audit_events import SHORT, Moment
-from sandbox.demo.targets import CACHE_FOR, NAMES, POLICY
+from sandbox.demo.audit_events import SHORT_HASH_LENGTH, DemoEvent
+from sandbox.demo.targets import KEY_CACHE_SECONDS, POLICY_SUMMARY, TARGET_NAMES
 
-_BAR = 10
+_BAR_WIDTH = 10
 _OLD_KEYS_WIDTH = 78
-_NAME = max(len(name) for name in NAMES)
+_NAME_WIDTH = max(len(name) for name in TARGET_NAMES)
 _STYLES = {
     "born": "cyan",
     "served": "bold green",
@@ -35,13 +35,13 @@ _STYLES = {
 }
 
 
-class Lines:
+class PlainScreen:
     """The display for pipes and files, which prints one plain line for each event."""
 
     def __init__(self) -> None:
         self.start = datetime.now(UTC)
 
-    def add_event(self, event: Moment) -> None:
+    def add_event(self, event: DemoEvent) -> None:
         """Show an event."""
         click.echo(self.format_event(event))
 
@@ -52,12 +52,12 @@ class Lines:
             targets: the targets from ``rotator status --json``, by name.
         """
 
-    def format_event(self, event: Moment) -> str:
+    def format_event(self, event: DemoEvent) -> str:
         """Format an event as one line, with control characters escaped."""
         seconds = max(0.0, (event.at - self.start).total_seconds())
         return escape_controls(
-            f"{seconds:5.1f}s  {event.target:{_NAME}}  {event.what:10}  "
-            f"{event.key:{SHORT}}  {event.note}".rstrip()
+            f"{seconds:5.1f}s  {event.target:{_NAME_WIDTH}}  {event.what:10}  "
+            f"{event.key:{SHORT_HASH_LENGTH}}  {event.note}".rstrip()
         )
 
     def __enter__(self) -> Self:
@@ -67,26 +67,29 @@ class Lines:
         pass
 
 
-class LiveScreen(Lines):
+class LiveScreen(PlainScreen):
     """The display for terminals, which is redrawn several times per second."""
 
     def __init__(self, console: Console) -> None:
         super().__init__()
         self._console = console
-        self._events: deque[Moment] = deque(maxlen=40)
+        self._events: deque[DemoEvent] = deque(maxlen=40)
         self._live = Live(console=console, auto_refresh=False, vertical_overflow="crop")
 
-    def add_event(self, event: Moment) -> None:
+    def add_event(self, event: DemoEvent) -> None:
         self._events.append(event)
 
     def show(self, headline: str, targets: Mapping[str, Any], report: Report) -> None:
         now = datetime.now(UTC)
         elapsed = (now - self.start).total_seconds()
         head = Text.assemble(("rotator demo", "bold"), f" {elapsed:5.1f}s  {headline}  ")
-        rows = [head + _calls(report.calls, len(report.failures))]
-        rows += [Text(f"{POLICY}; keys cached for {CACHE_FOR}s", style="dim"), Text()]
-        for name in NAMES:
-            rows += _target(name, targets.get(name), report, now)
+        rows = [head + _render_call_counts(report.calls, len(report.failures))]
+        rows += [
+            Text(f"{POLICY_SUMMARY}; keys cached for {KEY_CACHE_SECONDS}s", style="dim"),
+            Text(),
+        ]
+        for name in TARGET_NAMES:
+            rows += _render_target(name, targets.get(name), report, now)
         rows += [Text(), Text("audit trail", style="bold")]
         # Leave the terminal's last row empty, because writing to it would scroll the screen.
         height = self._console.height - 1
@@ -108,54 +111,63 @@ class LiveScreen(Lines):
         self._live.__exit__(None, None, None)
 
 
-def screen() -> Lines:
+def create_screen() -> PlainScreen:
     """Return the live screen if standard output is a capable terminal, else the plain display."""
     console = Console(highlight=False, emoji=False, markup=False)
-    return LiveScreen(console) if console.is_terminal and not console.is_dumb_terminal else Lines()
+    return (
+        LiveScreen(console)
+        if console.is_terminal and not console.is_dumb_terminal
+        else PlainScreen()
+    )
 
 
-def _calls(calls: int, failed: int) -> Text:
+def _render_call_counts(calls: int, failed: int) -> Text:
     return Text(f"{calls:6,} calls  ").append(
         f"{failed:,} failed", "bold red" if failed else "green"
     )
 
 
-def _target(name: str, target: Any, report: Report, now: datetime) -> list[Text]:
+def _render_target(name: str, target: Any, report: Report, now: datetime) -> list[Text]:
     """Render a target as two rows: the served key, and the old keys that are retiring."""
-    calls = _calls(*report.counts_for(name))
-    label = Text(f"{name:{_NAME}}  ", "bold")
+    calls = _render_call_counts(*report.counts_for(name))
+    label = Text(f"{name:{_NAME_WIDTH}}  ", "bold")
     if target is None or target["served"] is None:
-        return [Text.assemble(label, f"{'not seen yet':{SHORT + _BAR + 23}}", calls), Text()]
+        return [
+            Text.assemble(label, f"{'not seen yet':{SHORT_HASH_LENGTH + _BAR_WIDTH + 23}}", calls),
+            Text(),
+        ]
     served = target["served"]
-    age = _seconds(served["minted_at"], now)
-    seconds_left = -_seconds(target["next_due"], now)
-    filled_cells = round(_BAR * min(1.0, age / (age + seconds_left))) if seconds_left > 0 else _BAR
+    age = _seconds_since(served["minted_at"], now)
+    seconds_left = -_seconds_since(target["next_due"], now)
+    filled_cells = (
+        round(_BAR_WIDTH * min(1.0, age / (age + seconds_left))) if seconds_left > 0 else _BAR_WIDTH
+    )
     if target["next_due"] is None or target["state"] in {"disabled", "held", "failing", "foreign"}:
         due = target["state"]
     else:
         due = f"next in {seconds_left:.0f}s" if seconds_left > 0.5 else "rotating"
     served_row = Text.assemble(
         label,
-        (f"{served['hash'][:SHORT]}  ", "bold green"),
+        (f"{served['hash'][:SHORT_HASH_LENGTH]}  ", "bold green"),
         ("█" * filled_cells, "green"),
-        ("░" * (_BAR - filled_cells), "dim"),
+        ("░" * (_BAR_WIDTH - filled_cells), "dim"),
         f" {age:4.1f}s  {due:13}",
         calls,
     )
     old_keys = []
     for key in target["retiring"]:
-        seconds_left = -_seconds(key["until"], now)
+        seconds_left = -_seconds_since(key["until"], now)
         old_keys.append(
-            f"{key['hash'][:SHORT]} {key['stage']}"
+            f"{key['hash'][:SHORT_HASH_LENGTH]} {key['stage']}"
             + (f" {seconds_left:.0f}s" if seconds_left > 0.5 else "")
         )
     return [
         served_row,
-        Text(_fitted(" " * (_NAME + 2) + ("└ " if old_keys else ""), old_keys), "dim"),
+        Text(_fit_old_keys(" " * (_NAME_WIDTH + 2) + ("└ " if old_keys else ""), old_keys), "dim"),
     ]
 
 
-def _fitted(prefix: str, keys: list[str]) -> str:
+def _fit_old_keys(prefix: str, keys: list[str]) -> str:
     """Join the old keys into a line that fits 80 columns. Keys that do not fit become ``+N``."""
     for shown in range(len(keys), 0, -1):
         more = [f"+{len(keys) - shown}"] if shown < len(keys) else []
@@ -164,6 +176,6 @@ def _fitted(prefix: str, keys: list[str]) -> str:
     return prefix
 
 
-def _seconds(since: str | None, now: datetime) -> float:
+def _seconds_since(since: str | None, now: datetime) -> float:
     """Return the seconds since an ISO timestamp: negative for a future time, 0 for None."""
     return 0.0 if since is None else (now - datetime.fromisoformat(since)).total_seconds()

@@ -7,12 +7,12 @@ from sandbox.openrouter import key_hash
 from sandbox.server import Sandbox
 from sandbox.vault import VaultError
 
-NAMES = ("support-bot", "chat-frontend", "billing-api", "evals")
+TARGET_NAMES = ("support-bot", "chat-frontend", "billing-api", "evals")
 """The target names, in the order of their rotation. A target's jitter derives from its name."""
 
-POLICY = "every 3-5s, grace 2s, quiet for 1s, quarantine 2s"
+POLICY_SUMMARY = "every 3-5s, grace 2s, quiet for 1s, quarantine 2s"
 
-CACHE_FOR = 0.8
+KEY_CACHE_SECONDS = 0.8
 """The seconds for which an application caches its key. This is shorter than the grace period."""
 
 _FIELD = "OPENROUTER_API_KEY"
@@ -40,29 +40,29 @@ secret = "secret/apps/{name}"
 field = "{_FIELD}"
 policy = "seconds"
 """
-    for name in NAMES
+    for name in TARGET_NAMES
 )
 
 
-def serve_hand_made_keys(sandbox: Sandbox) -> None:
+def create_initial_keys(sandbox: Sandbox) -> None:
     """Create a key for each target without rotator, and write the key to Vault."""
-    for name in NAMES:
+    for name in TARGET_NAMES:
         created = sandbox.account.create_key(
             f"Bearer {sandbox.management_key}", {"name": f"{name}, made by hand"}
         )
         sandbox.vault.write(f"apps/{name}", {_FIELD: created["key"]})
 
 
-def applications(sandbox: Sandbox) -> ConsumerFleet:
+def create_consumers(sandbox: Sandbox) -> ConsumerFleet:
     """Return a consumer for each target, not yet started, with read-only access to Vault."""
     sandbox.vault.add_policy("applications", {"secret/data/apps/*": {"read"}})
     return ConsumerFleet(
-        [ConsumerTarget(name, "secret", f"apps/{name}", _FIELD) for name in NAMES],
+        [ConsumerTarget(name, "secret", f"apps/{name}", _FIELD) for name in TARGET_NAMES],
         openrouter_url=sandbox.openrouter_url,
         vault_url=sandbox.vault_url,
         vault_token=sandbox.vault.add_token(("applications",)),
         rate=40.0,
-        cache_for=CACHE_FOR,
+        cache_for=KEY_CACHE_SECONDS,
     )
 
 

@@ -8,18 +8,18 @@ To configure the account, set the attributes that `AccountState` documents.
 """
 
 from sandbox.openrouter.account import OpenRouterAccount
-from sandbox.openrouter.allowlists import LISTS
+from sandbox.openrouter.allowlists import ALLOWLIST_FIELDS
 from sandbox.openrouter.app import openrouter_app
 from sandbox.openrouter.deviations import Deviations
 from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.keys import PAGE
+from sandbox.openrouter.keys import PAGE_SIZE
 from sandbox.openrouter.policies import POLICY_ASSIGNMENTS, POLICY_PATHS
 from sandbox.openrouter.rate_limits import PREFIX
 from sandbox.openrouter.records import Budget, key_hash
 
 __all__ = [
-    "LISTS",
-    "PAGE",
+    "ALLOWLIST_FIELDS",
+    "PAGE_SIZE",
     "POLICY_ASSIGNMENTS",
     "POLICY_PATHS",
     "PREFIX",

@@ -6,17 +6,20 @@ from collections.abc import Mapping
 from typing import Any
 
 from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.requests import ListChange, Listing, parse
+from sandbox.openrouter.requests import AllowlistChange, Listing, parse
 from sandbox.openrouter.state import AccountState
 from sandbox.openrouter.windows import render_time
 
-LISTS = {"/byok": "allowed_api_key_hashes", "/observability/destinations": "api_key_hashes"}
+ALLOWLIST_FIELDS = {
+    "/byok": "allowed_api_key_hashes",
+    "/observability/destinations": "api_key_hashes",
+}
 """The name of the allowlist field of BYOK credentials and of log destinations, by API path.
 
 The field lists the keys that may use the resource. Null means all keys.
 """
 
-_AS_MADE: dict[str, dict[str, Any]] = {
+_DEFAULT_FIELDS: dict[str, dict[str, Any]] = {
     "/byok": {
         "allowed_models": None,
         "allowed_user_ids": None,
@@ -66,8 +69,8 @@ class AllowlistEndpoints(AccountState):
                 "workspace_id": workspace or self.default_workspace,
                 "created_at": now,
                 "updated_at": now,
-                **_AS_MADE[path],
-                LISTS[path]: list(hashes) or None,
+                **_DEFAULT_FIELDS[path],
+                ALLOWLIST_FIELDS[path]: list(hashes) or None,
                 **fields,
             }
             return resource_id
@@ -83,7 +86,7 @@ class AllowlistEndpoints(AccountState):
     def listed_in(self, path: str, resource_id: str) -> list[str] | None:
         """Return the key hashes on a resource's allowlist, or None if all keys are allowed."""
         with self._lock:
-            hashes: list[str] | None = self._lists[path][resource_id][LISTS[path]]
+            hashes: list[str] | None = self._lists[path][resource_id][ALLOWLIST_FIELDS[path]]
             return hashes
 
     def list_lists(
@@ -116,8 +119,8 @@ class AllowlistEndpoints(AccountState):
         """PATCH a resource: replace its whole allowlist. A deleted or unknown key causes a 400."""
         with self._lock:
             row = self.get_list(path, authorization, resource_id)["data"]
-            changes = parse(ListChange, body).model_dump(exclude_unset=True)
-            hashes = changes.get(LISTS[path]) or []
+            changes = parse(AllowlistChange, body).model_dump(exclude_unset=True)
+            hashes = changes.get(ALLOWLIST_FIELDS[path]) or []
             if sum(self._can_be_allowlisted(hash_, path, row) for hash_ in set(hashes)) < len(
                 hashes
             ):
@@ -133,7 +136,7 @@ class AllowlistEndpoints(AccountState):
             return False
         # A listed key may stay after it moves to another workspace, but a workspace's BYOK
         # credential does not accept a new key from another workspace.
-        if hash_ in (row[LISTS[path]] or ()):
+        if hash_ in (row[ALLOWLIST_FIELDS[path]] or ()):
             return True
         pinned_elsewhere = path == "/byok" and row["workspace_id"] not in {None, key.workspace_id}
         return self._is_in_scope(key.workspace_id) and not pinned_elsewhere

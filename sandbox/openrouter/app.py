@@ -13,16 +13,16 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from sandbox.openrouter.account import OpenRouterAccount
-from sandbox.openrouter.allowlists import LISTS
+from sandbox.openrouter.allowlists import ALLOWLIST_FIELDS
 from sandbox.openrouter.errors import ApiError
 from sandbox.openrouter.policies import POLICY_ASSIGNMENTS, POLICY_PATHS
 from sandbox.openrouter.rate_limits import PREFIX
 
 _ASSIGNMENTS = "/guardrails/{id}/assignments/keys"
 _POLICY_ASSIGNMENT = f"{POLICY_ASSIGNMENTS}/{{hash}}"
-_TAKES_QUERY = {
+_PATHS_WITH_QUERY = {
     *("/keys", "/workspaces", "/guardrails", "/guardrails/assignments/keys", _ASSIGNMENTS),
-    *LISTS,
+    *ALLOWLIST_FIELDS,
     *(path + suffix for path in POLICY_PATHS.values() for suffix in ("", "/{id}")),
     _POLICY_ASSIGNMENT,
 }
@@ -40,11 +40,11 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
             arguments: list[Any] = [request.headers.get("authorization")]
             arguments += request.path_params.values()
             if method in {"POST", "PATCH", "PUT"}:
-                arguments.append(_json_object(await request.body()))
-            elif path in _TAKES_QUERY:
+                arguments.append(_parse_json_object(await request.body()))
+            elif path in _PATHS_WITH_QUERY:
                 arguments.append(dict(request.query_params))
             return JSONResponse(
-                _extended(call(*arguments), account.unknown_response_fields), status
+                _add_unknown_fields(call(*arguments), account.unknown_response_fields), status
             )
 
         return Route(PREFIX + path, endpoint, methods=[method])
@@ -85,11 +85,14 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
                 route("GET", f"{path}/{{id}}", partial(account.get_policy, policy_type))
                 for policy_type, path in POLICY_PATHS.items()
             ),
-            *(route("GET", path, partial(account.list_lists, path)) for path in LISTS),
-            *(route("GET", f"{path}/{{id}}", partial(account.get_list, path)) for path in LISTS),
+            *(route("GET", path, partial(account.list_lists, path)) for path in ALLOWLIST_FIELDS),
+            *(
+                route("GET", f"{path}/{{id}}", partial(account.get_list, path))
+                for path in ALLOWLIST_FIELDS
+            ),
             *(
                 route("PATCH", f"{path}/{{id}}", partial(account.change_list, path))
-                for path in LISTS
+                for path in ALLOWLIST_FIELDS
             ),
             route("POST", "/chat/completions", account.complete),
         ],
@@ -101,7 +104,7 @@ def openrouter_app(account: OpenRouterAccount) -> Starlette:
     )
 
 
-def _extended(response: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any]:
+def _add_unknown_fields(response: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any]:
     """Return a response with additional fields at its top level and in the objects of `data`."""
     if not fields:
         return response
@@ -113,7 +116,7 @@ def _extended(response: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any
     return response | fields
 
 
-def _json_object(raw: bytes) -> dict[str, Any]:
+def _parse_json_object(raw: bytes) -> dict[str, Any]:
     """Parse a request body, and raise a 400 unless it is a JSON object."""
     try:
         body = json.loads(raw)

@@ -14,7 +14,7 @@ from sandbox.openrouter.requests import KeyChange, KeyListing, NewKey, parse
 from sandbox.openrouter.state import AccountState
 from sandbox.openrouter.windows import render_time
 
-PAGE = 100
+PAGE_SIZE = 100
 """The number of keys on one page of the key listing."""
 
 
@@ -83,7 +83,7 @@ class KeyEndpoints(AccountState):
             self._key_listings += 1
             if self.deviations.unstable_listing_order and self._key_listings % 2:
                 matching.reverse()
-            page = matching[request.offset :][: self.deviations.short_page_size or PAGE]
+            page = matching[request.offset :][: self.deviations.short_page_size or PAGE_SIZE]
             return {"data": [self._render_key(key) for key in page]}
 
     def create_key(self, authorization: str | None, body: Mapping[str, Any]) -> dict[str, Any]:

@@ -130,7 +130,7 @@ class PolicyEndpoints(AccountState):
                 "opted_out_api_key_hashes": self._existing_hashes(sorted(policy.opted_out)),
                 "overridden_api_key_hashes": self._existing_hashes(sorted(overridden)),
             }
-            return {"data": _described(policy) | keys | {"member_ids": []}}
+            return {"data": _render_policy(policy) | keys | {"member_ids": []}}
 
     def get_policy_assignment(
         self, authorization: str | None, hash_: str, query: Mapping[str, Any]
@@ -211,12 +211,12 @@ class PolicyEndpoints(AccountState):
             "member_count": 0,
         }
         if policy.synced_from is None:
-            return _described(policy) | counts
+            return _render_policy(policy) | counts
         legacy = {"is_legacy_mapped": True, "legacy_guardrail_ids": [policy.synced_from]}
-        return _described(policy) | counts | legacy
+        return _render_policy(policy) | counts | legacy
 
 
-def _described(policy: Policy) -> dict[str, Any]:
+def _render_policy(policy: Policy) -> dict[str, Any]:
     """Return the fields that a policy has in both the listing and the single-policy response."""
     return {
         "id": policy.id,

@@ -14,10 +14,10 @@ PREFIX = "/api/v1"
 DAILY_QUOTA = "keys-modify-api-rpd-v2"
 """OpenRouter's name for the daily quota of key changes."""
 
-_LIMITED = {"error_type": "rate_limit_exceeded"}
+_RATE_LIMIT_METADATA = {"error_type": "rate_limit_exceeded"}
 
 
-def endpoint_of(method: str, path: str) -> str:
+def rate_limit_bucket(method: str, path: str) -> str:
     """Return a request's rate limit bucket, such as `GET /keys`. DELETE counts as PATCH."""
     route = re.sub(r"^/keys/[^/]+$", "/keys/{hash}", path.removeprefix(PREFIX))
     return f"{'PATCH' if method == 'DELETE' else method} {route}"
@@ -26,7 +26,7 @@ def endpoint_of(method: str, path: str) -> str:
 class RateLimits(AccountState):
     def admit(self, method: str, path: str, authorization: str | None, address: str) -> None:
         """Count a request, even one that fails later, and raise a 429 if it exceeds a limit."""
-        endpoint = endpoint_of(method, path)
+        endpoint = rate_limit_bucket(method, path)
         with self._lock:
             now = self.now()
             minute, day = now.replace(second=0, microsecond=0), window_start("daily", now)
@@ -44,6 +44,8 @@ class RateLimits(AccountState):
                         "X-RateLimit-Remaining": "0",
                         "X-RateLimit-Reset": str(round(midnight.timestamp() * 1000)),
                     }
-                    raise ApiError(429, f"Rate limit exceeded: {DAILY_QUOTA}", _LIMITED, headers)
+                    raise ApiError(
+                        429, f"Rate limit exceeded: {DAILY_QUOTA}", _RATE_LIMIT_METADATA, headers
+                    )
             if self._calls[minute_bucket] > self.calls_per_minute.get(endpoint, math.inf):
-                raise ApiError(429, "Rate limit exceeded", _LIMITED)
+                raise ApiError(429, "Rate limit exceeded", _RATE_LIMIT_METADATA)

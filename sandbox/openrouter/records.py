@@ -108,13 +108,13 @@ class Key:
 
     def works(self, now: datetime) -> bool:
         """Return whether the key is accepted at this time, considering propagation delays."""
-        if self.expired(now) or _before(now, self.rejected_until):
+        if self.expired(now) or _is_before(now, self.rejected_until):
             return False
-        return not (self.deleted or self.disabled) or _before(now, self.accepted_until)
+        return not (self.deleted or self.disabled) or _is_before(now, self.accepted_until)
 
     def visible(self, now: datetime) -> bool:
         """Return whether the management API finds the key."""
-        return not (self.management or self.deleted or _before(now, self.hidden_until))
+        return not (self.management or self.deleted or _is_before(now, self.hidden_until))
 
     def has_tag(self, wanted: str) -> bool:
         """Return whether a tag matches `key` or `key:value`, ignoring case."""
@@ -188,7 +188,7 @@ class Key:
             "workspace_id": None if self.management else self.workspace_id,
             "organization_id": None,
             "budgets": budgets,
-            "effective_budget": first_to_refuse(budgets),
+            "effective_budget": find_effective_budget(budgets),
             "allowed_data_regions": ["global"],
             "free_model_daily_requests": {"limit": 1000, "remaining": 1000, "used": 0},
             "is_free_tier": False,
@@ -198,10 +198,10 @@ class Key:
         }
 
 
-def _before(now: datetime, deadline: datetime | None) -> bool:
+def _is_before(now: datetime, deadline: datetime | None) -> bool:
     return deadline is not None and now < deadline
 
 
-def first_to_refuse(budgets: list[dict[str, Any]]) -> dict[str, Any] | None:
+def find_effective_budget(budgets: list[dict[str, Any]]) -> dict[str, Any] | None:
     """Return the first exhausted budget in enforcement order, or else the one with least left."""
     return min(budgets, key=lambda budget: max(budget["remaining_usd"], 0), default=None)

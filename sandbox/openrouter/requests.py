@@ -12,7 +12,7 @@ from sandbox.openrouter.records import PolicyType
 from sandbox.openrouter.windows import Reset
 
 
-class _Sent(BaseModel):
+class _RequestBody(BaseModel):
     """Base class of request bodies. Values are not coerced to another JSON type."""
 
     model_config = ConfigDict(strict=True)
@@ -21,29 +21,29 @@ class _Sent(BaseModel):
 Text = Annotated[str, Field(min_length=1)]
 Name = Annotated[str, Field(min_length=1, max_length=256)]
 Limit = Annotated[float, Field(ge=0, lt=1_000_000)]
-Identity = Annotated[uuid.UUID, Field(strict=False)]
+ResourceId = Annotated[uuid.UUID, Field(strict=False)]
 
 
-class External(_Sent):
+class External(_RequestBody):
     user: Text
     api_key: Annotated[str, Field(min_length=32)] | None = None
 
 
-class Tag(_Sent):
+class Tag(_RequestBody):
     key: Annotated[str, Field(pattern=r"^[A-Za-z0-9 _./-]{1,32}$")]
     value: Annotated[str, Field(pattern=r"^[A-Za-z0-9 _./:-]{1,64}$")] | None = None
 
 
-def _distinct(tags: list[Tag]) -> list[Tag]:
+def _require_unique_tags(tags: list[Tag]) -> list[Tag]:
     if len({tag.key.lower() for tag in tags}) < len(tags):
         raise ValueError("each tag key may appear at most once")
     return tags
 
 
-Tags = Annotated[list[Tag], Field(max_length=5), AfterValidator(_distinct)]
+Tags = Annotated[list[Tag], Field(max_length=5), AfterValidator(_require_unique_tags)]
 
 
-class NewKey(_Sent):
+class NewKey(_RequestBody):
     name: Name
     limit: Limit | None = None
     limit_reset: Reset | None = None
@@ -53,36 +53,36 @@ class NewKey(_Sent):
         Annotated[str, Field(pattern=r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z$")] | None
     ) = None
     creator_user_id: Text | None = None
-    workspace_id: Identity | None = None
+    workspace_id: ResourceId | None = None
     external: External | None = None
     tags: Tags = []
 
 
-class KeyChange(_Sent):
+class KeyChange(_RequestBody):
     name: Name = ""
     disabled: bool = False
     limit: Limit | None = None
     limit_reset: Reset | None = None
     include_byok_in_limit: bool = False
-    workspace_id: Identity | None = None
+    workspace_id: ResourceId | None = None
     tags: Tags = []
 
 
-class PolicyState(_Sent):
+class PolicyState(_RequestBody):
     policy_ids: list[Text]
     workspace_default_policy_ids: list[Text]
     opted_out: bool
 
 
-class PolicyChange(_Sent):
+class PolicyChange(_RequestBody):
     policy_type: PolicyType
     policy_id: Text
     assigned: bool
     expected_assignment: PolicyState
-    workspace_id: Identity | None = None
+    workspace_id: ResourceId | None = None
 
 
-class Assignment(_Sent):
+class Assignment(_RequestBody):
     key_hashes: Annotated[list[Text], Field(min_length=1)]
 
 
@@ -91,7 +91,7 @@ Hashes = Annotated[
 ]
 
 
-class ListChange(_Sent):
+class AllowlistChange(_RequestBody):
     allowed_api_key_hashes: Hashes | None = None
     api_key_hashes: Hashes | None = None
 
@@ -116,10 +116,10 @@ class PolicyQuery(BaseModel):
     workspace_id: uuid.UUID | None = None
 
 
-Sent = TypeVar("Sent", bound=BaseModel)
+ModelT = TypeVar("ModelT", bound=BaseModel)
 
 
-def parse(model: type[Sent], value: Any) -> Sent:
+def parse(model: type[ModelT], value: Any) -> ModelT:
     """Validate a body or query against a model, or raise a 400 that names the first error."""
     try:
         return model.model_validate(value)

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from typing import Any, get_args
 
 from sandbox.openrouter.errors import ApiError
-from sandbox.openrouter.records import Budget, BudgetScope, Key, first_to_refuse
+from sandbox.openrouter.records import Budget, BudgetScope, Key, find_effective_budget
 from sandbox.openrouter.state import AccountState
 
-_BLOCKED = {
+_BUDGET_ERRORS = {
     "workspace_default_member": ("openrouter_guardrail_budget", "Member budget limit exceeded"),
     "workspace_default_key": ("openrouter_guardrail_budget", "API key budget limit exceeded"),
     "member": ("openrouter_guardrail_budget", "Member budget limit exceeded"),
@@ -64,9 +64,9 @@ class SpendingEndpoints(AccountState):
                 raise ApiError(403, "Management keys cannot be used for inference")
             model = str(body.get("model", "sandbox/echo"))
             self._require_allowed_model(key, model)
-            budget = first_to_refuse(self._budgets(key))
+            budget = find_effective_budget(self._budgets(key))
             if budget is not None and budget["remaining_usd"] <= 0:
-                source, reason = _BLOCKED[budget["scope"]]
+                source, reason = _BUDGET_ERRORS[budget["scope"]]
                 budget_fields = ("scope", "limit_usd", "spend_usd", "resets_at")
                 metadata = {
                     "limit_source": source,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.tables import DOCS, entries, outdated
+from docs.tables import DOCS, find_outdated_files, parse_field_entries
 from rotator.adapters.audit.verify import AuditFindingKind
 from rotator.adapters.hooks import _INHERITED_ENV_VARS
 from rotator.config.load import TABLE_MODELS
@@ -50,22 +50,22 @@ def literals(module: Path) -> set[str]:
 def test_a_page_is_as_make_docs_writes_it_and_an_edited_table_is_noticed(tmp_path: Path) -> None:
     page = Path(shutil.copytree(DOCS, tmp_path / "docs")) / "reasons.md"
     text = page.read_text(encoding="utf-8")
-    assert outdated(page.parent) == {}
+    assert find_outdated_files(page.parent) == {}
     page.write_text(text.replace("damaged", "lost"), encoding="utf-8")
-    assert outdated(page.parent) == {page: text}
+    assert find_outdated_files(page.parent) == {page: text}
 
 
 @pytest.mark.parametrize("slip", ["\n        b: two", "    b: two", "        `b`: two"])
 def test_a_slip_in_the_text_of_a_field_loses_no_row_silently(slip: str) -> None:
     with pytest.raises(AssertionError, match="name: text"):
-        list(entries(f"        a: one\n{slip}"))
+        list(parse_field_entries(f"        a: one\n{slip}"))
 
 
 def test_fields_that_no_page_shows_are_noticed(tmp_path: Path) -> None:
     page = Path(shutil.copytree(DOCS, tmp_path / "docs")) / "json.md"
     page.write_bytes(page.read_bytes().replace(b"<!-- table: fields of spend -->", b""))
     with pytest.raises(AssertionError, match="spend"):
-        outdated(page.parent)
+        find_outdated_files(page.parent)
 
 
 def test_every_environment_variable_is_listed() -> None:

@@ -26,9 +26,9 @@ from rotator.adapters.audit import FileAuditTrail
 from rotator.adapters.clock import SystemClock
 from rotator.events import Phase, ProcessStop, Result
 from sandbox.consumers import Report
-from sandbox.demo.audit_events import Trail
-from sandbox.demo.result import Verdict, judge
-from sandbox.demo.targets import NAMES, serve_hand_made_keys
+from sandbox.demo.audit_events import AuditFollower
+from sandbox.demo.result import DemoResult, check_outcome
+from sandbox.demo.targets import TARGET_NAMES, create_initial_keys
 from sandbox.server import Sandbox
 
 PATIENCE = 90.0
@@ -81,7 +81,7 @@ def test_without_a_terminal_it_prints_whole_lives_and_a_last_line_that_is_true(
     lines = output.splitlines()
     assert LAST_LINE.fullmatch(lines[-1])
     assert "\x1b" not in output
-    for name in NAMES:
+    for name in TARGET_NAMES:
         told = [line.split()[2] for line in lines if line.split()[1:2] == [name]]
         for stage in ("adopted", "born", "served", "drained", "disabled", "deleted"):
             assert stage in told, f"{name} was not {stage}:\n{output}"
@@ -110,7 +110,7 @@ def test_on_a_terminal_of_80_columns_it_draws_a_screen_on_which_everything_fits(
     assert max(len(frame) for frame in frames) == 23
     assert max(len(row) for frame in frames for row in frame) <= 80
     shown = "\n".join(row for frame in frames for row in frame)
-    for word in (*NAMES, "grace", "quarantine", "next in", "audit trail", "born", "deleted"):
+    for word in (*TARGET_NAMES, "grace", "quarantine", "next in", "audit trail", "born", "deleted"):
         assert word in shown
     assert LAST_LINE.search(output)
     assert "…" not in shown
@@ -210,10 +210,10 @@ def test_it_does_not_write_into_a_folder_that_holds_something(
 # --- the verdict, on states that a good run never leaves -----------------------------------------
 
 
-def judged(sandbox: Sandbox, folder: Path) -> Verdict:
+def judged(sandbox: Sandbox, folder: Path) -> DemoResult:
     """The verdict on a sandbox in which nothing ran."""
     audit = folder / "audit.jsonl"
-    return judge(sandbox, audit, Trail(audit), Report(), None)
+    return check_outcome(sandbox, audit, AuditFollower(audit), Report(), None)
 
 
 @pytest.fixture
@@ -224,7 +224,7 @@ def idle(tmp_path: Path) -> Iterator[Sandbox]:
         trail.append(ProcessStop(phase=Phase.OUTCOME, op=op, result=Result.DONE, holder="host"))
     trail.close()
     with Sandbox() as sandbox:
-        serve_hand_made_keys(sandbox)
+        create_initial_keys(sandbox)
         yield sandbox
 
 
@@ -248,12 +248,13 @@ def test_an_audit_trail_with_a_changed_line_is_not_intact(idle: Sandbox, tmp_pat
 
 def test_a_lost_key_that_was_deleted_is_not_called_left_over(idle: Sandbox, tmp_path: Path) -> None:
     audit, lost = tmp_path / "audit.jsonl", "f" * 64
-    trail = Trail(audit)
+    trail = AuditFollower(audit)
     judged(idle, tmp_path)  # writes the audit trail
     assert any(
-        "is not removed" in each for each in judge(idle, audit, trail, Report(), lost).problems
+        "is not removed" in each
+        for each in check_outcome(idle, audit, trail, Report(), lost).problems
     )
     trail.deleted["evals"].add(lost)
     assert not any(
-        "not removed" in each for each in judge(idle, audit, trail, Report(), lost).problems
+        "not removed" in each for each in check_outcome(idle, audit, trail, Report(), lost).problems
     )

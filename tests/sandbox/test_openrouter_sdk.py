@@ -8,7 +8,7 @@ import pytest
 from openrouter import OpenRouter, errors, operations
 
 from sandbox.faults import Fault, FaultKind
-from sandbox.openrouter import LISTS, Budget
+from sandbox.openrouter import ALLOWLIST_FIELDS, Budget
 from sandbox.openrouter.requests import KeyChange, NewKey
 from sandbox.server import Sandbox
 from tests.sandbox.conftest import StillClock
@@ -319,7 +319,7 @@ def test_every_answer_is_one_that_the_published_document_describes(
     call("GET", "/credits")
     call("GET", "/credits", key=call("POST", "/keys", {"name": "bare"})["key"])
     call("GET", "/workspaces", query="?limit=1")
-    for path, field in LISTS.items():
+    for path, field in ALLOWLIST_FIELDS.items():
         listed = published.sandbox.account.add_list(path, made["data"]["hash"])
         call("GET", path)
         call("PATCH", f"{path}/{listed}", {field: None})

@@ -17,7 +17,13 @@ import pytest
 
 from sandbox.faults import Fault, FaultKind
 from sandbox.server import Sandbox
-from sandbox.vault import BESIDE, LARGEST, MOST_ENTRIES, SimulatedVault, VaultError
+from sandbox.vault import (
+    ENTRY_OVERHEAD_BYTES,
+    MAX_JSON_ENTRIES,
+    MAX_VALUE_BYTES,
+    SimulatedVault,
+    VaultError,
+)
 from tests.sandbox.conftest import StillClock
 from tests.support.programs import find_program
 from tests.support.servers.vault_cluster import VaultCluster
@@ -272,11 +278,11 @@ def test_a_version_whose_time_has_come_is_deleted_as_in_the_real_vault(
 
 
 def test_what_is_too_large_is_refused_as_by_the_real_vault(pair: Pair) -> None:
-    text = "v" * LARGEST
-    many = {str(number): "" for number in range(MOST_ENTRIES)}
+    text = "v" * MAX_VALUE_BYTES
+    many = {str(number): "" for number in range(MAX_JSON_ENTRIES)}
     pair.compare(
         [
-            ("POST", "secret/data/a", {"data": {"x": text[BESIDE + 20 :]}}),
+            ("POST", "secret/data/a", {"data": {"x": text[ENTRY_OVERHEAD_BYTES + 20 :]}}),
             ("POST", "secret/data/a", {"data": {"x": text + "v"}}),
             ("POST", "secret/data/a", {"data": many}),
             ("POST", "secret/data/a", {"data": many | {"x": ""}}),
@@ -291,12 +297,16 @@ def test_what_is_too_large_is_refused_as_by_the_real_vault(pair: Pair) -> None:
 def test_a_version_that_is_too_large_is_refused_as_by_raft(
     sandbox: Sandbox, vault_binary: Path, tmp_path: Path
 ) -> None:
-    half = "v" * (LARGEST // 2)
+    half = "v" * (MAX_VALUE_BYTES // 2)
     with VaultCluster(vault_binary, tmp_path, 1, raft=True) as real:
         pair = Pair(sandbox, real)
         pair.compare(
             [
-                ("POST", "secret/data/a", {"data": {"x": half, "y": half[BESIDE + 20 :]}}),
+                (
+                    "POST",
+                    "secret/data/a",
+                    {"data": {"x": half, "y": half[ENTRY_OVERHEAD_BYTES + 20 :]}},
+                ),
                 ("POST", "secret/data/a", {"data": {"x": half, "y": half}}),
                 ("GET", "secret/metadata/a", None),
             ],

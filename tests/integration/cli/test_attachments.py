@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from sandbox.faults import Fault, FaultKind
-from sandbox.openrouter import LISTS
+from sandbox.openrouter import ALLOWLIST_FIELDS
 from tests.support.stand import Stand
 
 
@@ -20,7 +20,7 @@ def test_status_says_what_a_key_is_attached_to_and_check_which_list_is_full(stan
     assert guardrail in told
     assert provider_key in told
 
-    undone = {LISTS["/byok"]: [served]}
+    undone = {ALLOWLIST_FIELDS["/byok"]: [served]}
     account.change_list("/byok", owner, provider_key, undone)
     told = " ".join(stand.call("check").output.split())
     assert "may be missing its guardrail, a policy or an allowlist entry" in told
@@ -31,7 +31,7 @@ def test_status_says_what_a_key_is_attached_to_and_check_which_list_is_full(stan
     told = " ".join(stand.call("check").output.split())
     assert f"{full} is full" in told
     assert "workspace Research logs input and output of selected keys only" in told
-    account.withheld.update(LISTS)
+    account.withheld.update(ALLOWLIST_FIELDS)
     for command in ("check", "status"):
         assert "lacks a permission" in " ".join(stand.call(command).output.split())
 
@@ -90,7 +90,7 @@ def test_check_reads_each_list_once(stand: Stand) -> None:
     stand.sandbox.calls.reset()
     stand.call("check", "app")
     read = Counter(each.path for each in stand.sandbox.calls.last() if each.api != "vault")
-    assert {read[f"/api/v1{path}"] for path in LISTS} == {1}
+    assert {read[f"/api/v1{path}"] for path in ALLOWLIST_FIELDS} == {1}
 
 
 def test_rotate_makes_no_second_key_for_a_guardrail_that_does_not_exist(stand: Stand) -> None:

@@ -12,7 +12,7 @@ from rotator.core.keys.model import IssuedKey, KeyLimit, KeySelfInfo, NewKeySpec
 from rotator.errors import RejectedError
 from rotator.ports import MintedKey
 from rotator.secret import Secret
-from sandbox.openrouter import PAGE, ApiError, OpenRouterAccount
+from sandbox.openrouter import PAGE_SIZE, ApiError, OpenRouterAccount
 from tests.support.fakes.faults import Faults
 
 T = TypeVar("T")
@@ -48,7 +48,7 @@ class SandboxIssuer:
                 asked = {**query, "offset": len(found)}
                 page = self.account.list_keys(self._authorization, asked)["data"]
                 found += map(self._key, page)
-                if len(page) < PAGE:
+                if len(page) < PAGE_SIZE:
                     return tuple(found)
 
         return self._call("list", gather)

@@ -12,7 +12,7 @@ import pytest
 from pydantic import TypeAdapter
 from pydantic.fields import FieldInfo
 
-from docs.tables import keys
+from docs.tables import iter_settings
 from rotator.config import load
 from rotator.config.schema import VaultAuth
 from rotator.config.targets import PolicyTable, TargetKeyTable
@@ -24,7 +24,7 @@ DOCUMENTATION = ROOT / "docs" / "configuration.md"
 
 
 SCHEMA: dict[str, FieldInfo] = {}
-for each_key, each_table, each_name in keys():
+for each_key, each_table, each_name in iter_settings():
     # A key of several login methods counts as required where one of them requires it.
     if each_key not in SCHEMA or not SCHEMA[each_key].is_required():
         SCHEMA[each_key] = each_table.model_fields[each_name]

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from docs.tables import rules
+from docs.tables import load_alert_rules
 from rotator.config.schema import MAX_HEARTBEAT_INTERVAL
 from rotator.web.metrics import METRIC_DEFINITIONS
 from tests.support.paths import ROOT
@@ -30,7 +30,7 @@ def entries() -> dict[str, str]:
 
 
 def test_every_alert_has_an_entry_in_the_runbook_and_every_entry_an_alert() -> None:
-    assert [rule["alert"] for rule in rules()] == list(entries())
+    assert [rule["alert"] for rule in load_alert_rules()] == list(entries())
 
 
 def test_an_entry_says_what_to_do() -> None:
@@ -38,7 +38,7 @@ def test_an_entry_says_what_to_do() -> None:
     assert [name for name, entry in entries().items() if len(entry.split()) < 10] == []
 
 
-@pytest.mark.parametrize("rule", rules(), ids=lambda rule: rule["alert"])
+@pytest.mark.parametrize("rule", load_alert_rules(), ids=lambda rule: rule["alert"])
 def test_an_alert_uses_metrics_that_there_are_and_leads_to_its_entry(rule: dict[str, Any]) -> None:
     used = set(METRIC.findall(rule["expr"]))
     assert used
@@ -51,7 +51,7 @@ def test_an_alert_uses_metrics_that_there_are_and_leads_to_its_entry(rule: dict[
 
 
 def test_the_alert_on_a_dead_loop_waits_for_three_of_the_longest_heartbeats() -> None:
-    (rule,) = [rule for rule in rules() if rule["alert"] == "RotatorDeadLoop"]
+    (rule,) = [rule for rule in load_alert_rules() if rule["alert"] == "RotatorDeadLoop"]
     assert f"timestamp_seconds > {3 * MAX_HEARTBEAT_INTERVAL.total_seconds():.0f})" in rule["expr"]
 
 

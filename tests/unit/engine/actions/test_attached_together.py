@@ -20,7 +20,7 @@ from rotator.engine.fleet import Fleet
 from rotator.engine.rate_limiter import RateLimiter
 from rotator.engine.resync import resync
 from rotator.secret import Secret
-from sandbox.openrouter import LISTS, OpenRouterAccount
+from sandbox.openrouter import ALLOWLIST_FIELDS, OpenRouterAccount
 from sandbox.server import Sandbox
 from tests.support.fakes.audit import FakeAudit, FakeTrail
 from tests.support.fakes.faults import Faults
@@ -75,7 +75,7 @@ class Process:
         return Secret((self.vault.current(PATH) or {})[FIELD]).sha256()
 
 
-@pytest.mark.parametrize("path", list(LISTS))
+@pytest.mark.parametrize("path", list(ALLOWLIST_FIELDS))
 @pytest.mark.slow
 def test_no_key_is_missing_after_the_next_listing_and_no_list_was_ever_empty(
     path: str, monkeypatch: pytest.MonkeyPatch
@@ -84,7 +84,7 @@ def test_no_key_is_missing_after_the_next_listing_and_no_list_was_ever_empty(
 
     def noted(*call: Any) -> dict[str, Any]:
         answer = change(*call)
-        lists.append(answer["data"][LISTS[path]])
+        lists.append(answer["data"][ALLOWLIST_FIELDS[path]])
         return answer
 
     monkeypatch.setattr(OpenRouterAccount, "change_list", noted)
@@ -106,7 +106,7 @@ def test_no_key_is_missing_after_the_next_listing_and_no_list_was_ever_empty(
             while not done.is_set():
                 shown = {*(sandbox.account.listed_in(path, place) or ())}
                 done.wait(0.02)
-                body = {LISTS[path]: sorted(shown ^ {theirs[1]})}
+                body = {ALLOWLIST_FIELDS[path]: sorted(shown ^ {theirs[1]})}
                 sandbox.account.change_list(path, f"Bearer {sandbox.management_key}", place, body)
 
         with ThreadPoolExecutor(PROCESSES + 1) as pool:
