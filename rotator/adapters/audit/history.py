@@ -336,7 +336,7 @@ def merge_related_entries(
 
 def _describe_new_key(entry: HistoryEntry) -> str:
     """Return the sentence for a newly served key: why, by whom, and which key it replaced."""
-    keys, by = format_replacement(entry.old_key, entry.key), f" for {entry.by}" if entry.by else ""
+    keys, by = format_replacement(entry.old_key, entry.key), f" by {entry.by}" if entry.by else ""
     if entry.reason == Reason.FIRST_KEY:
         return f"first key: {format_short_hash(entry.key)}"
     if entry.reason in SCHEDULED_REASONS:

@@ -81,10 +81,14 @@ def format_short_hash(key: str | None) -> str:
 
 
 def format_replacement(old: str | None, new: str | None) -> str:
-    """Return two keys as the commands print them, or the new one alone."""
-    return (
-        f"{format_short_hash(old)} -> {format_short_hash(new)}" if old else format_short_hash(new)
-    )
+    """Format a change of the served key as ``OLD -> NEW``.
+
+    If the old key is unknown, the result is ``now serves NEW``, because a bare hash after
+    "replaced" would read as the old key.
+    """
+    if not old:
+        return f"now serves {format_short_hash(new)}"
+    return f"{format_short_hash(old)} -> {format_short_hash(new)}"
 
 
 def list_old_keys(ledger: Ledger) -> tuple[RetiringKey, ...]:
@@ -131,8 +135,8 @@ def _extract_history_entries(ledger: Ledger) -> Iterator[HistoryEntry]:
         if key.never_served:
             continue
         replaced_at[key.since] = key.hash
-        sentence = f"key {format_short_hash(key.hash)} went out of use. {key.why.meaning}".rstrip(
-            "."
+        sentence = (
+            f"key {format_short_hash(key.hash)} is no longer served. {key.why.meaning}".rstrip(".")
         )
         yield HistoryEntry(
             at=key.since, what=HistoryEntryKind.SERVED, sentence=sentence, old_key=key.hash
@@ -148,7 +152,7 @@ def _extract_history_entries(ledger: Ledger) -> Iterator[HistoryEntry]:
     if (served := ledger.served) is not None:
         old = replaced_at.get(served.published_at)
         keys = format_replacement(old, served.hash)
-        sentence = f"replaced: {keys}" if old else f"now serves {keys}"
+        sentence = f"replaced: {keys}" if old else keys
         at = served.published_at
         yield HistoryEntry(
             at=at, what=HistoryEntryKind.SERVED, sentence=sentence, key=served.hash, old_key=old

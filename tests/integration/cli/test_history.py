@@ -50,7 +50,7 @@ def test_it_tells_what_was_done_by_whom_with_the_keys_that_vault_served(stand: S
     stand.call("retire", "billing-api")
     first, new, held, released, retired, off = told(stand, "billing-api")
     assert first == f"first key: {old}"
-    assert re.fullmatch(rf"replaced for \S+@\S+: {old} -> {stand.served()[:12]}", new)
+    assert re.fullmatch(rf"replaced by \S+@\S+: {old} -> {stand.served()[:12]}", new)
     assert held.endswith(" put it on hold: migration")
     assert released.endswith(" released it")
     assert " retired old keys" in retired
@@ -184,7 +184,7 @@ def test_status_of_a_target_ends_with_the_last_five(rotated: Stand) -> None:
     rotated.call("release", "billing-api")
     lines = rotated.run("status", "billing-api").stdout.splitlines()
     assert lines[-5].startswith("  recent    ")
-    assert "replaced for" in lines[-5]
+    assert "replaced by" in lines[-5]
     assert lines[-1].endswith(" released it")
     assert "recent" not in rotated.run("status").stdout
 

@@ -98,12 +98,12 @@ def test_a_whole_rotation_is_one_sentence_with_both_keys() -> None:
 @pytest.mark.parametrize(
     ("reason", "sentence"),
     [
-        ("cron", f"replaced on schedule: {NEW[:12]}"),
-        ("requested", f"replaced on request: {NEW[:12]}"),
-        ("compromised", f"replaced after a leak: {NEW[:12]}"),
-        ("expired", f"replaced: {NEW[:12]}. The served key has expired"),
-        ("rolled_back", f"older key put back: {NEW[:12]}"),
-        ("of_a_newer_version", f"replaced: {NEW[:12]}"),
+        ("cron", f"replaced on schedule: now serves {NEW[:12]}"),
+        ("requested", f"replaced on request: now serves {NEW[:12]}"),
+        ("compromised", f"replaced after a leak: now serves {NEW[:12]}"),
+        ("expired", f"replaced: now serves {NEW[:12]}. The served key has expired"),
+        ("rolled_back", f"older key put back: now serves {NEW[:12]}"),
+        ("of_a_newer_version", f"replaced: now serves {NEW[:12]}"),
     ],
 )
 def test_a_rotation_says_why(reason: str, sentence: str) -> None:
@@ -112,11 +112,11 @@ def test_a_rotation_says_why(reason: str, sentence: str) -> None:
 
 def test_who_asked_for_a_key_is_a_part_of_its_sentence() -> None:
     assert sentences(command("rotate"), *rotation("a1", reason="requested")) == [
-        f"replaced for ana@ops-1: {NEW[:12]}"
+        f"replaced by ana@ops-1: now serves {NEW[:12]}"
     ]
     assert sentences(command("rotate"), *rotation("a1")) == [
         "ana@ops-1 asked for a new key",
-        f"replaced on schedule: {NEW[:12]}",
+        f"replaced on schedule: now serves {NEW[:12]}",
     ]
 
 
@@ -159,7 +159,9 @@ def test_repeated_failures_are_one_entry_with_a_count_until_a_key_is_served() ->
 
 
 def test_a_step_that_failed_and_was_repeated_is_no_failure() -> None:
-    assert sentences(failed("a1"), *rotation("a1")) == [f"replaced on schedule: {NEW[:12]}"]
+    assert sentences(failed("a1"), *rotation("a1")) == [
+        f"replaced on schedule: now serves {NEW[:12]}"
+    ]
 
 
 def test_what_rotator_itself_held_back_is_no_failure() -> None:
@@ -187,7 +189,9 @@ def test_what_another_process_found_out_later_counts() -> None:
         return StepSettled(phase=Phase.OUTCOME, op="a1/publish", result=result, **about)
 
     assert sentences(*begun) == [], "nobody knows yet"
-    assert sentences(*begun, found(Result.FOUND)) == [f"replaced on schedule: {NEW[:12]}"]
+    assert sentences(*begun, found(Result.FOUND)) == [
+        f"replaced on schedule: now serves {NEW[:12]}"
+    ]
     (lost,) = sentences(*begun, found(Result.NOT_FOUND))
     assert lost == "the key could not be replaced: the process died or hung"
 
@@ -249,13 +253,13 @@ def test_a_gap_is_explained_by_the_daemon() -> None:
         (
             1,
             "in-grace",
-            ["first key: f9b6e1f0227c", "replaced for root@vm: f9b6e1f0227c -> 505fa552ae8e"],
+            ["first key: f9b6e1f0227c", "replaced by root@vm: f9b6e1f0227c -> 505fa552ae8e"],
         ),
         (2, "customers/acme", ["first key: ffad751d012b"]),
         (
             2,
             "billing-api",
-            ["first key: cfb1f70aab42", "replaced for root@vm: cfb1f70aab42 -> 124127a58030"],
+            ["first key: cfb1f70aab42", "replaced by root@vm: cfb1f70aab42 -> 124127a58030"],
         ),
     ],
 )

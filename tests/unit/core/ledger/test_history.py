@@ -41,7 +41,7 @@ def test_an_old_key_does_not_tell_which_one_took_its_place() -> None:
     newer = retiring(B, since=NOW - 2 * DAY)
     book = ledger(served=served(A, published_at=NOW - 2 * DAY), retiring=(newer,), deleted=(older,))
     told = {each.at: each.sentence for each in build_ledger_history("billing", [book])}
-    assert told[NOW - 5 * DAY] == f"key {C[:12]} went out of use. A newer key replaced it"
+    assert told[NOW - 5 * DAY] == f"key {C[:12]} is no longer served. A newer key replaced it"
     assert told[NOW - 2 * DAY] == f"replaced: {B[:12]} -> {A[:12]}"
 
 
