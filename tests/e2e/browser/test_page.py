@@ -22,7 +22,7 @@ from rotator.web.app import WebApp
 from rotator.web.server import open_listener, run_server_thread
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY, NOW
-from tests.unit.web.samples import Sample, fleet, heard
+from tests.unit.web.samples import Sample, fleet, sample_recorder
 
 WIDTHS = {"phone": (390, 844), "desktop": (1280, 900)}
 
@@ -86,7 +86,7 @@ def serving(sample: Sample, state: DaemonState | None = None, **more: Any) -> It
     """Serve a fleet; gives the address."""
     clock = FakeClock(NOW)
     state = state or sample.state(clock, **more)
-    app = WebApp(state, heard(clock), host="127.0.0.1", page=True)
+    app = WebApp(state, sample_recorder(clock), host="127.0.0.1", page=True)
     with open_listener("127.0.0.1", 0) as listener, run_server_thread(app, listener):
         host, port = listener.getsockname()
         yield f"http://{host}:{port}/"

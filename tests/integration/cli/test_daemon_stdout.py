@@ -16,7 +16,7 @@ import pytest
 from rotator.cli.app import DEFAULT_CONFIG_PATH
 from rotator.cli.common.daemon_stdout import open_daemon_stdout, parse_daemon_config_path
 from sandbox.vault import VaultError
-from tests.integration.adapters.audit.samples import judge
+from tests.integration.adapters.audit.samples import verify_contents
 from tests.support.paths import EXECUTABLE
 from tests.support.stand import Stand, eventually
 
@@ -70,7 +70,7 @@ def test_a_commands_events_are_in_the_log_of_its_daemon(stand: Stand) -> None:
     assert ALONE in alone.stderr
     assert started(log)[0] == "run"
     assert {"rotate", "hold"} <= {each.get("command") for each in events(log)}
-    assert judge(log.encode(), recording=True).problems == ()
+    assert verify_contents(log.encode(), recording=True).problems == ()
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.integration.daemon.test_customers import GROUP, key_of, patch
 from tests.support.stand import CALM, eventually
 
@@ -31,7 +31,7 @@ def test_the_daemon_logs_each_customer_once_and_raises_no_alert(stand, caplog):
     stand.write([], policy=CALM, more=GROUP)
     patch(stand, acme={"blocked": PRIVATE})
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         patch(stand, beta={"blocked": True})
         eventually(lambda: key_of(stand, "beta"), "the second version of the list is read")
         assert not daemon.state.roster_warnings

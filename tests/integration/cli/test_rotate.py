@@ -13,7 +13,7 @@ from rotator.errors import AuditUnavailableError
 from rotator.wiring import Runtime
 from sandbox.faults import Fault, FaultKind
 from tests.integration.cli.test_newer_ledgers import on_a_terminal
-from tests.integration.daemon.harness import running, settled
+from tests.integration.daemon.harness import running, wait_until_reconciled
 from tests.support.stand import BLOCKING, CALM, FIELD, Stand, eventually
 
 MINTED = Fault(
@@ -304,7 +304,7 @@ def test_all_targets_beside_a_daemon_are_rotated_but_for_the_one_that_vault_does
 ) -> None:
     stand.write(["bad", "good", "well"], policy=CALM)
     with running(stand) as daemon:
-        settled(daemon, "bad", "good", "well")
+        wait_until_reconciled(daemon, "bad", "good", "well")
         before = {name: stand.served(name) for name in ("good", "well")}
         stand.sandbox.faults.add(
             Fault(kind=FaultKind.ERROR, api="vault", path="*/rotator/targets/bad", count=None)
@@ -340,7 +340,7 @@ def test_the_log_of_the_daemon_has_keys_that_a_command_replaced(
     caplog.set_level("INFO")
     stand.write(daemon='watch = "1s"')
     with running(stand) as daemon:
-        settled(daemon, "billing-api")
+        wait_until_reconciled(daemon, "billing-api")
         assert stand.call("rotate", "billing-api").exit_code == 0
         told = f"target billing-api: now serves key {stand.served()[:12]}, published by a command"
         eventually(lambda: told in caplog.text, "the log says so")

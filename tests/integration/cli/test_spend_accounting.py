@@ -9,7 +9,7 @@ import pytest
 from rotator.core.keys import model
 from rotator.core.spending import limits, usage
 from rotator.engine import usage as engine_usage
-from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.integration.daemon.test_customers import GROUP, key_of
 from tests.integration.daemon.test_limits import OFTEN
 from tests.support.stand import FIELD, Stand, eventually
@@ -66,7 +66,7 @@ def test_what_only_the_daemon_had_seen_stays_in_the_report_if_somebody_deletes_t
         return stand.call("spend").stdout.splitlines()[-1]
 
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         key = stand.served()
         stand.sandbox.account.spend(key, 7.0)
 

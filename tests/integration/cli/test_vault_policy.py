@@ -19,7 +19,7 @@ from rotator.engine.storage.usage_reports import read_period_usage
 from rotator.errors import ServiceError
 from rotator.ports import Clock
 from rotator.secret import Secret
-from tests.integration.adapters.vault.conftest import HandClock
+from tests.integration.adapters.vault.conftest import ManualClock
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
@@ -140,7 +140,7 @@ def works(home: Home, place: str, token: str) -> bool:
         result = home.stand.call(*words)
         if result.exit_code != 0 or (words == ("check",) and "may not look up" in result.output):
             return False
-    clock = HandClock()
+    clock = ManualClock()
     ledgers, client = documents(home, place, token, clock)
     try:
         ledgers.read(INSTALLATION)
@@ -236,7 +236,7 @@ def test_a_token_that_only_looks_reads_no_value_and_each_of_its_rights_is_needed
         token = home.allow(as_text(policy))
         told = [home.stand.call(word) for word in ("status", "plan")]
         done = all(each.exit_code == 0 and "vault-policy" not in each.output for each in told)
-        ledgers, client = documents(home, place, token, HandClock())
+        ledgers, client = documents(home, place, token, ManualClock())
         try:
             ledgers.read(INSTALLATION)
             read_period_usage(ledgers, "2026-12")

@@ -17,7 +17,7 @@ from rotator.wiring import create_runtime
 from tests.support.stand import Stand, eventually
 
 
-class Later(SystemClock):
+class ShiftedClock(SystemClock):
     """The system's clock, in which all of a sudden it is later."""
 
     def __init__(self) -> None:
@@ -55,18 +55,18 @@ def web_views(daemon: Daemon) -> tuple[StatusPage, MetricsCollector]:
     return StatusPage(state, recorder, overviews), MetricsCollector(state, recorder, overviews)
 
 
-def settled(daemon: Daemon, *names: str) -> None:
+def wait_until_reconciled(daemon: Daemon, *names: str) -> None:
     """Wait until targets were looked at."""
     eventually(
         lambda: set(names) <= set(daemon.state.registry.reports()), f"{names} were looked at"
     )
 
 
-def resynced(daemon: Daemon) -> None:
+def wait_until_resynced(daemon: Daemon) -> None:
     """Wait until the first resync is over."""
     eventually(lambda: daemon.state.resynced_at, "the first resync is over")
 
 
-def rotated(daemon: Daemon) -> None:
+def wait_until_rotated(daemon: Daemon) -> None:
     """Wait until no target waits any more to be rotated on request."""
     eventually(lambda: not daemon.state.registry.pending_requests(), "the request is fulfilled", 90)

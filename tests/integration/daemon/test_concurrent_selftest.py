@@ -6,7 +6,7 @@ import logging
 
 from rotator.engine.selftest.throwaway import ThrowawayKeys
 from rotator.web.summary import collect_notices
-from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.support.stand import Stand
 
 
@@ -20,7 +20,7 @@ def test_a_daemon_ignores_the_keys_of_a_selftest(stand: Stand, monkeypatch, capl
     clean_up, observed = ThrowawayKeys.clean_up, []
 
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         earlier = len(stand.events())
 
         def resync() -> None:

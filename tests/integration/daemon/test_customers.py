@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.support.stand import CALM, FIELD, QUICK, Stand, eventually
 
 GROUP = """
@@ -51,7 +51,7 @@ def key_of(stand: Stand, member: str) -> dict[str, Any] | None:
 def test_a_customer_gets_a_key_is_cut_off_and_comes_back(stand: Stand) -> None:
     stand.write([], policy=CALM, more=GROUP)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         eventually(lambda: "customers" in stand.sandbox.vault.secrets, "members can be added")
         patch(stand, acme={}, other={"limit": 5})
         acme = eventually(lambda: key_of(stand, "acme"), "acme has a key")
@@ -86,7 +86,7 @@ def test_a_suspension_does_not_wait_for_new_limits(stand: Stand) -> None:
     stand.write([], policy=policy, daemon=daemon, more=GROUP + PLANS + LATER)
     others = [f"c{each}" for each in range(9)]
     with running(stand) as each:
-        resynced(each)
+        wait_until_resynced(each)
         patch(stand, acme={"plan": "rarely"}, **{name: {"plan": "free"} for name in others})
         eventually(lambda: all(key_of(stand, name) for name in (*others, "acme")), "first keys")
 
@@ -96,7 +96,7 @@ def test_a_suspension_does_not_wait_for_new_limits(stand: Stand) -> None:
     slow = stand.path.read_text().replace("writes_per_minute = 6000", "writes_per_minute = 10")
     stand.path.write_text(slow)
     with running(stand) as each:
-        resynced(each)
+        wait_until_resynced(each)
         patch(stand, **{name: {"plan": "pro"} for name in others})
         eventually(lambda: changed() > 1, "some have the new limit, and the others wait", 90)
         patch(stand, acme={"state": "suspended"})
@@ -108,7 +108,7 @@ def test_a_group_that_cannot_be_read_holds_up_nobody_else(stand: Stand) -> None:
     stand.sandbox.vault.write("rotator/groups/customers/secret/customers", {"schema": 99})
     stand.write(["billing-api"], policy=QUICK, more=GROUP)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         old = stand.served()
         told = stand.call("rotate", "billing-api")
         assert told.exit_code == 0, told.output

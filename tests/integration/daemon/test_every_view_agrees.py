@@ -20,7 +20,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from rotator.core.reasons import Reason
 from sandbox.openrouter import ApiError
-from tests.integration.daemon.harness import resynced, running, web_views
+from tests.integration.daemon.harness import running, wait_until_resynced, web_views
 from tests.integration.daemon.test_customers import GROUP, patch
 from tests.support.stand import FIELD, eventually
 from tests.support.tiers import FULL
@@ -222,7 +222,7 @@ def test_every_view_names_the_reason_for_a_rejected_request(stand, seed):
     assert fleet.expected(), "the generated history rejects no request"
     started = datetime.now(UTC)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         wait_until_idle(daemon, started)
         check_web(fleet, daemon)
         check_commands(fleet)

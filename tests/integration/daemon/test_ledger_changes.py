@@ -8,7 +8,7 @@ import pytest
 
 from rotator.engine.storage import ledger_changes
 from sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import resynced, running, web_views
+from tests.integration.daemon.harness import running, wait_until_resynced, web_views
 from tests.support.stand import eventually
 
 INDEX = f"rotator/{ledger_changes.CHANGE_INDEX_DOCUMENT}"
@@ -22,7 +22,7 @@ def test_metrics_and_page_follow_hold_and_release_without_a_resync(stand):
         return metric in web_views(daemon)[1].render().decode()
 
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         first_resync = daemon.state.resynced_at
         assert stand.run("hold", "billing-api", "--why", "code freeze").returncode == 0
         eventually(lambda: is_held(1.0), "the metric shows the hold", 30)

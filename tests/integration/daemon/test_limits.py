@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.integration.daemon.test_customers import GROUP, key_of, patch
 from tests.support.stand import CALM, Stand, eventually
 
@@ -13,7 +13,7 @@ OFTEN = 'resync = "1h"\nwatch = "1s"'
 def test_a_key_is_off_while_its_customer_is_over_the_limit(stand: Stand) -> None:
     stand.write([], policy=CALM, daemon=OFTEN, more=LIMITED)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         eventually(lambda: "customers" in stand.sandbox.vault.secrets, "members can be added")
         patch(stand, acme={"limit": 5})
         key = eventually(lambda: key_of(stand, "acme"), "acme has a key")["hash"]

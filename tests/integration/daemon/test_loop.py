@@ -20,7 +20,12 @@ from rotator.daemon.controller.timers import TimerScheduler
 from rotator.daemon.loop import Daemon
 from rotator.engine.reconcile import ReconcileReport
 from sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import Later, resynced, running, settled
+from tests.integration.daemon.harness import (
+    ShiftedClock,
+    running,
+    wait_until_reconciled,
+    wait_until_resynced,
+)
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
 EVERY_SECOND = """\
@@ -69,15 +74,15 @@ def test_it_makes_first_keys_rotates_them_and_removes_the_old_ones(stand: Stand)
 def test_between_resyncs_an_idle_daemon_asks_nobody(stand: Stand) -> None:
     stand.write([f"t{number}" for number in range(10)], policy=CALM)
     with running(stand) as daemon:
-        settled(daemon, *(f"t{number}" for number in range(10)))
-        resynced(daemon)
+        wait_until_reconciled(daemon, *(f"t{number}" for number in range(10)))
+        wait_until_resynced(daemon)
         eventually(lambda: silent(stand, daemon), "the work of the start is done")
 
 
 def test_a_key_that_somebody_deleted_by_hand_is_noticed_by_the_listing(stand: Stand) -> None:
     stand.write(["a", "b"], policy=CALM, daemon=WATCHFUL)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         before, other = stand.served("a"), stand.served("b")
         stand.sandbox.account.set_deleted(before)
         eventually(lambda: stand.served("a") != before, "it is replaced")
@@ -89,7 +94,7 @@ def test_a_secret_that_somebody_deleted_gets_a_key_without_waiting_for_a_resync(
 ) -> None:
     stand.write(["a", "b"], policy=CALM, daemon=WATCHFUL)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         other = stand.served("b")
         stand.sandbox.vault.delete("apps/a")
         eventually(
@@ -105,7 +110,7 @@ def test_a_key_that_somebody_disabled_is_not_taken_for_a_living_one_at_the_next_
 ) -> None:
     stand.write(policy=CALM, daemon=WATCHFUL)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
 
         def found() -> ReconcileReport | None:
             """The last report, if it says that the key is disabled."""
@@ -127,7 +132,7 @@ def test_a_key_that_somebody_disabled_is_not_taken_for_a_living_one_at_the_next_
 def test_a_rotation_by_another_process_is_noticed_by_the_listing(stand: Stand) -> None:
     stand.write(policy=QUICK, daemon=WATCHFUL)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         before = stand.served()
         assert stand.call("rotate", "billing-api").exit_code == 0
         eventually(lambda: stand.issued()[before]["deleted"], "the daemon removes the old key")
@@ -151,10 +156,10 @@ def test_the_vault_token_of_an_idle_daemon_is_renewed_with_a_heartbeat(
     stand.write(policy=CALM)
     token = stand.sandbox.vault.add_token(ttl=timedelta(hours=1))
     monkeypatch.setenv("STAND_VAULT_TOKEN", token)
-    clock = Later()
+    clock = ShiftedClock()
     with running(stand, clock) as daemon:
-        settled(daemon, "billing-api")
-        resynced(daemon)
+        wait_until_reconciled(daemon, "billing-api")
+        wait_until_resynced(daemon)
         eventually(lambda: silent(stand, daemon), "the work of the start is done")
 
         def asked() -> list[str]:
@@ -177,9 +182,9 @@ def test_a_token_that_is_not_to_be_had_is_told_of_once_and_looked_for_again(
     text = stand.path.read_text()
     stand.path.write_text(text.replace('{ env = "STAND_VAULT_TOKEN" }', f'{{ file = "{file}" }}'))
     file.write_text(stand.sandbox.vault.add_token(ttl=timedelta(hours=1)))
-    clock = Later()
+    clock = ShiftedClock()
     with running(stand, clock) as daemon:
-        settled(daemon, "billing-api")
+        wait_until_reconciled(daemon, "billing-api")
         file.unlink()
         clock.shift = timedelta(hours=2)
         beat(daemon, 3)
@@ -199,7 +204,7 @@ def test_one_targets_failure_holds_up_no_other(stand: Stand) -> None:
         Fault(kind=FaultKind.ERROR, api="vault", path="*/rotator/targets/bad", count=None)
     )
     with running(stand) as daemon:
-        settled(daemon, "bad", "good")
+        wait_until_reconciled(daemon, "bad", "good")
         assert daemon.state.registry.reports()["bad"].failure is not None
         eventually(
             lambda: daemon.state.registry.reports()["good"].failure is None,
@@ -214,7 +219,7 @@ def test_a_failed_target_is_tried_again_when_its_wait_is_over(stand: Stand) -> N
     stand.sandbox.faults.add(fault)
     clock = Settable()
     with running(stand, clock) as daemon:
-        settled(daemon, "billing-api")
+        wait_until_reconciled(daemon, "billing-api")
         failure = daemon.state.registry.reports()["billing-api"].failure
         assert failure is not None
         clock.step = timedelta(seconds=70)
@@ -232,7 +237,7 @@ def test_a_clock_that_was_set_makes_it_look_at_every_target_again(
     stand.write(["a", "b"], policy=CALM)
     clock = Settable()
     with running(stand, clock) as daemon:
-        settled(daemon, "a", "b")
+        wait_until_reconciled(daemon, "a", "b")
         before = {
             name: report.finished_at for name, report in daemon.state.registry.reports().items()
         }
@@ -269,7 +274,7 @@ def test_the_heart_goes_on_beating_when_the_machines_clock_is_set_back(
     hand = Hand(monkeypatch)
     stand.write(policy=CALM)
     with running(stand) as daemon:
-        settled(daemon, "billing-api")
+        wait_until_reconciled(daemon, "billing-api")
         hand.step = timedelta(hours=-1)
         beat(daemon, 5)
     assert "system clock stepped by -3600 s" in caplog.text
@@ -309,7 +314,7 @@ def test_with_openrouter_away_at_the_start_it_waits_and_then_makes_the_key(stand
     stand.sandbox.faults.add(Fault(kind=FaultKind.RATE_LIMIT, api="openrouter", count=None))
     clock = Settable()
     with running(stand, clock) as daemon:
-        settled(daemon, "billing-api")
+        wait_until_reconciled(daemon, "billing-api")
         assert stand.issued() == {}
         stand.sandbox.faults.clear()
         clock.step = timedelta(seconds=70)
@@ -365,7 +370,7 @@ def test_a_refused_management_key_stops_changes_until_it_is_accepted_again(
     stand.write(management_key=f'{{ file = "{key}" }}', daemon=WATCHFUL)
     clock = Settable()
     with running(stand, clock) as daemon:
-        settled(daemon, "billing-api")
+        wait_until_reconciled(daemon, "billing-api")
 
         def told() -> list[logging.LogRecord]:
             return [each for each in caplog.records if "changes are stopped" in each.getMessage()]
@@ -420,7 +425,7 @@ def test_a_target_added_to_a_resync_is_kept_by_its_own_wake_ups(stand: Stand) ->
     """A resync an hour away: grace, look and quarantine are met by wake-ups alone."""
     stand.write(policy=QUICK)
     with running(stand) as daemon:
-        resynced(daemon)  # a first key that is still under way would do for the command
+        wait_until_resynced(daemon)  # a first key that is still under way would do for the command
         assert stand.call("rotate", "billing-api").exit_code == 0
         stand.call("status")
     with running(stand):

@@ -33,7 +33,7 @@ from rotator.errors import ConfigurationError, TransientError
 from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
-from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.integration.daemon.test_customers import GROUP, patch
 from tests.support.fakes.faults import Kind
 from tests.support.stand import Stand, eventually
@@ -410,7 +410,7 @@ def test_cron_and_a_daemon_beside_it_tell_people_once(stand: Stand, receiver: Re
     stand.sandbox.account.set_disabled(str(stand.served("billing")), disabled=True)
     assert [stand.call("run", "--once").exit_code for _ in range(2)] == [3, 3]
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         notifier = Notifier(lambda: [Secret(receiver.url)])
         told = NotificationLoop(daemon.state, notifier, timedelta(hours=1), unasked)
         told.start()

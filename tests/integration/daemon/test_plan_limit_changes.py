@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rotator.engine.reconcile import ReconcileReport
 from sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import resynced, running, settled
+from tests.integration.daemon.harness import running, wait_until_reconciled, wait_until_resynced
 from tests.integration.daemon.test_customers import GROUP, PLANS, key_of, patch
 from tests.support.stand import CALM, Stand, eventually
 
@@ -14,7 +14,7 @@ RARELY = 'resync = "1h"\nwatch = "1h"'
 def test_a_new_price_holds_at_once(stand: Stand) -> None:
     stand.write([], policy=CALM, daemon=RARELY, more=GROUP + PLANS)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         patch(stand, acme={"plan": "pro"})
         eventually(lambda: key_of(stand, "acme"), "acme has a key")
         dearer = PLANS.replace("limit = 50.0", "limit = 60.0")
@@ -27,9 +27,9 @@ def test_a_listing_that_was_begun_before_a_change_does_not_repeat_it(stand: Stan
     slow = Fault(kind=FaultKind.LATENCY, path="*/keys", method="GET", effect=True, seconds=60)
     stand.write([], policy=CALM, daemon=RARELY, more=GROUP + PLANS)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         patch(stand, acme={"plan": "free"})
-        settled(daemon, "customers/acme")
+        wait_until_reconciled(daemon, "customers/acme")
         patch(stand, acme={"plan": "pro"})
 
         def acme() -> ReconcileReport:

@@ -12,7 +12,13 @@ from rotator.config import Config
 from rotator.daemon.loop import Daemon
 from rotator.engine.context import Context
 from sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import Later, resynced, rotated, running, settled
+from tests.integration.daemon.harness import (
+    ShiftedClock,
+    running,
+    wait_until_reconciled,
+    wait_until_resynced,
+    wait_until_rotated,
+)
 from tests.integration.daemon.test_loop import Settable
 from tests.support.stand import CALM, QUICK, Stand, eventually
 
@@ -35,10 +41,10 @@ def has_keys(stand: Stand, count: int) -> None:
 def test_an_added_target_gets_its_first_key_and_a_changed_policy_is_followed(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         stand.write(["a", "b"], policy='every = "10ms"\ngrace = "1d"')
         daemon.reload()
-        settled(daemon, "b")
+        wait_until_reconciled(daemon, "b")
         eventually(lambda: stand.served("a") != next(iter(stand.issued())), "a is rotated")
         assert stand.served("b") in stand.issued()
         assert len(daemon.state.config.targets) == 2
@@ -49,11 +55,11 @@ def test_an_added_target_gets_its_first_key_and_a_changed_policy_is_followed(sta
 def test_a_removed_target_keeps_its_key_and_its_old_ones_are_finished(stand: Stand) -> None:
     stand.write(["a", "b"], policy=SLOW)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         old = stand.served("b")
         daemon.rotate_all()
         has_keys(stand, 4)
-        rotated(daemon)
+        wait_until_rotated(daemon)
         kept = stand.served("b")
         assert kept != old
         stand.write(["a"], policy=SLOW)
@@ -69,13 +75,13 @@ def test_a_removed_target_keeps_its_key_and_its_old_ones_are_finished(stand: Sta
 def test_a_target_that_comes_back_is_the_same_target(stand: Stand) -> None:
     stand.write(["a", "b"], policy=CALM)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         served = stand.served("b")
         stand.write(["a"], policy=CALM)
         daemon.reload()
         stand.write(["a", "b"], policy=CALM)
         daemon.reload()
-        settled(daemon, "b")
+        wait_until_reconciled(daemon, "b")
         assert stand.served("b") == served
         assert len(stand.issued()) == 2
 
@@ -83,7 +89,7 @@ def test_a_target_that_comes_back_is_the_same_target(stand: Stand) -> None:
 def test_a_target_at_another_path_starts_there_and_leaves_the_old_one_alone(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         served = stand.served("a")
         text = stand.path.read_text().replace("secret/apps/a", "secret/apps/moved")
         stand.path.write_text(text)
@@ -108,7 +114,7 @@ def test_a_bad_file_keeps_the_old_configuration_and_says_why_until_it_is_mended(
     stand.write(["a"], policy=CALM)
     good = stand.path.read_text()
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         stand.path.write_text(good + '\n[[target]]\nname = "b"\n')
         daemon.reload()
         daemon.reload()
@@ -138,7 +144,7 @@ def test_a_defect_in_reading_the_file_is_a_refused_reload_and_no_silence(
 
     monkeypatch.setattr(stand, "config", read)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         defects.append(RuntimeError("sk-or-v1-0123456789abcdef"))
         daemon.reload()
         assert refusal(daemon) == "internal error: RuntimeError"
@@ -165,7 +171,7 @@ def test_what_cannot_change_while_running_is_refused_as_a_whole(
 ) -> None:
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         before = daemon.state.config
         stand.write(["a", "b"], policy=CALM)
         stand.path.write_text(change(stand.path.read_text()))
@@ -182,7 +188,7 @@ def test_what_cannot_change_while_running_is_refused_as_a_whole(
 def test_a_renamed_audit_file_is_noticed_and_the_chain_goes_on(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         old = Path(f"{stand.audit}.1")
         stand.audit.rename(old)
         daemon.rotate_all()
@@ -198,7 +204,7 @@ def test_a_reload_while_vault_is_away_is_in_force_when_it_is_back(stand: Stand) 
         daemon.reload()
         assert daemon.state.summary() == "waiting for Vault"
         stand.sandbox.vault.sealed = False
-        settled(daemon, "b")
+        wait_until_reconciled(daemon, "b")
         eventually(stand.issued, "a first key")
         assert daemon.state.context is not None
         assert "a" not in daemon.state.registry.reports()
@@ -215,7 +221,7 @@ def test_nothing_is_disabled_after_a_reload_before_every_target_was_looked_at(
     """A key that an added target serves may be another one's old key."""
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         context = daemon.state.context
         assert context is not None
         assert all_looked_at(context)
@@ -236,7 +242,7 @@ def test_a_target_that_is_renamed_in_the_middle_of_a_pass_is_not_held_for_its_fo
     stand.write(["a"], policy=CALM)
     clock = Settable()
     with running(stand, clock) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         before = stand.served("a")
         slow = stand.sandbox.faults.add(
             Fault(kind=FaultKind.LATENCY, api="vault", path="*/metadata/apps/a", seconds=600)
@@ -247,7 +253,7 @@ def test_a_target_that_is_renamed_in_the_middle_of_a_pass_is_not_held_for_its_fo
         daemon.reload()
         context = daemon.state.context
         assert context is not None
-        settled(daemon, "b")
+        wait_until_reconciled(daemon, "b")
         eventually(lambda: all_looked_at(context), "all were looked at")
         stand.sandbox.faults.clear()
         eventually(
@@ -255,7 +261,7 @@ def test_a_target_that_is_renamed_in_the_middle_of_a_pass_is_not_held_for_its_fo
             "the pass of the old name is over",
         )
         daemon.rotate_all()
-        rotated(daemon)
+        wait_until_rotated(daemon)
         assert stand.served("a") != before
 
 
@@ -263,12 +269,12 @@ def test_a_request_to_rotate_everything_rotates_each_target_once(stand: Stand) -
     names = [f"t{number}" for number in range(5)]
     stand.write(names, policy=CALM)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         before = {name: stand.served(name) for name in names}
         daemon.rotate_all()
         for _ in range(20):
             daemon.rotate_all()
-        rotated(daemon)
+        wait_until_rotated(daemon)
         assert all(stand.served(name) != before[name] for name in names)
         made = len(stand.issued())
         assert 10 <= made <= 15, "what came while one waited merged into it"
@@ -279,7 +285,7 @@ def test_a_clock_that_is_set_back_after_a_request_for_all_makes_no_storm(stand: 
     clock = Settable()
     clock.step = timedelta(minutes=4)
     with running(stand, clock) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         slow = stand.sandbox.faults.add(
             Fault(kind=FaultKind.LATENCY, api="vault", path="*/metadata/apps/a", seconds=600)
         )
@@ -287,7 +293,7 @@ def test_a_clock_that_is_set_back_after_a_request_for_all_makes_no_storm(stand: 
         eventually(lambda: stand.sandbox.faults.hits(slow), "its turn has begun")
         clock.step = timedelta()
         stand.sandbox.faults.clear()
-        rotated(daemon)
+        wait_until_rotated(daemon)
         assert len(stand.issued()) == 2
 
 
@@ -295,7 +301,7 @@ def test_a_request_for_all_in_the_middle_of_a_pass_is_carried_out_after_it(stand
     stand.write(["a"], policy=CALM)
     clock = Settable()
     with running(stand, clock) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         before = stand.served("a")
         slow = stand.sandbox.faults.add(
             Fault(kind=FaultKind.LATENCY, api="vault", path="*/metadata/apps/a", seconds=600)
@@ -305,7 +311,7 @@ def test_a_request_for_all_in_the_middle_of_a_pass_is_carried_out_after_it(stand
         daemon.rotate_all()
         assert len(daemon.state.registry.pending_requests()) == 1
         stand.sandbox.faults.clear()
-        rotated(daemon)
+        wait_until_rotated(daemon)
         assert stand.served("a") != before
         assert len(stand.issued()) == 2
 
@@ -315,13 +321,13 @@ def test_a_request_for_all_while_vault_is_away_is_carried_out_when_it_is_back(
 ) -> None:
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         before = stand.served("a")
         stand.sandbox.vault.sealed = True
         daemon.rotate_all()
         assert daemon.state.registry.pending_requests()
         stand.sandbox.vault.sealed = False
-        rotated(daemon)
+        wait_until_rotated(daemon)
         assert stand.served("a") != before
         assert len(stand.issued()) == 2
 
@@ -329,22 +335,22 @@ def test_a_request_for_all_while_vault_is_away_is_carried_out_when_it_is_back(
 def test_a_held_target_is_left_alone_by_a_request_for_all(stand: Stand) -> None:
     stand.write(["a", "b"], policy=CALM)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
     assert stand.call("hold", "a", "--why", "migration").exit_code == 0
     with running(stand) as daemon:
-        settled(daemon, "a", "b")
+        wait_until_reconciled(daemon, "a", "b")
         held = stand.served("a")
         daemon.rotate_all()
-        rotated(daemon)
+        wait_until_rotated(daemon)
         assert stand.served("a") == held
         assert len(stand.issued()) == 3
 
 
 def test_a_request_that_fails_is_kept_until_it_is_fulfilled(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
-    clock = Later()
+    clock = ShiftedClock()
     with running(stand, clock) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         before = stand.served("a")
         fault = Fault(
             kind=FaultKind.RATE_LIMIT, api="openrouter", method="POST", count=1, retry_after=0
@@ -355,7 +361,7 @@ def test_a_request_that_fails_is_kept_until_it_is_fulfilled(stand: Stand) -> Non
         eventually(lambda: daemon.state.registry.reports()["a"].failure, "the failure is recorded")
         clock.shift = stand.times.shift = timedelta(minutes=1)  # past the backoff
         eventually(lambda: stand.served("a") != before, "it was tried again", 90)
-        rotated(daemon)
+        wait_until_rotated(daemon)
 
 
 def test_a_management_key_file_that_changes_is_used_without_a_restart(stand: Stand) -> None:
@@ -363,7 +369,7 @@ def test_a_management_key_file_that_changes_is_used_without_a_restart(stand: Sta
     key.write_text(stand.sandbox.management_key)
     stand.write(["a"], policy=CALM, management_key=f'{{ file = "{key}" }}')
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         old = stand.sandbox.account.all_keys()[0]["hash"]
         fresh = stand.folder / "fresh"
         fresh.write_text(stand.sandbox.account.add_management_key())
@@ -377,7 +383,7 @@ def test_a_management_key_file_that_changes_is_used_without_a_restart(stand: Sta
 def test_the_state_says_how_the_process_is_doing(stand: Stand) -> None:
     stand.write(["a"], policy=CALM)
     with running(stand) as daemon:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         state = daemon.state
         assert state.unhealthy_reason() is None
         assert state.resync_error is None

@@ -18,7 +18,7 @@ from rotator.secret import Secret
 from rotator.web.summary import collect_notices
 from rotator.wiring import create_runtime
 from sandbox.faults import Fault, FaultKind
-from tests.integration.daemon.harness import resynced, running
+from tests.integration.daemon.harness import running, wait_until_resynced
 from tests.integration.daemon.test_notifications import Receiver
 from tests.support.stand import DUE, Stand, eventually
 from tests.unit.core.builders import DAY, NOW
@@ -54,7 +54,7 @@ def test_people_hear_once_that_vault_is_away_and_once_that_it_is_over(
     text = stand.write(TARGETS, daemon='resync = "1s"\nwatch = "1s"').read_text()
     stand.path.write_text(text.replace('env = "STAND_VAULT_TOKEN"', f'file = "{token}"'))
     with running(stand) as daemon, messages(daemon, stand, receiver) as told:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         told.send()
         caplog.clear()
         vault.sealed = trouble == "sealed"
@@ -86,7 +86,7 @@ def test_a_vault_that_comes_and_goes_is_over_once_it_stays(
 ) -> None:
     stand.write(daemon='resync = "1s"\nwatch = "1s"')
     with running(stand) as daemon, messages(daemon, stand, receiver) as told:
-        resynced(daemon)
+        wait_until_resynced(daemon)
         for _ in range(4):
             stand.sandbox.vault.sealed = True
             eventually(lambda: daemon.state.outage, "the daemon knows it")
@@ -111,7 +111,7 @@ def test_a_daemon_that_starts_meanwhile_says_so_too(stand: Stand, receiver: Rece
         told.send()
         told.send()
         stand.sandbox.vault.sealed = False
-        resynced(daemon)
+        wait_until_resynced(daemon)
         told.send()
         told.send()
     assert len(receiver.messages) == 2

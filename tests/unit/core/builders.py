@@ -126,7 +126,7 @@ def served(key_hash: str = A, **changes: Any) -> ServedKey:
     return replace(base, **changes)
 
 
-def goes(why: Reason) -> dict[str, Any]:
+def retirement_fields(why: Reason) -> dict[str, Any]:
     """How a key that retires for a reason goes, as the planner itself sets it."""
     at_once = why in (Reason.NEVER_SERVED, Reason.COMPROMISED, Reason.RETIRED)
     never = why is Reason.LEFT_BEHIND
@@ -153,7 +153,7 @@ def retiring(key_hash: str = B, why: Reason = Reason.SUPERSEDED, **changes: Any)
         secret=PATH,
         since=NOW - DAY,
         usage=1.0,
-        **goes(why),
+        **retirement_fields(why),
     )
     return replace(base, **changes)
 
@@ -197,7 +197,7 @@ def ledger(**changes: Any) -> Ledger:
     return replace(base, **changes)
 
 
-def seen(version: int = 3, digest: str | None = None, **changes: Any) -> ObservedSecret:
+def observed_secret(version: int = 3, digest: str | None = None, **changes: Any) -> ObservedSecret:
     """The secret at a version; its value was read only where a digest is given."""
     created = WRITTEN if version == 3 else NOW - MINUTE
     value = ObservedValue(digest) if digest is not None else None
@@ -209,7 +209,7 @@ NO_SECRET = ObservedSecret(0, None, live=False)
 DELETED = ObservedSecret(3, WRITTEN, live=False)
 
 
-def looks(*keys: IssuedKey, gone: tuple[str, ...] = ()) -> dict[str, KeyLookupResult]:
+def key_lookups(*keys: IssuedKey, gone: tuple[str, ...] = ()) -> dict[str, KeyLookupResult]:
     """What GETs of keys said; those of ``gone`` are unknown to OpenRouter."""
     return {
         **{key.hash: KeyLookupResult(key) for key in keys},
@@ -232,7 +232,7 @@ def snapshot(book: Ledger | None = None, **changes: Any) -> Snapshot:
         now=NOW,
         vault_now=NOW,
         observed_ledger=ObservedLedger(7, NOW - HOUR, book if book is not None else ledger()),
-        secret=seen(),
+        secret=observed_secret(),
     )
     return replace(base, **changes)
 
@@ -262,7 +262,7 @@ K = TypeVar("K", bound=Action)
 E = TypeVar("E", bound=LedgerEdit)
 
 
-def the_change(chosen: Plan, kind: type[K]) -> K:
+def the_action(chosen: Plan, kind: type[K]) -> K:
     """The change that a plan makes, which must be of that kind."""
     assert isinstance(chosen.action, kind), chosen
     return chosen.action

@@ -56,7 +56,7 @@ from rotator.core.target import Target
 from tests.unit.core.builders import IDENTITY, INSTALLATION, NOW, SETTINGS, h
 
 
-class Cut(Exception):
+class SimulatedCrash(Exception):
     """The process died here."""
 
 
@@ -200,7 +200,7 @@ class World:
     def may_write(self) -> None:
         """Die here, if it is time."""
         if self.writes_left == 0:
-            raise Cut
+            raise SimulatedCrash
         if self.writes_left is not None:
             self.writes_left -= 1
 
@@ -347,7 +347,7 @@ class World:
         assert quiet or key.disabled, "a key in use is disabled"
 
 
-def ours(world: World) -> list[IssuedKey]:
+def own_keys(world: World) -> list[IssuedKey]:
     """The keys of the account that bear this installation's marker."""
     found = []
     for key in world.keys.values():

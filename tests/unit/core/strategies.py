@@ -338,7 +338,7 @@ values = (
 
 
 @st.composite
-def secrets_seen(draw: st.DrawFn, book: Ledger | None) -> ObservedSecret:
+def observed_secrets(draw: st.DrawFn, book: Ledger | None) -> ObservedSecret:
     """The secret, often at the version that the ledger names and holding what it says."""
     served = book.served if book is not None else None
     if served is not None and draw(st.booleans()):
@@ -356,7 +356,7 @@ def secrets_seen(draw: st.DrawFn, book: Ledger | None) -> ObservedSecret:
     )
 
 
-demands = st.builds(
+operator_requests = st.builds(
     OperatorRequest,
     names_target=st.booleans(),
     compromised=st.booleans(),
@@ -369,7 +369,7 @@ demands = st.builds(
 
 
 @st.composite
-def looks_at(draw: st.DrawFn) -> dict[str, KeyLookupResult]:
+def key_lookups(draw: st.DrawFn) -> dict[str, KeyLookupResult]:
     """GETs of some keys, of which OpenRouter may know nothing."""
     asked = draw(st.lists(hashes, unique=True))
     return {each: KeyLookupResult(draw(st.none() | issued_keys(each))) for each in asked}
@@ -384,7 +384,7 @@ def listings(draw: st.DrawFn) -> TargetListing:
 
 
 @st.composite
-def ledgers_seen(draw: st.DrawFn) -> ObservedLedger:
+def observed_ledgers(draw: st.DrawFn) -> ObservedLedger:
     """A ledger, or none, or one that cannot be used."""
     shape = draw(st.integers(0, 11))
     created = draw(instants)
@@ -399,12 +399,12 @@ def ledgers_seen(draw: st.DrawFn) -> ObservedLedger:
 @st.composite
 def snapshots(draw: st.DrawFn) -> Snapshot:
     """Everything at once; the clocks agree for the most part."""
-    stored = draw(ledgers_seen())
+    stored = draw(observed_ledgers())
     target = draw(targets())
     if stored.ledger is not None and draw(st.integers(0, 4)):
         stored = replace(stored, ledger=replace(stored.ledger, secret=target.secret))
     may_read = draw(st.sampled_from((True, True, True, False)))
-    secret = draw(secrets_seen(stored.ledger))
+    secret = draw(observed_secrets(stored.ledger))
     if not may_read:
         secret = replace(secret, value=None)
     read = draw(st.lists(st.integers(1, 29), unique=True, max_size=6))
@@ -420,12 +420,12 @@ def snapshots(draw: st.DrawFn) -> Snapshot:
         observed_ledger=stored,
         secret=secret,
         version_digests={each: draw(maybe_hash) for each in read} if may_read else {},
-        lookups=draw(looks_at()),
+        lookups=draw(key_lookups()),
         listing=draw(st.none() | listings()),
         served_key_accepted=draw(st.sampled_from((None, True, False))) if may_read else None,
         served_by_peers=dict.fromkeys(others, frozenset({"payroll"})),
         canary_keys=tuple(draw(st.lists(hashes, unique=True, max_size=2))),
         invalid_peer_key_count=draw(st.sampled_from((0, 3))),
-        request=draw(st.none() | st.none() | demands),
+        request=draw(st.none() | st.none() | operator_requests),
         may_read_values=may_read,
     )

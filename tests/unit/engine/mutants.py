@@ -45,7 +45,7 @@ from rotator.engine.storage import audit
 from rotator.errors import OutcomeUnknownError, RejectedError, TransientError
 from rotator.ports import MintedKey, WrittenVersion
 from rotator.secret import Secret, SecretFields
-from tests.integration.adapters.openrouter.raw_server import RawServer, cut
+from tests.integration.adapters.openrouter.raw_server import RawServer, truncated
 from tests.integration.adapters.openrouter.test_listing import Account, hash_of
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Kind, nth
@@ -461,7 +461,7 @@ def many_keys_in_the_account() -> None:
 def a_refusal_cut_half_way() -> None:
     """The adapter's create is answered by a 403 of which only a part arrives."""
     with RawServer() as server:
-        server.will(cut(403, {"error": {"code": 403, "message": "No."}}))
+        server.will(truncated(403, {"error": {"code": 403, "message": "No."}}))
         issuer = OpenRouterIssuer(
             OpenRouterSettings(base_url=server.url, timeout=timedelta(seconds=10)),
             lambda: Secret("sk-or-mgmt-made-up"),

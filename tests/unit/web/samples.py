@@ -136,7 +136,7 @@ class Sample:
         self.told[target.name] = ReconcileReport(target, at, None, None, (), failure, at)
 
 
-def of(number: int, *, age: timedelta | None = None) -> Snapshot:
+def healthy_snapshot(number: int, *, age: timedelta | None = None) -> Snapshot:
     """A target in order, with a predecessor in some stage or with none."""
     name = name_of(number)
     age = age if age is not None else timedelta(hours=(number * 37) % 690 + 3)
@@ -166,28 +166,28 @@ def of(number: int, *, age: timedelta | None = None) -> Snapshot:
         retiring=retiring,
         policy=RetirementPolicy.from_policy(target.policy),
     )
-    return builders.snapshot(book, target=target, secret=builders.seen())
+    return builders.snapshot(book, target=target, secret=builders.observed_secret())
 
 
-def _book(snapshot: Snapshot, **changes: object) -> Snapshot:
+def _with_ledger(snapshot: Snapshot, **changes: object) -> Snapshot:
     book = replace(snapshot.ledger, **changes)  # type: ignore[arg-type]
     return replace(snapshot, observed_ledger=replace(snapshot.observed_ledger, ledger=book))
 
 
-def wrong(sample: Sample, number: int) -> None:
+def add_unhealthy_target(sample: Sample, number: int) -> None:
     """Add a target with which something is wrong; what it is goes round."""
-    snapshot = of(number)
+    snapshot = healthy_snapshot(number)
     name = snapshot.target.name
     match number % 7:
         case 0:
             foreign = ForeignValue(3, builders.WRITTEN, NOW - 3 * HOUR)
-            sample.add(_book(snapshot, foreign=foreign, served=None))
+            sample.add(_with_ledger(snapshot, foreign=foreign, served=None))
         case 1:
             detail = "openrouter create a key: 503 from https://openrouter.ai/api/v1/keys"
             failure = FailureRecord(
                 Reason.UNAVAILABLE, detail, NOW - 2 * HOUR, 14, NOW + 9 * MINUTE
             )
-            sample.add(_book(snapshot, failure=failure))
+            sample.add(_with_ledger(snapshot, failure=failure))
         case 2:
             old = builders.retiring(
                 digest(f"{name} before"),
@@ -195,13 +195,13 @@ def wrong(sample: Sample, number: int) -> None:
                 looked_at=NOW - 10 * MINUTE,
                 last_used_at=NOW - 12 * MINUTE,
             )
-            sample.add(_book(of(number, age=9 * DAY), retiring=(old,)))
+            sample.add(_with_ledger(healthy_snapshot(number, age=9 * DAY), retiring=(old,)))
         case 3:
             sample.unreachable(
                 snapshot.target, "vault: read the ledger: connection refused by vault.example.com."
             )
         case 4:
-            late = of(number, age=47 * DAY)
+            late = healthy_snapshot(number, age=47 * DAY)
             failure = FailureRecord(
                 Reason.MINT_REFUSED,
                 "402 Insufficient credits for this workspace",
@@ -209,7 +209,7 @@ def wrong(sample: Sample, number: int) -> None:
                 61,
                 NOW + 31 * MINUTE,
             )
-            sample.add(_book(late, failure=failure))
+            sample.add(_with_ledger(late, failure=failure))
         case 5:
             chosen = plan(snapshot, NOW)
             found = Finding(Reason.WRONG_ACCOUNT, "", snapshot.ledger.served.hash)  # type: ignore[union-attr]
@@ -226,12 +226,12 @@ def fleet(count: int, *, bad: int = 0, busy: bool = False) -> Sample:
     sample = Sample()
     for number in range(count):
         if number < bad:
-            wrong(sample, number)
+            add_unhealthy_target(sample, number)
         elif busy and number % 11 == 10:
             hold = Hold(Reason.HELD, "waiting for the vendor", "ana@ops-1", NOW - 4 * DAY)
-            sample.add(_book(of(number), hold=hold))
+            sample.add(_with_ledger(healthy_snapshot(number), hold=hold))
         else:
-            sample.add(of(number))
+            sample.add(healthy_snapshot(number))
     return sample
 
 
@@ -256,7 +256,7 @@ class Sink:
         return ()
 
 
-def heard(clock: FakeClock, sink: Sink | None = None) -> AuditRecorder:
+def sample_recorder(clock: FakeClock, sink: Sink | None = None) -> AuditRecorder:
     """A recorder that has heard a day's work."""
     trail = AuditRecorder(sink or Sink(), clock)
     done: Any = {"phase": Phase.OUTCOME, "result": Result.DONE}
@@ -294,4 +294,4 @@ def app(
     sample: Sample, clock: FakeClock, *, host: str = "127.0.0.1", page: bool = True, **state: Any
 ) -> WebApp:
     """What serves a sample, with some values of the state set."""
-    return WebApp(sample.state(clock, **state), heard(clock), host=host, page=page)
+    return WebApp(sample.state(clock, **state), sample_recorder(clock), host=host, page=page)

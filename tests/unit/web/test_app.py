@@ -10,7 +10,7 @@ from rotator.core.spending.thresholds import BudgetUsage
 from rotator.secret import Secret
 from rotator.web.app import WebApp, WebRequest, WebResponse
 from tests.support.fakes.clock import FakeClock
-from tests.unit.web.samples import app, fleet, heard
+from tests.unit.web.samples import app, fleet, sample_recorder
 
 
 def get(whole: WebApp, path: str, host: str = "localhost") -> WebResponse:
@@ -113,7 +113,9 @@ def test_a_web_application_asks_what_a_customer_has_spent(clock: FakeClock) -> N
         "b": BudgetUsage(3.5),
     }
     state = fleet(1).state(clock, budget_usage=uses)
-    whole = WebApp(state, heard(clock), host="127.0.0.1", page=False, token=lambda: Secret("right"))
+    whole = WebApp(
+        state, sample_recorder(clock), host="127.0.0.1", page=False, token=lambda: Secret("right")
+    )
 
     def ask(path: str, token: str = "Bearer right") -> WebResponse:
         return whole.respond(WebRequest("GET", f"/allowances/{path}", authorization=token))
@@ -127,7 +129,7 @@ def test_a_web_application_asks_what_a_customer_has_spent(clock: FakeClock) -> N
     assert ask("customers/beta").status == 404
     for wrong in ("", "Bearer ", "Bearer wrong", "right\u00e9", "Basic right"):
         assert ask("customers/acme", wrong).status == 401
-    without = WebApp(state, heard(clock), host="127.0.0.1", page=False)
+    without = WebApp(state, sample_recorder(clock), host="127.0.0.1", page=False)
     assert (
         without.respond(WebRequest("GET", "/allowances/b", authorization="Bearer ")).status == 404
     )

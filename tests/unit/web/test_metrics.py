@@ -29,7 +29,7 @@ from rotator.web.overview import OverviewCache
 from tests.support.fakes.clock import FakeClock
 from tests.support.paths import ROOT
 from tests.unit.core.builders import DAY, NOW, plan
-from tests.unit.web.samples import Sample, Sink, fleet, heard, name_of, of
+from tests.unit.web.samples import Sample, Sink, fleet, healthy_snapshot, name_of, sample_recorder
 
 
 class Line(NamedTuple):
@@ -54,7 +54,9 @@ def scrape(
     sample: Sample, clock: FakeClock, recorder: AuditRecorder | None = None, **state: Any
 ) -> list[Line]:
     of_daemon = sample.state(clock, **state)
-    metrics = MetricsCollector(of_daemon, recorder or heard(clock), OverviewCache(of_daemon))
+    metrics = MetricsCollector(
+        of_daemon, recorder or sample_recorder(clock), OverviewCache(of_daemon)
+    )
     return list(lines(metrics.render().decode()))
 
 
@@ -117,7 +119,7 @@ def test_without_proc_only_the_process_metrics_are_missing(
 
 def test_times_are_absolute(clock: FakeClock) -> None:
     sample = Sample()
-    sample.add(of(0, age=10 * DAY))
+    sample.add(healthy_snapshot(0, age=10 * DAY))
     found = scrape(sample, clock)
     name = name_of(0)
     born = NOW - 10 * DAY
@@ -147,7 +149,7 @@ def test_more_targets_than_the_cap_are_counted_and_the_worst_keep_their_series(
     clock: FakeClock,
 ) -> None:
     sample = fleet(MAX_TARGETS_WITH_SERIES + 200)
-    sample.unreachable(of(1199).target, "vault: no route")
+    sample.unreachable(healthy_snapshot(1199).target, "vault: no route")
     found = scrape(sample, clock)
     named = {line.labels["target"] for line in found if "target" in line.labels}
     assert len(named) == MAX_TARGETS_WITH_SERIES
@@ -196,7 +198,7 @@ def test_rules_of_the_first_release_see_that_a_daemon_works(clock: FakeClock) ->
 
 def test_steps_and_failures_of_the_audit_trail_are_counted(clock: FakeClock) -> None:
     sink = Sink()
-    recorder = heard(clock, sink)
+    recorder = sample_recorder(clock, sink)
     found = scrape(fleet(1), clock, recorder)
     assert value(found, "rotator_steps_total", step="key.create", result="done") == 3
     assert value(found, "rotator_steps_total", step="key.disable", result="failed") == 1
@@ -216,12 +218,12 @@ def test_steps_and_failures_of_the_audit_trail_are_counted(clock: FakeClock) -> 
 
 def test_odd_names_do_not_break_the_format(clock: FakeClock) -> None:
     sample = Sample()
-    snapshot = of(0)
+    snapshot = healthy_snapshot(0)
     odd = replace(snapshot.target, name='a"b\\c\nd')
     found = Finding(Reason.WRONG_ACCOUNT)
     sample.note(replace(snapshot, target=odd), replace(plan(snapshot, NOW), findings=(found,)))
     state = sample.state(clock)
-    text = MetricsCollector(state, heard(clock), OverviewCache(state)).render().decode()
+    text = MetricsCollector(state, sample_recorder(clock), OverviewCache(state)).render().decode()
     assert 'target="a\\"b\\\\c\\nd"' in text
     list(lines(text))
 

@@ -19,7 +19,7 @@ from rotator.web.page import TARGETS_PER_PAGE, read_stylesheet, stylesheet_filen
 from tests.support.fakes.clock import FakeClock
 from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, plan
 from tests.unit.web.html import Page
-from tests.unit.web.samples import Sample, app, fleet, heard, name_of, of
+from tests.unit.web.samples import Sample, app, fleet, healthy_snapshot, name_of, sample_recorder
 
 
 def shown(sample: Sample, clock: FakeClock, query: str = "", **state: Any) -> Page:
@@ -106,7 +106,7 @@ def test_a_key_past_its_greatest_age_is_overdue_as_soon_as_the_clock_says_so(
     clock: FakeClock,
 ) -> None:
     sample = Sample()
-    seen = of(5, age=44 * DAY)
+    seen = healthy_snapshot(5, age=44 * DAY)
     slow = replace(seen.target, policy=replace(seen.target.policy, every=60 * DAY))
     sample.add(replace(seen, target=slow))
     assert "overdue" not in shown(sample, clock).source
@@ -118,7 +118,7 @@ def test_a_key_past_its_greatest_age_is_overdue_as_soon_as_the_clock_says_so(
 
 def test_a_rotation_that_did_not_come_is_shown_as_late(clock: FakeClock) -> None:
     sample = Sample()
-    sample.add(of(5, age=29 * DAY))
+    sample.add(healthy_snapshot(5, age=29 * DAY))
     clock.advance(DAY + 3 * HOUR)
     page = shown(sample, clock)
     assert page.one("div", "next").text == "3h late"
@@ -127,7 +127,7 @@ def test_a_rotation_that_did_not_come_is_shown_as_late(clock: FakeClock) -> None
 
 def test_the_life_of_keys_is_a_line_of_time(clock: FakeClock) -> None:
     sample = Sample()
-    sample.add(of(0, age=4 * HOUR))
+    sample.add(healthy_snapshot(0, age=4 * HOUR))
     page = shown(sample, clock)
     kinds = [
         name
@@ -207,7 +207,7 @@ def test_a_query_with_too_many_parameters_is_refused(clock: FakeClock) -> None:
 
 
 def test_what_stops_the_whole_process_is_said_first(clock: FakeClock) -> None:
-    recorder = heard(clock)
+    recorder = sample_recorder(clock)
     recorder.failing = "no space left"
     state = fleet(3).state(
         clock,
@@ -237,13 +237,13 @@ def test_where_nothing_can_be_changed_the_page_is_not_green(clock: FakeClock) ->
 
 def test_a_rotation_that_is_late_is_not_announced_as_the_next(clock: FakeClock) -> None:
     sample = Sample()
-    sample.add(of(5, age=31 * DAY))
-    sample.add(of(6, age=20 * DAY))
+    sample.add(healthy_snapshot(5, age=31 * DAY))
+    sample.add(healthy_snapshot(6, age=20 * DAY))
     assert f"Next rotation: {name_of(6)} in 10d." in shown(sample, clock).source
 
 
 def test_the_next_rotation_has_the_zone_of_its_schedule(clock: FakeClock) -> None:
-    sample, seen = Sample(), of(6, age=20 * DAY)
+    sample, seen = Sample(), healthy_snapshot(6, age=20 * DAY)
     policy = replace(seen.target.policy, timezone=ZoneInfo("Asia/Kolkata"))
     sample.add(replace(seen, target=replace(seen.target, policy=policy)))
     assert re.search(r'title="[-\d]+ \d\d:\d\d Asia/Kolkata"', shown(sample, clock).source)
@@ -252,7 +252,7 @@ def test_the_next_rotation_has_the_zone_of_its_schedule(clock: FakeClock) -> Non
 def test_whatever_stands_in_names_and_messages_is_text(clock: FakeClock) -> None:
     evil = '"><script>alert(1)</script><img src=x onerror=y>'
     sample = Sample()
-    snapshot = of(1)
+    snapshot = healthy_snapshot(1)
     snapshot = replace(
         snapshot, target=replace(snapshot.target, secret=SecretRef(f"secret/{evil}", evil))
     )
@@ -314,7 +314,7 @@ def test_the_last_audit_events_are_shown_the_newest_first(clock: FakeClock) -> N
 def test_what_looks_like_a_credential_in_an_event_is_masked(clock: FakeClock) -> None:
     from rotator.events import Phase, Result, TargetAttention
 
-    recorder = heard(clock)
+    recorder = sample_recorder(clock)
     recorder.append(
         TargetAttention(
             phase=Phase.OUTCOME, op="x/y", target="a", result=Result.FOUND,
@@ -362,7 +362,7 @@ def test_all_text_stands_out_from_what_is_behind_it(scheme: int) -> None:
 def test_the_page_follows_a_new_report(clock: FakeClock) -> None:
     sample = fleet(2)
     state = sample.state(clock)
-    whole = WebApp(state, heard(clock), host="127.0.0.1", page=True)
+    whole = WebApp(state, sample_recorder(clock), host="127.0.0.1", page=True)
     assert asked(whole, "").one("h1").text == "All 2 targets are healthy"
     target = sample.made[name_of(1)]
     sample.unreachable(target, "vault: no route", NOW + MINUTE)

@@ -18,7 +18,7 @@ from rotator.errors import (
 )
 from rotator.wiring import READ_ONLY_COMMANDS, Runtime, create_runtime
 from rotator.wiring.runtime import ReadOnlyAuditSink
-from tests.integration.adapters.openrouter.raw_server import RawServer, answer
+from tests.integration.adapters.openrouter.raw_server import RawServer, send_response
 from tests.support.stand import Stand
 
 
@@ -150,7 +150,7 @@ def test_the_password_of_a_proxy_comes_by_reference(
         create_runtime(stand.config(), mode="check")
     assert "word" not in str(caught.value)
     with RawServer() as proxy:
-        proxy.will(answer(200, {"data": {"total_credits": 5, "total_usage": 2}}))
+        proxy.will(send_response(200, {"data": {"total_credits": 5, "total_usage": 2}}))
         monkeypatch.setenv("WAY", f"http://me:word@{proxy.host_and_port}")
         services = create_runtime(stand.config(), mode="check")
         assert services.issuer.credit() == 3

@@ -82,7 +82,7 @@ def settled(op: str = "c1/disable", result: Result = Result.INTERRUPTED) -> Step
     return StepSettled(phase=Phase.OUTCOME, op=op, target="billing-api", result=result)
 
 
-def notice(detail: str = "The old key is still in use.") -> TargetAttention:
+def attention_event(detail: str = "The old key is still in use.") -> TargetAttention:
     return TargetAttention(
         phase=Phase.OUTCOME,
         op="51aa/attention",
@@ -103,7 +103,7 @@ def seal(torn: bytes) -> TornLineSealed:
     )
 
 
-_WHO: dict[str, Any] = {"target": "billing-api", "reason": "due"}
+_COMMON_FIELDS: dict[str, Any] = {"target": "billing-api", "reason": "due"}
 
 CREATE = KeyCreate(
     phase=Phase.INTENT,
@@ -112,14 +112,14 @@ CREATE = KeyCreate(
     limit=12.5,
     limit_reset="monthly",
     expires_at=START + timedelta(days=60),
-    **_WHO,
+    **_COMMON_FIELDS,
 )
 
 SAMPLES: tuple[Event, ...] = (
     CREATE,
-    KeyVerify(phase=Phase.INTENT, op="7c1e/verify", key_hash=NEW, **_WHO),
-    KeyDisable(phase=Phase.INTENT, op="9a44/disable", key_hash=OLD, **_WHO),
-    KeyEnable(phase=Phase.INTENT, op="b2d0/enable", key_hash=OLD, **_WHO),
+    KeyVerify(phase=Phase.INTENT, op="7c1e/verify", key_hash=NEW, **_COMMON_FIELDS),
+    KeyDisable(phase=Phase.INTENT, op="9a44/disable", key_hash=OLD, **_COMMON_FIELDS),
+    KeyEnable(phase=Phase.INTENT, op="b2d0/enable", key_hash=OLD, **_COMMON_FIELDS),
     KeyLimitSet(
         phase=Phase.INTENT,
         op="40ce/limit",
@@ -127,22 +127,32 @@ SAMPLES: tuple[Event, ...] = (
         limit=12.5,
         limit_reset="monthly",
         include_byok_in_limit=False,
-        **_WHO,
+        **_COMMON_FIELDS,
     ),
     KeyAttach(
-        phase=Phase.INTENT, op="40ce/attach", key_hash=NEW, to="guardrail", id="550e8400", **_WHO
+        phase=Phase.INTENT,
+        op="40ce/attach",
+        key_hash=NEW,
+        to="guardrail",
+        id="550e8400",
+        **_COMMON_FIELDS,
     ),
     KeyDetach(
-        phase=Phase.INTENT, op="40ce/detach", key_hash=OLD, of="provider_key", id="550e8400", **_WHO
+        phase=Phase.INTENT,
+        op="40ce/detach",
+        key_hash=OLD,
+        of="provider_key",
+        id="550e8400",
+        **_COMMON_FIELDS,
     ),
-    KeyDelete(phase=Phase.INTENT, op="e7f3/delete", key_hash=OLD, **_WHO),
+    KeyDelete(phase=Phase.INTENT, op="e7f3/delete", key_hash=OLD, **_COMMON_FIELDS),
     KeyPropagation(
         phase=Phase.OUTCOME,
         op="e7f3/delete-propagation",
         key_hash=OLD,
         result=Result.FOUND,
         propagation_seconds=30.0,
-        **_WHO,
+        **_COMMON_FIELDS,
     ),
     SecretPublish(
         phase=Phase.INTENT,
@@ -151,20 +161,32 @@ SAMPLES: tuple[Event, ...] = (
         path="secret/apps/billing",
         field="OPENROUTER_API_KEY",
         base_version=3,
-        **_WHO,
+        **_COMMON_FIELDS,
     ),
     SecretWithdraw(
-        phase=Phase.INTENT, op="7c1e/withdraw", path="secret/apps/billing", base_version=4, **_WHO
+        phase=Phase.INTENT,
+        op="7c1e/withdraw",
+        path="secret/apps/billing",
+        base_version=4,
+        **_COMMON_FIELDS,
     ),
     MembersChange(
         phase=Phase.INTENT, op="c55d/members", group="customers", added=2, changed=1, removed=0
     ),
-    HookRun(phase=Phase.INTENT, op="7c1e/published", key_hash=NEW, on="published", **_WHO),
-    SecretFence(
-        phase=Phase.INTENT, op="7c1e/fence", path="secret/apps/billing", base_version=4, **_WHO
+    HookRun(
+        phase=Phase.INTENT, op="7c1e/published", key_hash=NEW, on="published", **_COMMON_FIELDS
     ),
-    LedgerChange(phase=Phase.INTENT, op="7c1e/claim", change="claim", base_version=11, **_WHO),
-    StepSettled(phase=Phase.OUTCOME, op="7c1e/mint", result=Result.NOT_FOUND, **_WHO),
+    SecretFence(
+        phase=Phase.INTENT,
+        op="7c1e/fence",
+        path="secret/apps/billing",
+        base_version=4,
+        **_COMMON_FIELDS,
+    ),
+    LedgerChange(
+        phase=Phase.INTENT, op="7c1e/claim", change="claim", base_version=11, **_COMMON_FIELDS
+    ),
+    StepSettled(phase=Phase.OUTCOME, op="7c1e/mint", result=Result.NOT_FOUND, **_COMMON_FIELDS),
     TargetAttention(
         phase=Phase.OUTCOME,
         op="51aa/attention",
@@ -250,7 +272,9 @@ HISTORY: tuple[Event, ...] = (
     PROCESS_START,
     intent("c1/disable"),
     outcome("c1/disable"),
-    notice("A line \n with \x1b[31mcontrol\x07 characters, ünïcödé and a byte of no text: \udcff."),
+    attention_event(
+        "A line \n with \x1b[31mcontrol\x07 characters, ünïcödé and a byte of no text: \udcff."
+    ),
     intent("c2/disable"),
     intent("c3/disable", None),
     outcome("c2/disable", Result.UNKNOWN),
@@ -260,7 +284,7 @@ HISTORY: tuple[Event, ...] = (
 """A small trail in which everything is in order."""
 
 
-def written(
+def encode_trail(
     events: tuple[Event, ...] = HISTORY, chain: str = "4be1c0de4be1c0de", *, minutes: int = 0
 ) -> bytes:
     """The bytes of a trail with these events, so many minutes apart."""
@@ -277,7 +301,7 @@ def lines_of(data: bytes) -> list[bytes]:
     return list(io.BytesIO(data))
 
 
-def judge(
+def verify_contents(
     *contents: bytes, heads: tuple[str, ...] = (), recording: bool = False
 ) -> VerificationReport:
     """The verdict on files of these contents, which are called a, b, c ..."""
@@ -285,9 +309,9 @@ def judge(
     return verify_audit_trail(files, expected_heads=heads, recording=recording)
 
 
-def judge_paths(*paths: Path) -> VerificationReport:
+def verify_paths(*paths: Path) -> VerificationReport:
     """The verdict on files by their paths, reported by their names."""
-    return judge(*(each.read_bytes() for each in paths))
+    return verify_contents(*(each.read_bytes() for each in paths))
 
 
 def records(path: Path) -> list[dict[str, Any]]:
@@ -304,6 +328,6 @@ def append_after(path: Path, data: bytes, event: Event) -> tuple[bytes, str]:
     return path.read_bytes(), head
 
 
-def kinds(report: VerificationReport) -> list[tuple[str, AuditFindingKind]]:
+def finding_kinds(report: VerificationReport) -> list[tuple[str, AuditFindingKind]]:
     """Where something was found, and what."""
     return [(f"{each.file}:{each.line}", each.kind) for each in report.findings]

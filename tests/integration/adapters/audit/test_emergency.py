@@ -14,11 +14,11 @@ from rotator.errors import AuditUnavailableError
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 from tests.integration.adapters.audit.samples import (
     TickingClock,
+    attention_event,
+    finding_kinds,
     intent,
-    judge,
-    kinds,
-    notice,
     outcome,
+    verify_contents,
 )
 from tests.integration.adapters.audit.test_file_sink import file_size_limit
 
@@ -48,7 +48,7 @@ class Emergency:
 
 def test_it_switches_once_and_both_chains_verify(path: Path, clock: TickingClock) -> None:
     it = Emergency(path, clock)
-    it.trail.append(notice())
+    it.trail.append(attention_event())
     head = it.trail.append(intent())
     with file_size_limit(path.stat().st_size):
         it.trail.append(outcome())
@@ -60,13 +60,13 @@ def test_it_switches_once_and_both_chains_verify(path: Path, clock: TickingClock
     assert it.trail.head() == AuditHead(
         FileAuditTrail(path, instance="", clock=clock).head().trail, head
     )
-    saved = judge(b"rotator: save these\n" + it.lines.getvalue(), recording=True)
-    assert (saved.problems, saved.lines, kinds(saved)) == (
+    saved = verify_contents(b"rotator: save these\n" + it.lines.getvalue(), recording=True)
+    assert (saved.problems, saved.lines, finding_kinds(saved)) == (
         (),
         3,
         [("a:2", AuditFindingKind.EARLIER)],
     )
-    file = judge(path.read_bytes(), heads=(head,))
+    file = verify_contents(path.read_bytes(), heads=(head,))
     assert (file.problems, file.lines) == ((), 2)
 
 
@@ -83,9 +83,9 @@ def test_a_file_that_works_again_within_3_seconds_keeps_all(
             path.rmdir()
 
     clock.sleep = mended  # type: ignore[method-assign]
-    it.trail.append(notice())
+    it.trail.append(attention_event())
     assert (it.told, it.lines.getvalue()) == ([], b"")
-    assert judge(path.read_bytes()).lines == 1
+    assert verify_contents(path.read_bytes()).lines == 1
 
 
 def test_a_file_that_cannot_be_opened_leaves_whole_lines(path: Path, clock: TickingClock) -> None:
@@ -94,7 +94,7 @@ def test_a_file_that_cannot_be_opened_leaves_whole_lines(path: Path, clock: Tick
     for event in (intent(), outcome()):
         it.trail.append(event)
     assert "Is a directory" in str(it.told[0])
-    assert judge(it.lines.getvalue(), recording=True).findings == ()
+    assert verify_contents(it.lines.getvalue(), recording=True).findings == ()
 
 
 def test_without_anybody_to_take_the_lines_nothing_may_change(

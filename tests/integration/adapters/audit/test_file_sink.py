@@ -37,21 +37,21 @@ from tests.integration.adapters.audit.samples import (
     HISTORY,
     START,
     TickingClock,
+    attention_event,
+    encode_trail,
+    finding_kinds,
     intent,
-    judge,
-    judge_paths,
-    kinds,
-    notice,
     records,
     settled,
-    written,
+    verify_contents,
+    verify_paths,
 )
 from tests.support.stand import eventually
 
 
 def test_it_is_an_audit_sink(trail: FileAuditTrail) -> None:
     sink: AuditSink = trail
-    head = sink.append(notice())
+    head = sink.append(attention_event())
     assert sink.head().digest == head
     assert len(head) == 64
 
@@ -74,7 +74,7 @@ def test_a_line_is_on_the_disk_before_append_returns(
     trail = FileAuditTrail(path, instance="prod", clock=clock)
     assert synced == [("directory", 0)]
     for _ in range(2):
-        trail.append(notice())
+        trail.append(attention_event())
         assert synced[-1] == ("file", path.stat().st_size)
     assert len(synced) == 3
 
@@ -82,31 +82,31 @@ def test_a_line_is_on_the_disk_before_append_returns(
 def test_another_process_goes_on_with_the_same_chain(path: Path, clock: TickingClock) -> None:
     one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
     for _ in range(3):
-        one.append(notice())
-        other.append(notice())
+        one.append(attention_event())
+        other.append(attention_event())
     assert len({record["chain"] for record in records(path)}) == 1
-    assert judge_paths(path).findings == ()
+    assert verify_paths(path).findings == ()
 
 
 def test_processes_go_on_together_after_a_longer_line_of_the_first_release(
     path: Path, clock: TickingClock
 ) -> None:
     """Its texts had up to 1,000 characters, each of which may need six bytes."""
-    line = written((notice("$"),)).replace(b"$", b"\\u6f22" * 1000)
+    line = encode_trail((attention_event("$"),)).replace(b"$", b"\\u6f22" * 1000)
     assert len(line) > MAX_LINE_BYTES
     path.write_bytes(line)
     daemon, command = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
     daemon.unsettled()
-    command.append(notice())
-    daemon.append(notice())
-    assert judge(path.read_bytes()).findings == ()
+    command.append(attention_event())
+    daemon.append(attention_event())
+    assert verify_contents(path.read_bytes()).findings == ()
 
 
 def test_threads_may_share_one_trail(trail: FileAuditTrail, path: Path) -> None:
     with ThreadPoolExecutor(8) as pool:
-        heads = list(pool.map(lambda _: trail.append(notice()), range(80)))
+        heads = list(pool.map(lambda _: trail.append(attention_event()), range(80)))
     assert len(set(heads)) == 80
-    report = judge(path.read_bytes(), heads=tuple(heads))
+    report = verify_contents(path.read_bytes(), heads=tuple(heads))
     assert report.findings == ()
     assert report.lines == 80
 
@@ -128,20 +128,22 @@ def test_the_events_of_waiting_threads_go_to_the_disk_together(
 
     monkeypatch.setattr(os, "fsync", sync)
     with ThreadPoolExecutor(4) as pool:
-        first = pool.submit(trail.append, notice())
+        first = pool.submit(trail.append, attention_event())
         assert begun.wait(60)
-        others = [pool.submit(trail.append, notice()) for _ in range(3)]
+        others = [pool.submit(trail.append, attention_event()) for _ in range(3)]
     assert len(syncs) == (3 if trouble else 2)  # one more after the lines were taken back
     assert {type(each.exception()) for each in others} == {
         AuditUnavailableError if trouble else NoneType
     }
-    assert judge(path.read_bytes(), heads=(first.result(),)).lines == (1 if trouble else 4)
+    assert verify_contents(path.read_bytes(), heads=(first.result(),)).lines == (
+        1 if trouble else 4
+    )
 
 
 def test_the_trail_is_named_by_host_and_path(trail: FileAuditTrail, path: Path) -> None:
     name = f"{socket.gethostname()}:{path}"
     assert trail.head() == AuditHead(name, GENESIS_DIGEST)
-    head = trail.append(notice())
+    head = trail.append(attention_event())
     assert trail.head() == AuditHead(name, head)
 
 
@@ -151,15 +153,15 @@ def test_the_trail_is_named_by_host_and_path(trail: FileAuditTrail, path: Path) 
 def test_a_renamed_file_is_noticed_and_the_new_one_names_its_head(
     trail: FileAuditTrail, path: Path
 ) -> None:
-    head = trail.append(notice())
+    head = trail.append(attention_event())
     old = path.with_suffix(".1")
     path.rename(old)
-    trail.append(notice())
+    trail.append(attention_event())
     assert (records(path)[0]["prev"], records(path)[0]["seq"]) == (head, 1)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     for order in ((old, path), (path, old)):
-        assert judge_paths(*order).findings == ()
-    assert kinds(judge_paths(path)) == [("a:1", AuditFindingKind.EARLIER)]
+        assert verify_paths(*order).findings == ()
+    assert finding_kinds(verify_paths(path)) == [("a:1", AuditFindingKind.EARLIER)]
 
 
 def test_a_process_that_begins_a_file_continues_the_newest_renamed_one(
@@ -169,12 +171,12 @@ def test_a_process_that_begins_a_file_continues_the_newest_renamed_one(
     files = []
     for number in range(3):
         trail = FileAuditTrail(path, instance="prod", clock=clock)
-        trail.append(notice())
-        trail.append(notice())
+        trail.append(attention_event())
+        trail.append(attention_event())
         trail.close()
         files.append(path.rename(path.with_name(f"{path.name}-{number}")))
-    assert judge_paths(*files).findings == ()
-    assert kinds(judge_paths(files[0], files[2])) == [("b:1", AuditFindingKind.GAP)]
+    assert verify_paths(*files).findings == ()
+    assert finding_kinds(verify_paths(files[0], files[2])) == [("b:1", AuditFindingKind.GAP)]
 
 
 def test_processes_that_share_a_renamed_file_share_the_new_one(
@@ -182,61 +184,61 @@ def test_processes_that_share_a_renamed_file_share_the_new_one(
 ) -> None:
     """Also what one of them wrote after another had looked is named by the new file."""
     one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
-    one.append(notice())
-    head = other.append(notice())
+    one.append(attention_event())
+    head = other.append(attention_event())
     path.rename(path.with_suffix(".1"))
-    one.append(notice())
-    other.append(notice())
+    one.append(attention_event())
+    other.append(attention_event())
     assert records(path)[0]["prev"] == head
     assert [record["seq"] for record in records(path)] == [1, 2]
-    assert judge_paths(path, path.with_suffix(".1")).findings == ()
+    assert verify_paths(path, path.with_suffix(".1")).findings == ()
 
 
 def test_a_new_file_is_not_taken_for_the_old_one_even_if_size_and_time_are_the_same(
     path: Path, clock: TickingClock
 ) -> None:
     one, other = (FileAuditTrail(path, instance="prod", clock=clock) for _ in range(2))
-    one.append(notice())
+    one.append(attention_event())
     old = path.with_suffix(".1")
     path.rename(old)
-    other.append(notice())
+    other.append(attention_event())
     assert path.stat().st_size == old.stat().st_size
     os.utime(path, ns=(0, old.stat().st_mtime_ns))
-    one.append(notice())
+    one.append(attention_event())
     assert [record["seq"] for record in records(path)] == [1, 2]
-    assert judge_paths(old, path).findings == ()
+    assert verify_paths(old, path).findings == ()
 
 
 def test_a_closed_trail_is_opened_again(trail: FileAuditTrail, path: Path) -> None:
-    trail.append(notice())
+    trail.append(attention_event())
     trail.close()
-    trail.append(notice())
+    trail.append(attention_event())
     assert [record["seq"] for record in records(path)] == [1, 2]
 
 
 def test_a_file_that_was_emptied_in_place_goes_on_after_its_old_head(
     trail: FileAuditTrail, path: Path
 ) -> None:
-    head = trail.append(notice())
+    head = trail.append(attention_event())
     copy = path.with_suffix(".1")
     copy.write_bytes(path.read_bytes())
     os.truncate(path, 0)
-    trail.append(notice())
+    trail.append(attention_event())
     assert records(path)[0]["prev"] == head
-    assert judge_paths(copy, path).findings == ()
+    assert verify_paths(copy, path).findings == ()
 
 
 def test_a_renamed_file_with_a_torn_end_is_linked_by_its_last_whole_line(
     trail: FileAuditTrail, path: Path, clock: TickingClock
 ) -> None:
-    head = trail.append(notice())
-    FileAuditTrail(path, instance="prod", clock=clock).append(notice())
+    head = trail.append(attention_event())
+    FileAuditTrail(path, instance="prod", clock=clock).append(attention_event())
     old = path.with_suffix(".1")
     path.rename(old)
     os.truncate(old, old.stat().st_size - 10)
-    trail.append(notice())
+    trail.append(attention_event())
     assert records(path)[0]["prev"] == head
-    assert judge_paths(old, path).findings == ()
+    assert verify_paths(old, path).findings == ()
 
 
 def without_line(path: Path, number: int) -> bytes:
@@ -253,18 +255,20 @@ def without_line(path: Path, number: int) -> bytes:
 def test_a_file_that_was_forged_is_not_carried_on(
     how: str, trail: FileAuditTrail, path: Path, clock: TickingClock
 ) -> None:
-    for event in (notice("one"), notice("two"), notice("three")):
+    for event in (attention_event("one"), attention_event("two"), attention_event("three")):
         head = trail.append(event)
     forged = without_line(path, 3 if how == "cut" else 2)
     if how == "renamed":
         path.unlink()
     path.write_bytes(forged)
     if how == "continued":
-        FileAuditTrail(path, instance="prod", clock=clock).append(notice("of another process"))
+        FileAuditTrail(path, instance="prod", clock=clock).append(
+            attention_event("of another process")
+        )
     trail.unsettled()
-    trail.append(notice("four"))
+    trail.append(attention_event("four"))
     assert records(path)[-1]["prev"] == head, "the line that is no longer there"
-    assert AuditFindingKind.TAMPERED in {each.kind for each in judge_paths(path).problems}
+    assert AuditFindingKind.TAMPERED in {each.kind for each in verify_paths(path).problems}
 
 
 # --- a sink that cannot write --------------------------------------------------------------------
@@ -296,12 +300,12 @@ def test_a_directory_that_vanished_stops_changes_until_it_is_back(tmp_path: Path
     folder.mkdir()
     path = folder / "audit.jsonl"
     trail = FileAuditTrail(path, instance="prod", clock=TickingClock())
-    head = trail.append(notice())
+    head = trail.append(attention_event())
     folder.rename(tmp_path / "moved")
     with pytest.raises(AuditUnavailableError, match="No such file"):
-        trail.append(notice())
+        trail.append(attention_event())
     folder.mkdir()
-    trail.append(notice())
+    trail.append(attention_event())
     assert records(path)[0]["prev"] == head
 
 
@@ -312,8 +316,8 @@ def test_a_directory_that_vanished_stops_changes_until_it_is_back(tmp_path: Path
         b"root",
         b"\0" * 100_000,
         b"x" * MAX_LINE_BYTES * 2,
-        written() + b"x" * MAX_LINE_BYTES * 2,
-        written() + b"a line that somebody wrote\n" * 200,
+        encode_trail() + b"x" * MAX_LINE_BYTES * 2,
+        encode_trail() + b"a line that somebody wrote\n" * 200,
     ],
 )
 def test_a_file_of_something_else_is_left_alone(
@@ -322,7 +326,7 @@ def test_a_file_of_something_else_is_left_alone(
     path.write_bytes(content)
     trail = FileAuditTrail(path, instance="prod", clock=clock)
     with pytest.raises(AuditUnavailableError, match="not an audit trail"):
-        trail.append(notice())
+        trail.append(attention_event())
     assert path.read_bytes() == content
 
 
@@ -336,11 +340,11 @@ def test_a_lock_that_another_process_keeps_stops_changes_and_is_told_once(
             fcntl.flock(other, fcntl.LOCK_EX)
             for _ in range(2):
                 with pytest.raises(AuditUnavailableError, match="held its lock for 10 s") as caught:
-                    trail.append(notice())
+                    trail.append(attention_event())
                 told.append(caught.value.already_logged)
         assert told == [False, True]
-        trail.append(notice())
-        assert judge_paths(path).lines == number
+        trail.append(attention_event())
+        assert verify_paths(path).lines == number
     assert clock.elapsed >= 40
 
 
@@ -364,17 +368,17 @@ def test_threads_wait_for_one_lock_together_and_not_one_after_the_other(
     trail = FileAuditTrail(path, instance="prod", clock=clock)
     with path.open("rb") as other, ThreadPoolExecutor(1) as pool:
         fcntl.flock(other, fcntl.LOCK_EX)
-        first = pool.submit(trail.append, notice())
+        first = pool.submit(trail.append, attention_event())
         assert clock.asleep.wait(60)
         monkeypatch.setattr(trail, "_timeout_seconds", 0.01)
-        for step in (lambda: trail.append(notice()), trail.unsettled):
+        for step in (lambda: trail.append(attention_event()), trail.unsettled):
             with pytest.raises(AuditUnavailableError, match="other threads"):
                 step()
         trail.close()
         fcntl.flock(other, fcntl.LOCK_UN)
         clock.wake.set()
         assert first.result(60) == trail.head().digest
-    assert judge_paths(path).lines == 1
+    assert verify_paths(path).lines == 1
 
 
 @contextmanager
@@ -391,25 +395,25 @@ def file_size_limit(size: int) -> Iterator[None]:
 def test_a_write_that_does_not_fit_is_taken_back_and_stops_the_change(
     trail: FileAuditTrail, path: Path
 ) -> None:
-    head = trail.append(notice())
+    head = trail.append(attention_event())
     before = path.read_bytes()
     for room in (0, 1, 100):
         with (
             file_size_limit(len(before) + room),
             pytest.raises(AuditUnavailableError, match="File too large"),
         ):
-            trail.append(notice())
+            trail.append(attention_event())
         assert path.read_bytes() == before
         assert trail.head().digest == head
-    trail.append(notice())
-    report = judge(path.read_bytes(), heads=(head,))
+    trail.append(attention_event())
+    report = verify_contents(path.read_bytes(), heads=(head,))
     assert (report.findings, report.lines) == ((), 2)
 
 
 def test_a_write_that_cannot_be_taken_back_is_removed_by_the_next(
     trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    trail.append(notice())
+    trail.append(attention_event())
     size = path.stat().st_size
 
     def refuse(fd: int, length: int) -> None:
@@ -418,17 +422,17 @@ def test_a_write_that_cannot_be_taken_back_is_removed_by_the_next(
     with monkeypatch.context() as patched, file_size_limit(size + 50):
         patched.setattr(os, "ftruncate", refuse)
         with pytest.raises(AuditUnavailableError):
-            trail.append(notice())
+            trail.append(attention_event())
     assert path.stat().st_size == size + 50
-    assert kinds(judge_paths(path)) == [("a:2", AuditFindingKind.TORN)]
-    trail.append(notice())
-    assert (judge_paths(path).findings, judge_paths(path).lines) == ((), 2)
+    assert finding_kinds(verify_paths(path)) == [("a:2", AuditFindingKind.TORN)]
+    trail.append(attention_event())
+    assert (verify_paths(path).findings, verify_paths(path).lines) == ((), 2)
 
 
 def test_a_disk_that_fails_to_sync_stops_the_change_and_the_line_is_taken_back(
     trail: FileAuditTrail, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    trail.append(notice())
+    trail.append(attention_event())
     before = path.read_bytes()
 
     def fail(fd: int) -> None:
@@ -437,10 +441,10 @@ def test_a_disk_that_fails_to_sync_stops_the_change_and_the_line_is_taken_back(
     with monkeypatch.context() as patched:
         patched.setattr(os, "fsync", fail)
         with pytest.raises(AuditUnavailableError, match="Input/output error"):
-            trail.append(notice())
+            trail.append(attention_event())
     assert path.read_bytes() == before
-    trail.append(notice())
-    assert judge_paths(path).findings == ()
+    trail.append(attention_event())
+    assert verify_paths(path).findings == ()
 
 
 # --- intents without an outcome ------------------------------------------------------------------
@@ -449,7 +453,7 @@ def test_a_disk_that_fails_to_sync_stops_the_change_and_the_line_is_taken_back(
 def test_the_intents_without_an_outcome_are_found_whoever_wrote_them(
     path: Path, clock: TickingClock
 ) -> None:
-    path.write_bytes(written((*HISTORY, intent("c4/disable"), intent("c5/disable"))))
+    path.write_bytes(encode_trail((*HISTORY, intent("c4/disable"), intent("c5/disable"))))
     trail = FileAuditTrail(path, instance="prod", clock=clock)
     trail.append(intent("c6/delete", None))
     trail.append(settled("c4/disable"))
@@ -463,15 +467,15 @@ def test_the_intents_without_an_outcome_are_found_whoever_wrote_them(
     )
     assert found[0].at > START
     assert found[0].at.tzinfo is not None
-    trail.append(notice())
+    trail.append(attention_event())
 
 
 def test_lines_that_are_no_events_do_not_hide_the_intents_around_them(
     path: Path, clock: TickingClock
 ) -> None:
-    bad = written((intent("c/disable"),)).replace(b"2026-08", b"2026-99")
-    data = written((intent("a/disable"),)) + b'junk\n{"op":[]}\n' + bad
-    path.write_bytes(data + written((intent("b/disable"),)) + b'{"torn')
+    bad = encode_trail((intent("c/disable"),)).replace(b"2026-08", b"2026-99")
+    data = encode_trail((intent("a/disable"),)) + b'junk\n{"op":[]}\n' + bad
+    path.write_bytes(data + encode_trail((intent("b/disable"),)) + b'{"torn')
     trail = FileAuditTrail(path, instance="prod", clock=clock)
     assert [each.op for each in trail.unsettled()] == ["a/disable", "b/disable"]
 
@@ -527,8 +531,8 @@ def test_two_processes_that_are_killed_while_they_write_leave_a_trail_that_verif
             thread.start()
         for thread in pair:
             thread.join()
-    FileAuditTrail(path, instance="prod", clock=SystemClock()).append(notice())
-    report = judge(path.read_bytes(), heads=tuple(promised))
+    FileAuditTrail(path, instance="prod", clock=SystemClock()).append(attention_event())
+    report = verify_contents(path.read_bytes(), heads=tuple(promised))
     assert report.findings == ()
     assert len(promised) >= 6 * 7
     assert report.lines > len(promised)

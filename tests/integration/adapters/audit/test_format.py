@@ -23,7 +23,7 @@ from rotator.adapters.audit.format import (
 )
 from rotator.errors import AuditUnavailableError
 from rotator.events import Event, TargetAttention
-from tests.integration.adapters.audit.samples import CREATE, START, intent, notice
+from tests.integration.adapters.audit.samples import CREATE, START, attention_event, intent
 
 PLACE = ChainPosition("4be1c0de4be1c0de", 6, "ab" * 32)
 
@@ -52,7 +52,7 @@ def test_instants_are_written_in_utc() -> None:
 
 @given(st.text(), st.text())
 def test_no_text_from_outside_can_end_a_line_or_move_a_cursor(detail: str, error: str) -> None:
-    written = line(replace(notice(detail), error=error))
+    written = line(replace(attention_event(detail), error=error))
     assert all(0x20 <= byte < 0x7F for byte in written)
     record = parse_event(written)
     assert record is not None
@@ -61,14 +61,16 @@ def test_no_text_from_outside_can_end_a_line_or_move_a_cursor(detail: str, error
 
 @given(st.text(max_size=4), st.text(max_size=4), st.integers(1, 5000))
 def test_a_line_always_fits_into_a_pipe_as_a_whole(detail: str, error: str, times: int) -> None:
-    event = replace(notice(detail * times), error=error * times, target="\N{GRINNING FACE}" * 128)
+    event = replace(
+        attention_event(detail * times), error=error * times, target="\N{GRINNING FACE}" * 128
+    )
     written = line(event)
     assert len(written) <= MAX_LINE_BYTES
     assert parse_event(written) is not None
 
 
 def test_a_long_text_is_cut_and_the_others_stay_whole() -> None:
-    record = json.loads(line(replace(notice("x" * 5000), key_hash="1f" * 32)))
+    record = json.loads(line(replace(attention_event("x" * 5000), key_hash="1f" * 32)))
     assert record["detail"].endswith("x\N{HORIZONTAL ELLIPSIS}")
     assert record["key_hash"] == "1f" * 32
 
@@ -84,7 +86,7 @@ def test_a_long_text_is_cut_and_the_others_stay_whole() -> None:
 )
 @pytest.mark.parametrize("before", ["", "\n", *("x" * size for size in range(3000, 3100, 9))])
 def test_a_plaintext_does_not_get_in_even_by_accident(plaintext: str, before: str) -> None:
-    event = replace(notice(f"{before} {plaintext}"), error=plaintext, op=plaintext)
+    event = replace(attention_event(f"{before} {plaintext}"), error=plaintext, op=plaintext)
     written = line(event)
     assert plaintext[9:].encode() not in written
     assert parse_event(written) is not None
@@ -100,13 +102,15 @@ def test_hashes_stay_readable() -> None:
         replace(CREATE, limit=math.nan),
         replace(CREATE, limit=math.inf),
         replace(CREATE, expires_at=datetime(2026, 1, 1)),  # noqa: DTZ001
-        TargetAttention(**{f: getattr(notice(), f) for f in ("phase", "op")}, detail=b"bytes"),  # type: ignore[arg-type]
+        TargetAttention(
+            **{f: getattr(attention_event(), f) for f in ("phase", "op")}, detail=b"bytes"
+        ),  # type: ignore[arg-type]
     ],
 )
 def test_an_event_that_the_trail_cannot_hold_stops_its_change_and_leaves_the_file_alone(
     bad: Event, trail: FileAuditTrail, path: Path
 ) -> None:
-    trail.append(notice())
+    trail.append(attention_event())
     before = path.read_bytes()
     with pytest.raises(AuditUnavailableError, match="cannot write"):
         trail.append(bad)

@@ -29,7 +29,14 @@ from rotator.events import (
     TargetAttention,
 )
 from tests.compatibility.stored_state import fixtures_of
-from tests.integration.adapters.audit.samples import NEW, OLD, SAMPLES, START, lines_of, written
+from tests.integration.adapters.audit.samples import (
+    NEW,
+    OLD,
+    SAMPLES,
+    START,
+    encode_trail,
+    lines_of,
+)
 from tests.unit.core.builders import ledger, retiring
 
 DONE: dict[str, Any] = {"phase": Phase.OUTCOME, "result": Result.DONE}
@@ -37,7 +44,7 @@ NEWER = "b1" * 32
 
 
 def told(*events: Event, books: Ledger | None = None, minutes: int = 0) -> list[HistoryEntry]:
-    records = [json.loads(line) for line in lines_of(written(events, minutes=minutes))]
+    records = [json.loads(line) for line in lines_of(encode_trail(events, minutes=minutes))]
     return merge_related_entries(
         build_history_entries(records), {"billing-api": books} if books is not None else {}
     )

@@ -12,7 +12,7 @@ import pytest
 
 from rotator.adapters.audit.reader import AuditHistory, open_audit_history
 from rotator.events import Event, KeyDisable
-from tests.integration.adapters.audit.samples import START, outcome, written
+from tests.integration.adapters.audit.samples import START, encode_trail, outcome
 
 MANY = 3000
 """Events, one a minute: some 1.2 MB."""
@@ -32,7 +32,7 @@ def at(number: int) -> datetime:
 
 
 def test_it_gives_exactly_the_lines_since_then(path: Path) -> None:
-    path.write_bytes(written(events(), minutes=1))
+    path.write_bytes(encode_trail(events(), minutes=1))
     for number in (0, 1, 700, 1501, MANY - 1):
         assert ops(open_audit_history(path, at(number))) == [
             f"c{each}/disable" for each in range(number, MANY)
@@ -42,7 +42,7 @@ def test_it_gives_exactly_the_lines_since_then(path: Path) -> None:
 
 
 def test_a_file_is_searched_not_read(path: Path) -> None:
-    data = written(events(), minutes=1)
+    data = encode_trail(events(), minutes=1)
     # If the whole file were read, these lines would be found: their time is in the future.
     damaged = data[:300_000].replace(b'"ts":"2026', b'"ts":"2099') + data[300_000:]
     path.write_bytes(damaged)
@@ -52,7 +52,7 @@ def test_a_file_is_searched_not_read(path: Path) -> None:
 
 
 def test_renamed_and_packed_files_are_read_in_their_order(path: Path) -> None:
-    whole = written(events(30), minutes=1).splitlines(keepends=True)
+    whole = encode_trail(events(30), minutes=1).splitlines(keepends=True)
     oldest, older, newest = whole[:10], whole[10:20], whole[20:]
     path.with_name("audit.jsonl.2.gz").write_bytes(gzip.compress(b"".join(oldest)))
     path.with_name("audit.jsonl-20260824").write_bytes(b"".join(older))
@@ -70,14 +70,14 @@ def test_renamed_and_packed_files_are_read_in_their_order(path: Path) -> None:
 
 
 def test_torn_and_strange_lines_are_passed_over(path: Path) -> None:
-    lines = written(events(3)).splitlines(keepends=True)
+    lines = encode_trail(events(3)).splitlines(keepends=True)
     path.write_bytes(lines[0] + b"a log line\n" + lines[1] + lines[2][:80])
     assert ops(open_audit_history(path, START)) == ["c0/disable", "c1/disable"]
 
 
 def test_only_some_targets_and_no_bookkeeping(path: Path) -> None:
     other = KeyDisable(phase=outcome().phase, op="x/disable", target="x", result=outcome().result)
-    path.write_bytes(written((outcome(), other)))
+    path.write_bytes(encode_trail((outcome(), other)))
     assert [each["target"] for each in open_audit_history(path, START).read_outcomes({"x"})] == [
         "x"
     ]
@@ -88,7 +88,7 @@ def test_files_that_cannot_be_read_are_named(path: Path) -> None:
     path.mkdir()
     assert open_audit_history(path, START).unreadable_files == {str(path): "Is a directory"}
     path.rmdir()
-    path.write_bytes(written(events(3)))
+    path.write_bytes(encode_trail(events(3)))
     packed = path.with_name("audit.jsonl.1.gz")
     packed.write_bytes(b"not packed")
     found = open_audit_history(path, START)
@@ -110,13 +110,13 @@ def test_a_file_of_the_trail_without_readable_events_is_named(
     path: Path, name: str, convert: Callable[[bytes], bytes], cause: str
 ) -> None:
     file = path.with_name(name)
-    file.write_bytes(convert(written(events(3))))
+    file.write_bytes(convert(encode_trail(events(3))))
     assert cause in open_audit_history(path, START).unreadable_files[str(file)]
 
 
 @pytest.mark.parametrize("damage", [b"Aug 24 host: %b", b"%b junk", b"%.99b"])
 def test_a_damaged_line_is_named_but_a_torn_last_line_is_not(path: Path, damage: bytes) -> None:
-    first, second, third = written(events(3)).splitlines()
+    first, second, third = encode_trail(events(3)).splitlines()
     path.write_bytes(b"\r\n".join([first, second, third[:80]]))
     found = open_audit_history(path, START)
     assert (len(ops(found)), found.unreadable_files) == (2, {})

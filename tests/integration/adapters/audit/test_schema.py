@@ -12,7 +12,7 @@ import pytest
 from rotator.adapters.audit.format import ChainPosition, encode_event, field_names, parse_event
 from rotator.adapters.audit.schema import find_schema_violation
 from rotator.events import EVENT_TYPES, Event, Phase, Result
-from tests.integration.adapters.audit.samples import SAMPLES, START, judge
+from tests.integration.adapters.audit.samples import SAMPLES, START, verify_contents
 from tests.support.paths import ROOT
 
 DOCS = ROOT / "docs"
@@ -49,7 +49,7 @@ def test_the_page_explains_every_result() -> None:
 
 def test_the_examples_of_the_page_are_one_trail_that_verifies() -> None:
     """An example that was not renewed after an event has changed is noticed."""
-    assert judge(EXAMPLES.encode()).findings == ()
+    assert verify_contents(EXAMPLES.encode()).findings == ()
     shown = {each["event"]: each for each in map(json.loads, EXAMPLES.splitlines())}
     for event in EVENT_TYPES:
         if event.name in shown:

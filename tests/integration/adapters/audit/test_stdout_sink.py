@@ -20,12 +20,12 @@ from rotator.ports import AuditSink
 from tests.integration.adapters.audit.samples import (
     HISTORY,
     TickingClock,
+    attention_event,
+    encode_trail,
+    finding_kinds,
     intent,
-    judge,
-    kinds,
     lines_of,
-    notice,
-    written,
+    verify_contents,
 )
 
 
@@ -41,24 +41,24 @@ class Limited(io.BytesIO):
 
 
 def test_each_process_writes_a_chain_of_its_own() -> None:
-    one, other = written(HISTORY, "a" * 16), written(HISTORY, "b" * 16)
+    one, other = encode_trail(HISTORY, "a" * 16), encode_trail(HISTORY, "b" * 16)
     logged = b'{"timestamp":"2026-08-24T03:00:00.000Z","level":"info","event":"started"}\n'
     mixed = b"".join(
         part
         for pair in zip(lines_of(one), lines_of(other), strict=True)
         for part in (*pair, logged)
     )
-    assert judge(mixed, recording=True).findings == ()
-    assert judge(mixed).problems
+    assert verify_contents(mixed, recording=True).findings == ()
+    assert verify_contents(mixed).problems
     lines = lines_of(mixed)
     for gone in range(len(lines) - 3):
-        rest = judge(b"".join(lines[:gone] + lines[gone + 1 :]), recording=True)
+        rest = verify_contents(b"".join(lines[:gone] + lines[gone + 1 :]), recording=True)
         if lines[gone] == logged:
             assert rest.findings == ()
         elif gone < 2:  # the log may have been begun in the middle
-            assert kinds(rest)[0][1] is AuditFindingKind.EARLIER
+            assert finding_kinds(rest)[0][1] is AuditFindingKind.EARLIER
         else:
-            assert kinds(rest)[0][1] is AuditFindingKind.TAMPERED
+            assert finding_kinds(rest)[0][1] is AuditFindingKind.TAMPERED
 
 
 def test_it_is_an_audit_sink_that_remembers_nothing() -> None:
@@ -74,19 +74,19 @@ def test_a_line_that_went_out_in_part_does_not_spoil_the_next(missing: int) -> N
     """An event that lacks only its newline is out."""
     stream = Limited()
     trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
-    size = len(written((notice(),)))
+    size = len(encode_trail((attention_event(),)))
     for _ in range(3):
         stream.room = size + 1  # a newline may come first
-        trail.append(notice())
+        trail.append(attention_event())
         stream.room = max(0, size - missing)
         if missing == 1:
-            trail.append(notice())
+            trail.append(attention_event())
         else:
             with pytest.raises(AuditUnavailableError, match="standard output"):
-                trail.append(notice())
-    report = judge(stream.getvalue(), heads=(trail.head().digest,), recording=True)
+                trail.append(attention_event())
+    report = verify_contents(stream.getvalue(), heads=(trail.head().digest,), recording=True)
     assert report.lines == (6 if missing == 1 else 3)
-    assert [kind for _, kind in kinds(report)] == [AuditFindingKind.TORN] * (
+    assert [kind for _, kind in finding_kinds(report)] == [AuditFindingKind.TORN] * (
         3 if 1 < missing < size else 0
     )
 
@@ -95,10 +95,10 @@ def test_a_closed_pipe_stops_changes() -> None:
     reader, writer = os.pipe()
     with os.fdopen(writer, "wb") as stream:
         trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
-        trail.append(notice())
+        trail.append(attention_event())
         os.close(reader)
         with pytest.raises(AuditUnavailableError, match="Broken pipe"):
-            trail.append(notice())
+            trail.append(attention_event())
 
 
 def test_a_reader_who_takes_nothing_stops_changes_until_he_reads_again(
@@ -109,14 +109,14 @@ def test_a_reader_who_takes_nothing_stops_changes_until_he_reads_again(
     fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, ATOMIC_WRITE_BYTES)
     with os.fdopen(writer, "wb") as stream:
         trail = StreamAuditTrail(stream, instance="prod", clock=SystemClock())
-        trail.append(notice())
+        trail.append(attention_event())
         with pytest.raises(AuditUnavailableError, match="its reader takes nothing"):
-            trail.append(notice())
+            trail.append(attention_event())
         read = os.read(reader, ATOMIC_WRITE_BYTES)
-        head = trail.append(notice())
+        head = trail.append(attention_event())
         read += os.read(reader, ATOMIC_WRITE_BYTES)
     os.close(reader)
-    report = judge(read, heads=(head,), recording=True)
+    report = verify_contents(read, heads=(head,), recording=True)
     assert (report.findings, report.lines) == ((), 2)
 
 
@@ -125,7 +125,7 @@ def test_a_closed_stream_stops_changes() -> None:
     trail = StreamAuditTrail(stream, instance="prod", clock=TickingClock())
     stream.close()
     with pytest.raises(AuditUnavailableError, match="closed"):
-        trail.append(notice())
+        trail.append(attention_event())
 
 
 def test_standard_output_carries_the_trail_and_nothing_is_left_in_its_buffer() -> None:
@@ -137,7 +137,7 @@ def test_standard_output_carries_the_trail_and_nothing_is_left_in_its_buffer() -
         "trail.append(notice()); trail.append(notice()); import os; os._exit(0)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
-    report = judge(done.stdout, recording=True)
+    report = verify_contents(done.stdout, recording=True)
     assert (report.findings, report.lines) == ((), 2)
 
 
@@ -153,6 +153,6 @@ def test_the_lines_of_processes_that_share_a_pipe_never_mix() -> None:
     at_once = [subprocess.Popen([sys.executable, "-c", code], stdout=writer) for _ in range(4)]
     os.close(writer)
     with os.fdopen(reader, "rb") as pipe:
-        report = judge(pipe.read(), recording=True)
+        report = verify_contents(pipe.read(), recording=True)
     assert [each.wait() for each in at_once] == [0] * 4
     assert (report.findings, report.lines) == ((), 1600)

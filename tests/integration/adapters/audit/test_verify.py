@@ -22,19 +22,19 @@ from tests.integration.adapters.audit.samples import (
     START,
     TickingClock,
     append_after,
+    attention_event,
+    encode_trail,
+    finding_kinds,
     intent,
-    judge,
-    judge_paths,
-    kinds,
     lines_of,
-    notice,
     outcome,
     seal,
     settled,
-    written,
+    verify_contents,
+    verify_paths,
 )
 
-VALID = written()
+VALID = encode_trail()
 LINES = lines_of(VALID)
 HEAD = hash_line(LINES[-1].rstrip(b"\n"))
 
@@ -43,7 +43,7 @@ HEAD = hash_line(LINES[-1].rstrip(b"\n"))
 
 
 def test_a_valid_trail_is_found_in_order() -> None:
-    report = judge(VALID, heads=(HEAD,))
+    report = verify_contents(VALID, heads=(HEAD,))
     assert (report.findings, report.lines) == ((), len(HISTORY))
 
 
@@ -67,7 +67,7 @@ def test_a_trail_cut_at_any_byte_is_torn_and_never_tampered_and_the_next_append_
     for cut in {*range(0, len(VALID), 41), *(end + near for end in ends for near in (-1, 0, 1, 2))}:
         data = VALID[:cut]
         whole = data.count(b"\n")
-        report = judge(data)
+        report = verify_contents(data)
         without_events = cut > 0 and report.lines == 0
         assert [each.kind for each in report.problems] == [
             AuditFindingKind.UNREADABLE
@@ -75,8 +75,8 @@ def test_a_trail_cut_at_any_byte_is_torn_and_never_tampered_and_the_next_append_
         torn = [each.line for each in report.findings if each.kind is AuditFindingKind.TORN]
         assert torn in ([], [whole + 1]), cut
 
-        after, head = append_after(path, data, notice())
-        mended = judge(after, heads=(head,))
+        after, head = append_after(path, data, attention_event())
+        mended = verify_contents(after, heads=(head,))
         assert (mended.problems, mended.lines) == ((), whole + 1), cut
         assert after.startswith(b"".join(LINES[:whole])), cut
 
@@ -85,7 +85,7 @@ def test_a_trail_cut_at_any_byte_is_torn_and_never_tampered_and_the_next_append_
 def test_a_changed_byte_is_found_in_its_line_or_the_one_after(offset: int, byte: int) -> None:
     data = bytearray(VALID)
     data[offset] = byte
-    problems = judge(bytes(data), heads=(HEAD,)).problems
+    problems = verify_contents(bytes(data), heads=(HEAD,)).problems
     if bytes(data) == VALID:
         assert problems == ()
         return
@@ -99,7 +99,7 @@ def test_a_changed_byte_is_found_in_its_line_or_the_one_after(offset: int, byte:
 @given(st.data())
 def test_a_line_that_was_removed_is_tampering(data: st.DataObject) -> None:
     index = data.draw(st.integers(0, len(LINES) - 2))
-    first = judge(b"".join(LINES[:index] + LINES[index + 1 :])).problems[0]
+    first = verify_contents(b"".join(LINES[:index] + LINES[index + 1 :])).problems[0]
     assert (first.line, first.kind) == (index + 1, AuditFindingKind.TAMPERED)
 
 
@@ -107,16 +107,16 @@ def test_a_line_that_was_removed_is_tampering(data: st.DataObject) -> None:
 def test_a_line_that_was_inserted_is_tampering(data: st.DataObject) -> None:
     """Whether it is a copy, a line of another trail, a chain's first line or no event at all."""
     index = data.draw(st.integers(0, len(LINES) - 1))
-    other = lines_of(written((notice("forged"),) * 9, chain="f" * 16))
+    other = lines_of(encode_trail((attention_event("forged"),) * 9, chain="f" * 16))
     line = data.draw(st.sampled_from([*LINES, *other, b"{}\n", b"\n", b"x\n"]))
-    first = judge(b"".join([*LINES[:index], line, *LINES[index:]])).problems[0]
+    first = verify_contents(b"".join([*LINES[:index], line, *LINES[index:]])).problems[0]
     assert first.kind is AuditFindingKind.TAMPERED
     assert index + 1 <= first.line <= index + 2
 
 
 @given(st.permutations(range(len(LINES))))
 def test_lines_in_another_order_are_tampering(order: list[int]) -> None:
-    problems = judge(b"".join(LINES[index] for index in order)).problems
+    problems = verify_contents(b"".join(LINES[index] for index in order)).problems
     if order == sorted(order):
         assert problems == ()
         return
@@ -127,15 +127,19 @@ def test_lines_in_another_order_are_tampering(order: list[int]) -> None:
 @pytest.mark.parametrize("kept", range(len(LINES)))
 def test_lines_cut_off_at_the_end_are_missed_if_the_head_is_known(kept: int) -> None:
     data = b"".join(LINES[:kept])
-    assert judge(data).problems == ()
-    assert [each.kind for each in judge(data, heads=(HEAD,)).problems] == [AuditFindingKind.CUT]
+    assert verify_contents(data).problems == ()
+    assert [each.kind for each in verify_contents(data, heads=(HEAD,)).problems] == [
+        AuditFindingKind.CUT
+    ]
 
 
 def test_every_line_is_as_good_a_head_as_the_last_one() -> None:
     heads = tuple(hash_line(line.rstrip(b"\n")) for line in LINES)
-    assert judge(VALID, heads=(GENESIS_DIGEST, *heads)).findings == ()
-    assert kinds(judge(VALID, heads=(*heads, "ab" * 32))) == [("a:0", AuditFindingKind.CUT)]
-    assert kinds(judge(heads=heads[:1])) == [(":0", AuditFindingKind.CUT)]
+    assert verify_contents(VALID, heads=(GENESIS_DIGEST, *heads)).findings == ()
+    assert finding_kinds(verify_contents(VALID, heads=(*heads, "ab" * 32))) == [
+        ("a:0", AuditFindingKind.CUT)
+    ]
+    assert finding_kinds(verify_contents(heads=heads[:1])) == [(":0", AuditFindingKind.CUT)]
 
 
 # --- a line that a crash cut short and the first release sealed -----------------------------------
@@ -143,7 +147,7 @@ def test_every_line_is_as_good_a_head_as_the_last_one() -> None:
 
 def sealed(torn: bytes, above: bytes | None = None) -> bytes:
     """A trail with a seal and one more event, below the lines that it seals or others."""
-    *before, closing, last = lines_of(written((*HISTORY, seal(torn), notice())))
+    *before, closing, last = lines_of(encode_trail((*HISTORY, seal(torn), attention_event())))
     return b"".join((*before, torn + b"\n" if above is None else above, closing, last))
 
 
@@ -158,13 +162,13 @@ TORN_LINE = len(HISTORY) + 1
     ids=["cut", "empty", "zeros", "twice", "newlines"],
 )
 def test_a_line_that_the_first_release_sealed_is_torn_and_not_tampered(torn: bytes) -> None:
-    report = judge(sealed(torn))
-    assert kinds(report) == [(f"a:{TORN_LINE}", AuditFindingKind.TORN)]
+    report = verify_contents(sealed(torn))
+    assert finding_kinds(report) == [(f"a:{TORN_LINE}", AuditFindingKind.TORN)]
     assert report.lines == len(HISTORY) + 2
 
 
 def test_a_whole_event_that_only_lacked_its_newline_may_be_sealed() -> None:
-    assert judge(sealed(LINES[-1][:-1], above=b"")).findings == ()
+    assert verify_contents(sealed(LINES[-1][:-1], above=b"")).findings == ()
 
 
 def test_every_byte_of_a_sealed_line_and_its_seal_is_protected() -> None:
@@ -172,7 +176,7 @@ def test_every_byte_of_a_sealed_line_and_its_seal_is_protected() -> None:
     for offset in range(len(b"".join(LINES)), len(SEALED) - len(last)):
         data = bytearray(SEALED)
         data[offset] ^= 1
-        assert judge(bytes(data), heads=(hash_line(last[:-1]),)).problems, offset
+        assert verify_contents(bytes(data), heads=(hash_line(last[:-1]),)).problems, offset
 
 
 @pytest.mark.parametrize(
@@ -188,7 +192,7 @@ def test_every_byte_of_a_sealed_line_and_its_seal_is_protected() -> None:
     ids=["removed", "longer", "inserted below", "inserted above", "twice", "another event"],
 )
 def test_a_seal_covers_only_what_it_sealed(above: bytes) -> None:
-    problems = judge(sealed(CUT_SHORT, above)).problems
+    problems = verify_contents(sealed(CUT_SHORT, above)).problems
     assert {each.kind for each in problems} == {AuditFindingKind.TAMPERED}
     assert TORN_LINE <= problems[0].line <= TORN_LINE + 1
 
@@ -197,9 +201,9 @@ def test_a_seal_covers_only_what_it_sealed(above: bytes) -> None:
 def test_an_event_that_was_cut_short_under_a_forged_seal_is_missed(line: int) -> None:
     """In the middle the next line misses it, at the end the heads that Vault remembers."""
     events = (*HISTORY[:line], seal(CUT_SHORT))
-    *before, forged = lines_of(written(events))
+    *before, forged = lines_of(encode_trail(events))
     data = b"".join((*before, CUT_SHORT + b"\n", forged, *LINES[line + 1 :]))
-    (first, *_) = judge(data, heads=(HEAD,)).problems
+    (first, *_) = verify_contents(data, heads=(HEAD,)).problems
     assert first.kind is (
         AuditFindingKind.CUT if line == len(LINES) - 1 else AuditFindingKind.TAMPERED
     )
@@ -224,52 +228,56 @@ def rotated(folder: Path, *parts: tuple[Event, ...], forget: bool = False) -> li
 
 
 def test_files_are_linked_in_whatever_order_they_are_given(tmp_path: Path) -> None:
-    files = rotated(tmp_path, (notice(),) * 2, (notice(),), (notice(),) * 3)
+    files = rotated(
+        tmp_path, (attention_event(),) * 2, (attention_event(),), (attention_event(),) * 3
+    )
     for order in ((0, 1, 2), (2, 0, 1), (2, 1, 0)):
-        assert judge_paths(*(files[index] for index in order)).findings == ()
-    assert judge(b"".join(each.read_bytes() for each in files)).findings == ()
-    assert judge(b"".join(each.read_bytes() for each in reversed(files))).problems
+        assert verify_paths(*(files[index] for index in order)).findings == ()
+    assert verify_contents(b"".join(each.read_bytes() for each in files)).findings == ()
+    assert verify_contents(b"".join(each.read_bytes() for each in reversed(files))).problems
 
 
 def test_a_missing_file_is_a_gap_but_the_oldest_may_be_gone(tmp_path: Path) -> None:
-    first, second, third = rotated(tmp_path, (notice(),), (notice(),), (notice(),))
-    assert kinds(judge_paths(third, second)) == [("b:1", AuditFindingKind.EARLIER)]
-    assert kinds(judge_paths(third, first)) == [("a:1", AuditFindingKind.GAP)]
+    first, second, third = rotated(
+        tmp_path, (attention_event(),), (attention_event(),), (attention_event(),)
+    )
+    assert finding_kinds(verify_paths(third, second)) == [("b:1", AuditFindingKind.EARLIER)]
+    assert finding_kinds(verify_paths(third, first)) == [("a:1", AuditFindingKind.GAP)]
 
 
 def test_a_cut_end_of_an_older_file_shows_in_the_next(tmp_path: Path) -> None:
-    first, second = rotated(tmp_path, (notice(),) * 3, (notice(),))
+    first, second = rotated(tmp_path, (attention_event(),) * 3, (attention_event(),))
     first.write_bytes(b"".join(lines_of(first.read_bytes())[:-1]))
-    assert kinds(judge_paths(first, second)) == [("b:1", AuditFindingKind.GAP)]
+    assert finding_kinds(verify_paths(first, second)) == [("b:1", AuditFindingKind.GAP)]
 
 
 def test_a_process_that_did_not_see_the_old_file_begins_anew(tmp_path: Path) -> None:
-    files = rotated(tmp_path, (notice(),), (notice(),), forget=True)
-    assert judge_paths(*files).findings == ()
+    files = rotated(tmp_path, (attention_event(),), (attention_event(),), forget=True)
+    assert verify_paths(*files).findings == ()
 
 
 def test_a_second_file_that_goes_on_from_the_same_line_is_noticed(tmp_path: Path) -> None:
     path = tmp_path / "audit.jsonl"
     true, forged = (FileAuditTrail(path, instance="prod", clock=TickingClock()) for _ in range(2))
-    true.append(notice())
+    true.append(attention_event())
     for number, trail in enumerate((true, forged)):
         path.rename(tmp_path / f"audit.{number}")
-        trail.append(notice())
+        trail.append(attention_event())
     path.rename(tmp_path / "audit.2")
     (tmp_path / "audit.1").rename(path)  # `forged` never saw it
-    report = judge_paths(tmp_path / "audit.0", path, tmp_path / "audit.2")
+    report = verify_paths(tmp_path / "audit.0", path, tmp_path / "audit.2")
     assert "goes on from the same line" in report.problems[0].detail
 
 
 def test_a_copy_of_a_file_is_noticed() -> None:
-    assert kinds(judge(VALID, VALID)) == [("b:1", AuditFindingKind.TAMPERED)]
+    assert finding_kinds(verify_contents(VALID, VALID)) == [("b:1", AuditFindingKind.TAMPERED)]
 
 
 def test_packed_files_are_read_too(tmp_path: Path) -> None:
     packed = tmp_path / "audit.jsonl.1.gz"
     packed.write_bytes(gzip.compress(VALID))
     plain = tmp_path / "audit.jsonl"
-    plain.write_bytes(written((replace(notice(), op="x"),), "d" * 16))
+    plain.write_bytes(encode_trail((replace(attention_event(), op="x"),), "d" * 16))
     report = verify_audit_trail([(str(path), read_lines(path)) for path in (plain, packed)])
     assert (report.findings, report.lines) == ((), len(HISTORY) + 1)
 
@@ -283,40 +291,43 @@ def test_packed_files_are_read_too(tmp_path: Path) -> None:
         ((intent(),), [("a:1", AuditFindingKind.OPEN)]),
         ((intent(), outcome(), intent()), [("a:3", AuditFindingKind.OPEN)]),
         ((intent(), outcome(), intent(), outcome()), []),
-        ((intent(), notice(), notice()), [("a:1", AuditFindingKind.OPEN)]),
-        ((intent(), notice(), notice(), notice()), [("a:1", AuditFindingKind.UNPAIRED)]),
-        ((intent(), notice(), notice(), notice(), settled()), []),
+        ((intent(), attention_event(), attention_event()), [("a:1", AuditFindingKind.OPEN)]),
+        (
+            (intent(), attention_event(), attention_event(), attention_event()),
+            [("a:1", AuditFindingKind.UNPAIRED)],
+        ),
+        ((intent(), attention_event(), attention_event(), attention_event(), settled()), []),
         ((intent(), outcome(result=Result.UNKNOWN), settled(result=Result.FOUND), settled()), []),
-        ((notice(), outcome()), [("a:2", AuditFindingKind.UNPAIRED)]),
+        ((attention_event(), outcome()), [("a:2", AuditFindingKind.UNPAIRED)]),
         ((outcome(), intent(), outcome()), [("a:1", AuditFindingKind.UNPAIRED)]),
-        ((notice(), settled("elsewhere/mint")), []),
+        ((attention_event(), settled("elsewhere/mint")), []),
     ],
 )
 def test_a_change_has_an_intent_and_then_an_outcome(
     events: tuple[Event, ...], found: list[tuple[str, AuditFindingKind]]
 ) -> None:
-    assert kinds(judge(written(events, minutes=20))) == found
+    assert finding_kinds(verify_contents(encode_trail(events, minutes=20))) == found
 
 
 def test_the_outcome_may_be_in_another_file(tmp_path: Path) -> None:
-    files = rotated(tmp_path, (notice(), intent()), (outcome(), notice()))
+    files = rotated(tmp_path, (attention_event(), intent()), (outcome(), attention_event()))
     for order in (files, files[::-1]):
-        assert judge_paths(*order).findings == ()
-    assert kinds(judge_paths(files[0])) == [("a:2", AuditFindingKind.OPEN)]
-    assert kinds(judge_paths(files[1])) == [("a:1", AuditFindingKind.EARLIER)]
+        assert verify_paths(*order).findings == ()
+    assert finding_kinds(verify_paths(files[0])) == [("a:2", AuditFindingKind.OPEN)]
+    assert finding_kinds(verify_paths(files[1])) == [("a:1", AuditFindingKind.EARLIER)]
 
 
 def test_another_process_may_settle_a_change_in_a_trail_of_its_own() -> None:
-    one = written((notice(), notice(), intent("c1/x")), "a" * 16)
-    other = written((notice(), settled("c1/x")), "b" * 16)
+    one = encode_trail((attention_event(), attention_event(), intent("c1/x")), "a" * 16)
+    other = encode_trail((attention_event(), settled("c1/x")), "b" * 16)
     for order in ((one, other), (other, one)):
-        assert judge(*order, recording=True).findings == ()
+        assert verify_contents(*order, recording=True).findings == ()
 
 
 def test_what_a_process_left_open_on_standard_output_is_never_a_problem() -> None:
-    assert kinds(judge(written((intent(), notice()), minutes=61), recording=True)) == [
-        ("a:1", AuditFindingKind.OPEN)
-    ]
+    assert finding_kinds(
+        verify_contents(encode_trail((intent(), attention_event()), minutes=61), recording=True)
+    ) == [("a:1", AuditFindingKind.OPEN)]
 
 
 # --- events --------------------------------------------------------------------------------------
@@ -325,11 +336,14 @@ def test_what_a_process_left_open_on_standard_output_is_never_a_problem() -> Non
 def chained(payload: bytes) -> bytes:
     """Three lines whose chain is right, whatever else is wrong with the second one."""
     first, place = encode_event(
-        notice(), ChainPosition("4be1c0de4be1c0de", 0, GENESIS_DIGEST), at=START, instance="prod"
+        attention_event(),
+        ChainPosition("4be1c0de4be1c0de", 0, GENESIS_DIGEST),
+        at=START,
+        instance="prod",
     )
     line = payload.replace(b"$PREV", place.head.encode())
     last, _ = encode_event(
-        notice(), ChainPosition(place.chain, 2, hash_line(line)), at=START, instance="prod"
+        attention_event(), ChainPosition(place.chain, 2, hash_line(line)), at=START, instance="prod"
     )
     return b"\n".join((first, line, last, b""))
 
@@ -357,8 +371,8 @@ PAYLOAD, _ = encode_event(
     ],
 )
 def test_a_line_that_rotator_does_not_write_is_named(old: bytes, new: bytes, said: str) -> None:
-    assert judge(chained(PAYLOAD)).problems == ()
-    (problem,) = judge(chained(PAYLOAD.replace(old, new))).problems
+    assert verify_contents(chained(PAYLOAD)).problems == ()
+    (problem,) = verify_contents(chained(PAYLOAD.replace(old, new))).problems
     assert (problem.kind, problem.line) == (AuditFindingKind.INVALID, 2)
     assert said in problem.detail
     assert str(problem).isprintable()
@@ -388,27 +402,31 @@ anything: st.SearchStrategy[object] = (
     st.booleans(),
 )
 def test_no_file_content_breaks_the_verification(lines: list[bytes], recording: bool) -> None:
-    report = judge(b"\n".join(lines), heads=("ab" * 32,), recording=recording)
+    report = verify_contents(b"\n".join(lines), heads=("ab" * 32,), recording=recording)
     assert report.problems
     assert all(str(each).isascii() and str(each).isprintable() for each in report.findings)
     json.dumps(report.to_json(), allow_nan=False)
 
 
 def test_a_file_that_is_not_a_trail_does_not_pass_for_a_torn_one() -> None:
-    assert judge(b'instance = "prod"\n').problems
+    assert verify_contents(b'instance = "prod"\n').problems
 
 
 def test_a_new_file_with_only_a_torn_line_passes_beside_the_files_before_it() -> None:
-    assert kinds(judge(VALID, CUT_SHORT)) == [("b:1", AuditFindingKind.TORN)]
-    assert kinds(judge(VALID, b"junk\n")) == [("b:0", AuditFindingKind.UNREADABLE)]
-    assert kinds(judge(VALID, b"junk\n", recording=True)) == [("b:0", AuditFindingKind.UNREADABLE)]
+    assert finding_kinds(verify_contents(VALID, CUT_SHORT)) == [("b:1", AuditFindingKind.TORN)]
+    assert finding_kinds(verify_contents(VALID, b"junk\n")) == [
+        ("b:0", AuditFindingKind.UNREADABLE)
+    ]
+    assert finding_kinds(verify_contents(VALID, b"junk\n", recording=True)) == [
+        ("b:0", AuditFindingKind.UNREADABLE)
+    ]
 
 
 def test_findings_are_in_the_order_of_files_and_lines() -> None:
     bad = VALID.replace(b"quiet", b"other", 1)
-    other = written((notice(),) * 2, "c" * 16) + b"junk\n"
-    report = judge(bad, other, heads=("ab" * 32,))
-    assert kinds(report) == [
+    other = encode_trail((attention_event(),) * 2, "c" * 16) + b"junk\n"
+    report = verify_contents(bad, other, heads=("ab" * 32,))
+    assert finding_kinds(report) == [
         ("a:3", AuditFindingKind.TAMPERED),
         ("b:0", AuditFindingKind.CUT),
         ("b:3", AuditFindingKind.TAMPERED),

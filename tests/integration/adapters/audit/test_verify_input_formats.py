@@ -12,9 +12,14 @@ import pytest
 from click.testing import CliRunner
 
 from rotator.cli.app import cli
-from tests.integration.adapters.audit.samples import HISTORY, lines_of, notice, written
+from tests.integration.adapters.audit.samples import (
+    HISTORY,
+    attention_event,
+    encode_trail,
+    lines_of,
+)
 
-INTACT = written().decode()
+INTACT = encode_trail().decode()
 LINES = INTACT.splitlines()
 TAMPERED = INTACT.replace("quiet", "other", 1)
 TIME = "2026-08-24T03:00:00.123456789Z"
@@ -89,7 +94,7 @@ def test_lines_that_a_container_runtime_split_are_joined() -> None:
 
 
 def test_an_event_that_quotes_an_event_counts_once() -> None:
-    (line,) = written((notice(LINES[0]),), "b" * 16).decode().splitlines()
+    (line,) = encode_trail((attention_event(LINES[0]),), "b" * 16).decode().splitlines()
     for log_format in LOG_FORMATS.values():
         report = verify(f"{log_format(line)}\n", "--recording")
         assert (report["ok"], report["lines"]) == (True, 1)
@@ -148,7 +153,7 @@ def test_a_damaged_last_event_is_never_skipped(last: str) -> None:
 
 @pytest.mark.parametrize("encodings", [("utf-8", "utf-16"), ("utf-16", "utf-8")])
 def test_events_appended_in_another_encoding_are_not_skipped(encodings: tuple[str, str]) -> None:
-    appended = written(chain="b" * 16).decode()
+    appended = encode_trail(chain="b" * 16).decode()
     report = verify(INTACT.encode(encodings[0]) + appended.encode(encodings[1]), "--recording")
     assert {kind for _, kind in problems(report)} == {"unreadable"}
 
@@ -162,7 +167,7 @@ def test_only_an_incomplete_last_line_is_torn(options: tuple) -> None:
 
 
 def test_consecutive_bad_lines_are_one_finding() -> None:
-    first, *rest = lines_of(written())
+    first, *rest = lines_of(encode_trail())
     report = verify(b"".join([first, b"junk\n" * 30_000, *rest]))
     assert problems(report) == [(2, "tampered")]
     assert "lines 2 to 30001" in report["problems"][0]["detail"]

@@ -23,7 +23,7 @@ HASH = hashlib.sha256(PLAINTEXT.encode()).hexdigest()
 
 
 @dataclass(slots=True)
-class StillClock:
+class FrozenClock:
     """A clock that stands still unless a test sets it; `ticks` are monotonic times to come."""
 
     time: datetime = NOW
@@ -40,7 +40,7 @@ class StillClock:
         self.sleeps.append(seconds)
 
 
-def shown(key_hash: str = HASH, **other: Any) -> dict[str, Any]:
+def key_json(key_hash: str = HASH, **other: Any) -> dict[str, Any]:
     """A key as the API shows it."""
     return {
         "hash": key_hash,
@@ -73,7 +73,7 @@ class Body(httpx.SyncByteStream):
         yield self.data
 
 
-def told(status: int, value: Any, headers: Any = None) -> httpx.Response:
+def mock_response(status: int, value: Any, headers: Any = None) -> httpx.Response:
     """An answer for httpx's own mock transport."""
     data = value if isinstance(value, bytes) else json.dumps(value).encode()
     length = {"content-length": str(len(data))}
@@ -87,15 +87,15 @@ def server() -> Iterator[RawServer]:
 
 
 @pytest.fixture
-def clock() -> StillClock:
-    return StillClock()
+def clock() -> FrozenClock:
+    return FrozenClock()
 
 
 IssuerFor = Callable[..., OpenRouterIssuer]
 
 
 @pytest.fixture
-def issuer_for(clock: StillClock) -> Iterator[IssuerFor]:
+def issuer_for(clock: FrozenClock) -> Iterator[IssuerFor]:
     """Make adapters that wait for nothing, and close them."""
     made: list[OpenRouterIssuer] = []
 

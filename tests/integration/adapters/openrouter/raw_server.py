@@ -15,7 +15,7 @@ from tests.support.loopback import Loopback, Message, Reply, head, raw, read_mes
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class RecordedRequest:
     """A request as it arrived."""
 
     method: str
@@ -29,7 +29,7 @@ class Asked:
         return f"{self.method} {self.path}"
 
 
-def answer(status: int, body: Any = None, headers: Mapping[str, str] | None = None) -> Reply:
+def send_response(status: int, body: Any = None, headers: Mapping[str, str] | None = None) -> Reply:
     """Send a whole answer; a str or bytes is sent as it stands, anything else as JSON."""
     data = body if isinstance(body, bytes) else b""
     if isinstance(body, str):
@@ -49,17 +49,17 @@ def error(
     body: dict[str, Any] = {"error": {"code": status, "message": message}}
     if metadata:
         body["error"]["metadata"] = metadata
-    return answer(status, body, headers)
+    return send_response(status, body, headers)
 
 
 def page(status: int, headers: Mapping[str, str] | None = None) -> Reply:
     """Send a page of HTML, as a proxy in between does."""
-    return answer(
+    return send_response(
         status, "<html><h1>Oh no</h1></html>", {"content-type": "text/html", **(headers or {})}
     )
 
 
-def cut(status: int, body: Any) -> Reply:
+def truncated(status: int, body: Any) -> Reply:
     """Announce a body, send all but its last bytes, and close."""
     data = json.dumps(body).encode()
     return raw(head(status, {"content-length": str(len(data))}) + data[:-5])
@@ -74,7 +74,7 @@ class RawServer(Loopback):
     """Replies in the order given; the last one again and again."""
 
     replies: list[Reply] = field(default_factory=list)
-    asked: list[Asked] = field(default_factory=list)
+    asked: list[RecordedRequest] = field(default_factory=list)
     tls: ssl.SSLContext | None = None
     _news: threading.Condition = field(default_factory=threading.Condition)
 
@@ -104,7 +104,7 @@ class RawServer(Loopback):
             if message is None:
                 return
             with self._news:
-                self.asked.append(_asked(message))
+                self.asked.append(_parse_request(message))
                 reply = self.replies.pop(0) if len(self.replies) > 1 else self.replies[0]
                 self._news.notify_all()
             reply(self, whole)
@@ -115,9 +115,9 @@ class RawServer(Loopback):
         return self.tls.wrap_socket(connection, server_side=True)
 
 
-def _asked(message: Message) -> Asked:
+def _parse_request(message: Message) -> RecordedRequest:
     parts = urlsplit(message.target)
     query = {name: values[0] for name, values in parse_qs(parts.query).items()}
     path = parts.path.removeprefix("/api/v1")
     body = json.loads(message.body) if message.body else None
-    return Asked(message.method, path, query, message.headers, body)
+    return RecordedRequest(message.method, path, query, message.headers, body)

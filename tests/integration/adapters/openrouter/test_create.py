@@ -24,26 +24,26 @@ from tests.integration.adapters.openrouter.conftest import (
     MANAGEMENT,
     PLAINTEXT,
     IssuerFor,
-    shown,
+    key_json,
 )
 from tests.integration.adapters.openrouter.raw_server import (
     RawServer,
-    answer,
-    cut,
     error,
     page,
     reset,
+    send_response,
+    truncated,
 )
 from tests.support.loopback import Reply, drip, hang_up, head, raw, silence
 
 NEW = NewKeySpec(name="a key")
-WHOLE = {"key": PLAINTEXT, "data": shown()}
+WHOLE = {"key": PLAINTEXT, "data": key_json()}
 
 
 def test_a_clean_answer_gives_the_plaintext_and_the_facts(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    server.will(answer(201, WHOLE))
+    server.will(send_response(201, WHOLE))
     minted = issuer.create(NEW)
     assert minted.secret.reveal() == PLAINTEXT
     assert minted.key.hash == HASH
@@ -53,7 +53,7 @@ def test_a_clean_answer_gives_the_plaintext_and_the_facts(
 
 
 def test_what_is_sent_is_complete_and_strict(server: RawServer, issuer: OpenRouterIssuer) -> None:
-    server.will(answer(201, WHOLE, {"set-cookie": "session=1; Path=/"}))
+    server.will(send_response(201, WHOLE, {"set-cookie": "session=1; Path=/"}))
     issuer.create(
         NewKeySpec(
             name="rotator:x",
@@ -91,34 +91,37 @@ def test_what_is_sent_is_complete_and_strict(server: RawServer, issuer: OpenRout
 
 
 ODD: dict[str, tuple[Reply, str]] = {
-    "200 instead of 201": (answer(200, WHOLE), HASH),
-    "no data": (answer(201, {"key": PLAINTEXT}), HASH),
-    "data is null": (answer(201, {"key": PLAINTEXT, "data": None}), HASH),
-    "data is a list": (answer(201, {"key": PLAINTEXT, "data": [1]}), HASH),
-    "a hash that is none": (answer(201, {"key": PLAINTEXT, "data": {"hash": 7}}), HASH),
+    "200 instead of 201": (send_response(200, WHOLE), HASH),
+    "no data": (send_response(201, {"key": PLAINTEXT}), HASH),
+    "data is null": (send_response(201, {"key": PLAINTEXT, "data": None}), HASH),
+    "data is a list": (send_response(201, {"key": PLAINTEXT, "data": [1]}), HASH),
+    "a hash that is none": (send_response(201, {"key": PLAINTEXT, "data": {"hash": 7}}), HASH),
     "the hash of something else": (
-        answer(201, {"key": PLAINTEXT, "data": {"hash": "ab" * 32}}),
+        send_response(201, {"key": PLAINTEXT, "data": {"hash": "ab" * 32}}),
         "ab" * 32,
     ),
     "every field of a wrong type": (
-        answer(201, {"key": PLAINTEXT, "data": {field: [{}] for field in shown()}}),
+        send_response(201, {"key": PLAINTEXT, "data": {field: [{}] for field in key_json()}}),
         HASH,
     ),
-    "an error beside it": (answer(201, {**WHOLE, "error": {"code": 500, "message": "x"}}), HASH),
+    "an error beside it": (
+        send_response(201, {**WHOLE, "error": {"code": 500, "message": "x"}}),
+        HASH,
+    ),
     "bytes that are no text": (
-        answer(
+        send_response(
             201, b'{"key": "' + PLAINTEXT.encode() + b'", "data": {"name": "\xff"}, "x": "\xff"}'
         ),
         HASH,
     ),
     "a number without end": (
-        answer(
+        send_response(
             201, b'{"key": "' + PLAINTEXT.encode() + b'", "data": {"limit": ' + b"9" * 9000 + b"}}"
         ),
         HASH,
     ),
-    "a byte order mark": (answer(201, b"\xef\xbb\xbf" + json.dumps(WHOLE).encode()), HASH),
-    "not announced as json": (answer(201, WHOLE, {"content-type": "text/html"}), HASH),
+    "a byte order mark": (send_response(201, b"\xef\xbb\xbf" + json.dumps(WHOLE).encode()), HASH),
+    "not announced as json": (send_response(201, WHOLE, {"content-type": "text/html"}), HASH),
     "cut behind the body": (
         raw(head(201, {"content-length": "9999"}) + b'{"key": "' + PLAINTEXT.encode() + b'"}'),
         HASH,
@@ -147,7 +150,7 @@ def test_the_plaintext_is_kept_however_odd_the_rest_is(
 def test_limits_that_the_answer_does_not_show_are_not_known(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    server.will(answer(201, {"key": PLAINTEXT, "data": {"hash": HASH}}))
+    server.will(send_response(201, {"key": PLAINTEXT, "data": {"hash": HASH}}))
     minted = issuer.create(NEW)
     assert not minted.key.limits_known
     assert minted.key.created_at is None
@@ -166,31 +169,40 @@ FAULTS: dict[str, tuple[Reply, type[ServiceError]]] = {
     "500": (error(500), OutcomeUnknownError),
     "502 from a proxy": (page(502), OutcomeUnknownError),
     "503 with a delay": (error(503, headers={"retry-after": "5"}), OutcomeUnknownError),
-    "301": (answer(301, {}, {"location": "https://elsewhere.example/keys"}), OutcomeUnknownError),
-    "302": (answer(302, {}, {"location": "/api/v1/keys"}), OutcomeUnknownError),
-    "307": (answer(307, {}, {"location": "/api/v1/keys"}), OutcomeUnknownError),
-    "308": (answer(308, {}, {"location": "/api/v1/keys"}), OutcomeUnknownError),
+    "301": (
+        send_response(301, {}, {"location": "https://elsewhere.example/keys"}),
+        OutcomeUnknownError,
+    ),
+    "302": (send_response(302, {}, {"location": "/api/v1/keys"}), OutcomeUnknownError),
+    "307": (send_response(307, {}, {"location": "/api/v1/keys"}), OutcomeUnknownError),
+    "308": (send_response(308, {}, {"location": "/api/v1/keys"}), OutcomeUnknownError),
     "201 without a key": (
-        answer(201, {"data": {**shown(), "key": PLAINTEXT}}),
+        send_response(201, {"data": {**key_json(), "key": PLAINTEXT}}),
         OutcomeUnknownError,
     ),
-    "201 with an empty key": (answer(201, {"key": ""}), OutcomeUnknownError),
-    "201 with a key of two lines": (answer(201, {"key": "sk-or-v1-a\nb"}), OutcomeUnknownError),
-    "201 with half a surrogate": (answer(201, b'{"key": "\\ud800"}'), OutcomeUnknownError),
-    "201 that is a list": (answer(201, [WHOLE]), OutcomeUnknownError),
-    "201 that is nothing": (answer(201, b""), OutcomeUnknownError),
+    "201 with an empty key": (send_response(201, {"key": ""}), OutcomeUnknownError),
+    "201 with a key of two lines": (
+        send_response(201, {"key": "sk-or-v1-a\nb"}),
+        OutcomeUnknownError,
+    ),
+    "201 with half a surrogate": (send_response(201, b'{"key": "\\ud800"}'), OutcomeUnknownError),
+    "201 that is a list": (send_response(201, [WHOLE]), OutcomeUnknownError),
+    "201 that is nothing": (send_response(201, b""), OutcomeUnknownError),
     "201 that is html": (page(201), OutcomeUnknownError),
-    "201 nested without end": (answer(201, b'{"key":' + b"[" * 200_000), OutcomeUnknownError),
-    "204": (raw(head(204, {})), OutcomeUnknownError),
-    "201 cut": (cut(201, WHOLE), OutcomeUnknownError),
-    "403 cut": (cut(403, {"error": {"code": 403, "message": "x"}}), OutcomeUnknownError),
-    "403 ended by the connection": (raw(head(403, {}) + b'{"error":'), OutcomeUnknownError),
-    "429 cut": (cut(429, {"error": {"code": 429, "message": "x"}}), OutcomeUnknownError),
-    "201 that is compressed, which nobody asked for": (
-        answer(201, gzip.compress(json.dumps(WHOLE).encode()), {"content-encoding": "gzip"}),
+    "201 nested without end": (
+        send_response(201, b'{"key":' + b"[" * 200_000),
         OutcomeUnknownError,
     ),
-    "201 too large": (answer(201, b'{"key":"' + b"x" * 2_000_000), OutcomeUnknownError),
+    "204": (raw(head(204, {})), OutcomeUnknownError),
+    "201 cut": (truncated(201, WHOLE), OutcomeUnknownError),
+    "403 cut": (truncated(403, {"error": {"code": 403, "message": "x"}}), OutcomeUnknownError),
+    "403 ended by the connection": (raw(head(403, {}) + b'{"error":'), OutcomeUnknownError),
+    "429 cut": (truncated(429, {"error": {"code": 429, "message": "x"}}), OutcomeUnknownError),
+    "201 that is compressed, which nobody asked for": (
+        send_response(201, gzip.compress(json.dumps(WHOLE).encode()), {"content-encoding": "gzip"}),
+        OutcomeUnknownError,
+    ),
+    "201 too large": (send_response(201, b'{"key":"' + b"x" * 2_000_000), OutcomeUnknownError),
     "a hang-up": (hang_up(), OutcomeUnknownError),
     "a reset": (reset(), OutcomeUnknownError),
     "no HTTP": (raw(b"SSH-2.0-OpenSSH\r\n\r\n"), OutcomeUnknownError),
@@ -244,7 +256,7 @@ def test_a_refused_create_carries_its_status(server: RawServer, issuer: OpenRout
 
 
 def test_a_redirect_is_named_without_its_query(server: RawServer, issuer: OpenRouterIssuer) -> None:
-    server.will(answer(302, {}, {"location": "https://u:p@login.example/page?token=x"}))
+    server.will(send_response(302, {}, {"location": "https://u:p@login.example/page?token=x"}))
     with pytest.raises(OutcomeUnknownError, match="302") as caught:
         issuer.create(NEW)
     assert "https://login.example/page" in str(caught.value)
@@ -254,7 +266,7 @@ def test_a_redirect_is_named_without_its_query(server: RawServer, issuer: OpenRo
 def test_a_redirect_to_nowhere_is_a_redirect_all_the_same(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    server.will(answer(302, {}, {"location": "http://[nowhere"}))
+    server.will(send_response(302, {}, {"location": "http://[nowhere"}))
     with pytest.raises(OutcomeUnknownError, match="unreadable address"):
         issuer.create(NEW)
 
@@ -271,13 +283,13 @@ def test_a_rate_limited_create_says_for_how_long_writes_pause(
 def test_the_answer_may_hold_what_no_caller_asked_for(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    extra: dict[str, Any] = {**WHOLE, "new": 1, "data": shown(new_field={"a": 1})}
-    server.will(answer(201, extra))
+    extra: dict[str, Any] = {**WHOLE, "new": 1, "data": key_json(new_field={"a": 1})}
+    server.will(send_response(201, extra))
     assert issuer.create(NEW).key.limit == 50.0
 
 
 def test_threads_may_share_one_adapter(server: RawServer, issuer: OpenRouterIssuer) -> None:
-    server.will(*(answer(201, {"key": f"sk-or-v1-{number}"}) for number in range(33)))
+    server.will(*(send_response(201, {"key": f"sk-or-v1-{number}"}) for number in range(33)))
     with ThreadPoolExecutor(8) as pool:
         minted = list(pool.map(lambda _: issuer.create(NEW), range(32)))
     assert len({each.key.hash for each in minted}) == 32

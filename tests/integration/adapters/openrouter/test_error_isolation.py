@@ -31,12 +31,17 @@ from tests.integration.adapters.openrouter.conftest import (
     HASH,
     MANAGEMENT,
     PLAINTEXT,
+    FrozenClock,
     IssuerFor,
-    StillClock,
-    shown,
-    told,
+    key_json,
+    mock_response,
 )
-from tests.integration.adapters.openrouter.raw_server import RawServer, answer, cut, error
+from tests.integration.adapters.openrouter.raw_server import (
+    RawServer,
+    error,
+    send_response,
+    truncated,
+)
 from tests.support.loopback import Reply, hang_up
 
 BASE = "https://openrouter.invalid/api/v1"
@@ -202,11 +207,11 @@ FAULTS: dict[str, Reply] = {
     "a 401 that repeats the keys": error(401, ECHO),
     "a 429 that repeats the keys": error(429, ECHO),
     "a 500 that repeats the keys": error(500, ECHO),
-    "a redirect to a key": answer(302, {}, {"location": f"https://x.example/{MANAGEMENT}"}),
-    "a plaintext that is cut": cut(201, {"key": PLAINTEXT}),
-    "a plaintext in the wrong place": answer(201, {"data": {"key": PLAINTEXT}}),
-    "a plaintext as html": answer(201, f"<p>{PLAINTEXT}</p>"),
-    "a plaintext in a refusal": answer(400, {"key": PLAINTEXT}),
+    "a redirect to a key": send_response(302, {}, {"location": f"https://x.example/{MANAGEMENT}"}),
+    "a plaintext that is cut": truncated(201, {"key": PLAINTEXT}),
+    "a plaintext in the wrong place": send_response(201, {"data": {"key": PLAINTEXT}}),
+    "a plaintext as html": send_response(201, f"<p>{PLAINTEXT}</p>"),
+    "a plaintext in a refusal": send_response(400, {"key": PLAINTEXT}),
     "a hang-up": hang_up(),
 }
 
@@ -254,7 +259,7 @@ def test_a_new_key_of_any_shape_is_masked_where_a_failed_create_quotes_it(
 def test_nothing_prints_the_management_key_or_the_proxys_password(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    server.will(answer(201, {"key": PLAINTEXT, "data": shown()}))
+    server.will(send_response(201, {"key": PLAINTEXT, "data": key_json()}))
     minted = issuer.create(NewKeySpec(name="a"))
     settings = OpenRouterSettings(proxy=lambda: "http://user:CANARYplaintext@127.0.0.1:1")
     printed = repr((issuer, vars(issuer), issuer._client, vars(issuer._client), minted, settings))
@@ -285,7 +290,7 @@ def test_an_unusable_proxy_or_certificate_is_a_configuration_error_without_its_p
     ]
     for each in unusable:
         with pytest.raises(ConfigurationError) as caught:
-            OpenRouterIssuer(OpenRouterSettings(**each), lambda: Secret(MANAGEMENT), StillClock())
+            OpenRouterIssuer(OpenRouterSettings(**each), lambda: Secret(MANAGEMENT), FrozenClock())
         assert_clean(caught.value)
 
 
@@ -298,13 +303,13 @@ def test_the_environment_sets_no_proxy(
             monkeypatch.setenv(name, proxy.url.removesuffix("/api/v1"))
         for name in ("NO_PROXY", "no_proxy"):
             monkeypatch.delenv(name, raising=False)
-        server.will(answer(200, {"data": shown()}))
+        server.will(send_response(200, {"data": key_json()}))
         assert issuer_for(server.url).get(HASH) is not None
         assert proxy.calls == []
 
 
 def test_a_configured_proxy_is_used(server: RawServer, issuer_for: IssuerFor) -> None:
-    server.will(answer(200, {"data": shown()}))
+    server.will(send_response(200, {"data": key_json()}))
     proxy = server.url.removesuffix("/api/v1")
     issuer = issuer_for("http://127.0.0.1:9/api/v1", proxy=lambda: proxy)
     assert issuer.get(HASH) is not None
@@ -318,9 +323,9 @@ JSON = st.recursive(
     ),
     max_leaves=6,
 )
-FIELDS = st.sampled_from([*shown(), "key", "data", "error", "deleted", "is_management_key"])
+FIELDS = st.sampled_from([*key_json(), "key", "data", "error", "deleted", "is_management_key"])
 KEYS = st.dictionaries(FIELDS, JSON | st.just(HASH), max_size=8) | st.builds(
-    lambda other: shown(**other), st.dictionaries(FIELDS, JSON, max_size=3)
+    lambda other: key_json(**other), st.dictionaries(FIELDS, JSON, max_size=3)
 )
 ERRORS = st.fixed_dictionaries(
     {
@@ -362,7 +367,7 @@ HEADERS = st.dictionaries(
 def test_whatever_is_answered_gives_a_value_or_one_of_our_errors(
     issuer_for: IssuerFor, status: int, headers: dict[str, str], body: bytes, call: str
 ) -> None:
-    transport = httpx.MockTransport(lambda _: told(status, body, headers))
+    transport = httpx.MockTransport(lambda _: mock_response(status, body, headers))
     issuer = issuer_for(BASE, transport=transport, timeout=timedelta(seconds=5))
     try:
         result = CALLS[call](issuer)

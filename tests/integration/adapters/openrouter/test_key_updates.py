@@ -15,18 +15,24 @@ from rotator.errors import (
     UnauthorizedError,
 )
 from rotator.secret import Secret
-from tests.integration.adapters.openrouter.conftest import HASH, IssuerFor, StillClock, shown
-from tests.integration.adapters.openrouter.raw_server import RawServer, answer, cut, error, page
+from tests.integration.adapters.openrouter.conftest import HASH, FrozenClock, IssuerFor, key_json
+from tests.integration.adapters.openrouter.raw_server import (
+    RawServer,
+    error,
+    page,
+    send_response,
+    truncated,
+)
 from tests.support.loopback import Reply, hang_up, head, raw, silence
 
 PATCH, GET, DELETE = f"PATCH /keys/{HASH}", f"GET /keys/{HASH}", f"DELETE /keys/{HASH}"
 GONE = error(404, "Resource not found")
-DELETED = answer(200, {"deleted": True})
-REDIRECT = answer(307, {}, {"location": "/elsewhere"})
+DELETED = send_response(200, {"deleted": True})
+REDIRECT = send_response(307, {}, {"location": "/elsewhere"})
 
 
 def key(*, disabled: bool, **other: Any) -> Reply:
-    return answer(200, {"data": shown(disabled=disabled, **other)})
+    return send_response(200, {"data": key_json(disabled=disabled, **other)})
 
 
 OFF, ON = key(disabled=True), key(disabled=False)
@@ -57,7 +63,7 @@ def test_a_clean_enable_needs_no_read(server: RawServer, issuer: OpenRouterIssue
 SETTLED_AS_DONE: dict[str, list[Reply]] = {
     "the answer shows another state": [ON],
     "the answer shows another key": [key(disabled=True, hash="ab" * 32)],
-    "the answer has no data": [answer(200, {})],
+    "the answer has no data": [send_response(200, {})],
     "the answer is html": [page(200)],
     "an empty success": [raw(head(204, {}))],
     "a redirect": [REDIRECT],
@@ -67,7 +73,7 @@ SETTLED_AS_DONE: dict[str, list[Reply]] = {
     "a request time-out": [error(408)],
     "three 500": [error(500)] * 3,
     "three hang-ups": [hang_up()] * 3,
-    "three cut answers": [cut(200, {"data": shown(disabled=True)})] * 3,
+    "three cut answers": [truncated(200, {"data": key_json(disabled=True)})] * 3,
     "a rate limit after a lost answer": [hang_up(), error(429)],
     "a refused management key after a lost answer": [hang_up(), error(401)],
 }
@@ -125,11 +131,11 @@ def test_an_answer_that_contradicts_what_was_asked_leaves_the_outcome_unknown(
 ) -> None:
     server.will(ON)
     assert outcome(issuer.set_disabled, HASH, True) is OutcomeUnknownError
-    server.will(answer(200, {"deleted": False}), OFF)
+    server.will(send_response(200, {"deleted": False}), OFF)
     assert outcome(issuer.delete, HASH) is OutcomeUnknownError
     server.will(hang_up(), ON, ON)
     assert outcome(issuer.set_disabled, HASH, True) is OutcomeUnknownError
-    server.will(hang_up(), answer(200, {"deleted": False}), OFF)
+    server.will(hang_up(), send_response(200, {"deleted": False}), OFF)
     assert outcome(issuer.delete, HASH) is OutcomeUnknownError
 
 
@@ -221,7 +227,7 @@ def test_a_management_key_that_cannot_be_fetched_again_does_not_hide_what_was_se
 
 
 def test_quick_retries_end_with_the_time_out(
-    server: RawServer, issuer: OpenRouterIssuer, clock: StillClock
+    server: RawServer, issuer: OpenRouterIssuer, clock: FrozenClock
 ) -> None:
     server.will(hang_up(), OFF)
     clock.ticks = [0.0, 10.0]  # the first try, the second
@@ -230,7 +236,7 @@ def test_quick_retries_end_with_the_time_out(
 
 
 def test_a_change_that_times_out_is_settled_by_a_read(
-    server: RawServer, impatient: OpenRouterIssuer, clock: StillClock
+    server: RawServer, impatient: OpenRouterIssuer, clock: FrozenClock
 ) -> None:
     server.will(silence())
     clock.ticks = [0.0, 1.0, 0.0, 1.0]  # no time is left for a second try of either

@@ -15,8 +15,19 @@ from hypothesis import strategies as st
 from rotator.adapters.openrouter import OpenRouterIssuer, listing
 from rotator.core.keys.model import IssuedKey, Workspace
 from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
-from tests.integration.adapters.openrouter.conftest import IssuerFor, StillClock, shown, told
-from tests.integration.adapters.openrouter.raw_server import RawServer, answer, cut, error, page
+from tests.integration.adapters.openrouter.conftest import (
+    FrozenClock,
+    IssuerFor,
+    key_json,
+    mock_response,
+)
+from tests.integration.adapters.openrouter.raw_server import (
+    RawServer,
+    error,
+    page,
+    send_response,
+    truncated,
+)
 from tests.support.loopback import Reply
 
 BASE = "https://openrouter.invalid/api/v1"
@@ -40,9 +51,9 @@ class Account:
         self.asked.append(query)
         keys = self.keys[query.get("workspace_id", "")]
         offset = int(query["offset"])
-        data = [shown(hash_of(number)) for number in keys[offset : offset + self.size]]
+        data = [key_json(hash_of(number)) for number in keys[offset : offset + self.size]]
         self.meanwhile(len(self.asked))
-        return told(200, {"data": data})
+        return mock_response(200, {"data": data})
 
     def offsets(self) -> list[int]:
         return [int(query["offset"]) for query in self.asked]
@@ -120,8 +131,8 @@ def test_a_large_account_is_listed_although_keys_come_and_go_all_the_time(
 
 
 def test_a_server_that_ignores_the_offset_is_no_listing(issuer_for: IssuerFor) -> None:
-    data = [shown(hash_of(number)) for number in range(100)]
-    transport = httpx.MockTransport(lambda _: told(200, {"data": data}))
+    data = [key_json(hash_of(number)) for number in range(100)]
+    transport = httpx.MockTransport(lambda _: mock_response(200, {"data": data}))
     with pytest.raises(TransientError, match="repeat"):
         issuer_for(BASE, transport=transport).list_keys(None)
 
@@ -143,14 +154,14 @@ def test_pages_that_never_end_are_no_listing() -> None:
 
 
 def test_a_listing_goes_on_from_its_page_after_a_429_and_waits_twice_as_long_each_time(
-    issuer_for: IssuerFor, clock: StillClock
+    issuer_for: IssuerFor, clock: FrozenClock
 ) -> None:
     account, refusals = Account({"": list(range(350))}), [3, 4, 5, 7]
 
     def handle(request: httpx.Request) -> httpx.Response:
         if len(account.asked) + 1 in refusals:
             account.asked.append(dict(request.url.params))
-            return told(429, {"error": {"code": 429, "message": "Rate limit exceeded"}})
+            return mock_response(429, {"error": {"code": 429, "message": "Rate limit exceeded"}})
         return account.handle(request)
 
     keys = issuer_for(BASE, transport=httpx.MockTransport(handle)).list_keys(None)
@@ -161,14 +172,14 @@ def test_a_listing_goes_on_from_its_page_after_a_429_and_waits_twice_as_long_eac
 
 @pytest.mark.parametrize("after", [{}, {"retry-after": "600"}])
 def test_a_listing_that_would_have_to_wait_for_long_ends(
-    issuer_for: IssuerFor, clock: StillClock, after: dict[str, str]
+    issuer_for: IssuerFor, clock: FrozenClock, after: dict[str, str]
 ) -> None:
     account = Account({"": list(range(350))})
 
     def handle(request: httpx.Request) -> httpx.Response:
         if request.url.params["offset"] == "0":
             return account.handle(request)
-        return told(429, {"error": {"code": 429, "message": "Rate limit exceeded"}}, after)
+        return mock_response(429, {"error": {"code": 429, "message": "Rate limit exceeded"}}, after)
 
     with pytest.raises(TransientError, match="HTTP 429"):
         issuer_for(BASE, transport=httpx.MockTransport(handle)).list_keys(None)
@@ -180,15 +191,21 @@ def test_larger_pages_than_documented_lose_nothing(issuer_for: IssuerFor) -> Non
     assert listed(issuer_for, account) == {hash_of(number) for number in range(700)}
 
 
-GOOD = {"data": [shown()]}
+GOOD = {"data": [key_json()]}
 NO_LISTING: dict[str, tuple[Reply, type[ServiceError]]] = {
-    "an entry without a hash": (answer(200, {"data": [shown(), {"name": "x"}]}), TransientError),
-    "an entry with a bad hash": (answer(200, {"data": [shown(hash="zz" * 32)]}), TransientError),
-    "an entry that is null": (answer(200, {"data": [None]}), TransientError),
-    "no list": (answer(200, {"data": {}}), TransientError),
-    "no data": (answer(200, {}), TransientError),
+    "an entry without a hash": (
+        send_response(200, {"data": [key_json(), {"name": "x"}]}),
+        TransientError,
+    ),
+    "an entry with a bad hash": (
+        send_response(200, {"data": [key_json(hash="zz" * 32)]}),
+        TransientError,
+    ),
+    "an entry that is null": (send_response(200, {"data": [None]}), TransientError),
+    "no list": (send_response(200, {"data": {}}), TransientError),
+    "no data": (send_response(200, {}), TransientError),
     "html": (page(200), TransientError),
-    "cut": (cut(200, GOOD), TransientError),
+    "cut": (truncated(200, GOOD), TransientError),
     "500": (error(500), TransientError),
     "429": (error(429), TransientError),
     "404 of a proxy": (page(404), TransientError),
@@ -210,7 +227,7 @@ def test_a_listing_that_is_not_understood_is_none(
     assert type(caught.value) is kind
 
 
-@pytest.mark.parametrize("reply", [error(404, "Workspace not found"), answer(200, {})])
+@pytest.mark.parametrize("reply", [error(404, "Workspace not found"), send_response(200, {})])
 def test_a_listing_that_fails_names_its_workspace(
     server: RawServer, issuer: OpenRouterIssuer, reply: Reply
 ) -> None:
@@ -232,7 +249,7 @@ def test_every_workspace_is_told_of_whatever_their_number(
         offset = int(request.url.params["offset"])
         numbers = range(count)[offset : offset + size]
         data = [workspace(number) for number in numbers]
-        return told(200, {"data": data, "total_count": count})
+        return mock_response(200, {"data": data, "total_count": count})
 
     issuer = issuer_for(BASE, transport=httpx.MockTransport(handle))
     named = {f"w-{number}": Workspace(f"Workspace {number}") for number in range(count)}
@@ -245,16 +262,16 @@ def test_workspaces_that_never_end_are_no_list(
     monkeypatch.setattr(listing, "MAX_PAGES", 3)
 
     def handle(request: httpx.Request) -> httpx.Response:
-        return told(200, {"data": [workspace(int(request.url.params["offset"]))]})
+        return mock_response(200, {"data": [workspace(int(request.url.params["offset"]))]})
 
     with pytest.raises(TransientError, match="exceeds 3 pages"):
         issuer_for(BASE, transport=httpx.MockTransport(handle)).list_workspaces()
 
 
 NO_WORKSPACES: dict[str, tuple[Reply, type[ServiceError]]] = {
-    "one without an id": (answer(200, {"data": [{"name": "x"}]}), TransientError),
-    "one that is null": (answer(200, {"data": [None]}), TransientError),
-    "no list": (answer(200, {"data": {}}), TransientError),
+    "one without an id": (send_response(200, {"data": [{"name": "x"}]}), TransientError),
+    "one that is null": (send_response(200, {"data": [None]}), TransientError),
+    "no list": (send_response(200, {"data": {}}), TransientError),
     "html": (page(200), TransientError),
     "404 of a proxy": (page(404), TransientError),
     "403": (error(403), RejectedError),

@@ -9,7 +9,7 @@ import pytest
 
 from rotator.adapters.openrouter import OpenRouterIssuer
 from rotator.errors import TransientError
-from tests.integration.adapters.openrouter.conftest import HASH, NOW, StillClock
+from tests.integration.adapters.openrouter.conftest import HASH, NOW, FrozenClock
 from tests.integration.adapters.openrouter.raw_server import RawServer, error, page
 from tests.support.loopback import Reply
 
@@ -74,7 +74,7 @@ def test_the_delay_is_read_wherever_it_stands(
 
 
 def test_a_daily_quota_met_just_before_midnight_ends_at_midnight(
-    server: RawServer, issuer: OpenRouterIssuer, clock: StillClock
+    server: RawServer, issuer: OpenRouterIssuer, clock: FrozenClock
 ) -> None:
     clock.time = datetime(2026, 3, 4, 23, 59, 59, tzinfo=UTC)
     server.will(limited("keys-modify-api-rpd-v2"))

@@ -18,14 +18,20 @@ from tests.integration.adapters.openrouter.conftest import (
     MANAGEMENT,
     PLAINTEXT,
     IssuerFor,
-    shown,
+    key_json,
 )
-from tests.integration.adapters.openrouter.raw_server import RawServer, answer, cut, error, page
+from tests.integration.adapters.openrouter.raw_server import (
+    RawServer,
+    error,
+    page,
+    send_response,
+    truncated,
+)
 from tests.support.loopback import Reply, drip, hang_up, head, raw
 
 
 def data(**other: Any) -> Reply:
-    return answer(200, {"data": shown(**other)})
+    return send_response(200, {"data": key_json(**other)})
 
 
 def found(issuer: OpenRouterIssuer) -> IssuedKey:
@@ -100,9 +106,9 @@ def test_limits_of_an_unknown_shape_are_not_known(
 def test_a_limit_that_is_left_out_is_not_unlimited(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    body = shown()
+    body = key_json()
     del body["limit"]
-    server.will(answer(200, {"data": body}))
+    server.will(send_response(200, {"data": body}))
     assert not found(issuer).limits_known
 
 
@@ -145,9 +151,9 @@ def test_a_key_is_unused_only_if_the_answer_says_so(
 def test_an_answer_without_a_last_use_does_not_say_that_a_key_is_unused(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    body = shown(usage=0, byok_usage=0)
+    body = key_json(usage=0, byok_usage=0)
     del body["last_used_at"]
-    server.will(answer(200, {"data": body}))
+    server.will(send_response(200, {"data": body}))
     assert not found(issuer).never_used
 
 
@@ -200,12 +206,12 @@ def test_a_404_of_the_api_is_absence(server: RawServer, issuer: OpenRouterIssuer
 
 NO_PROOF: dict[str, Reply] = {
     "html": page(404),
-    "cut": cut(404, {"error": {"code": 404, "message": "Resource not found"}}),
-    "another code": answer(404, {"error": {"code": 500, "message": "x"}}),
-    "a code that is text": answer(404, {"error": {"code": "404", "message": "x"}}),
-    "no message": answer(404, {"error": {"code": 404}}),
-    "plain json": answer(404, {"message": "no route"}),
-    "nothing": answer(404, b""),
+    "cut": truncated(404, {"error": {"code": 404, "message": "Resource not found"}}),
+    "another code": send_response(404, {"error": {"code": 500, "message": "x"}}),
+    "a code that is text": send_response(404, {"error": {"code": "404", "message": "x"}}),
+    "no message": send_response(404, {"error": {"code": 404}}),
+    "plain json": send_response(404, {"message": "no route"}),
+    "nothing": send_response(404, b""),
 }
 
 
@@ -229,14 +235,14 @@ MAPPED: dict[str, tuple[Reply, type[ServiceError], int]] = {
     "502 of a proxy": (page(502), TransientError, 3),
     "503 with a short delay": (error(503, headers={"retry-after": "1"}), TransientError, 3),
     "503 with a long delay": (error(503, headers={"retry-after": "20"}), TransientError, 1),
-    "redirect": (answer(302, {}, {"location": "/login"}), TransientError, 1),
+    "redirect": (send_response(302, {}, {"location": "/login"}), TransientError, 1),
     "html instead": (page(200), TransientError, 1),
     "another key": (data(hash="ab" * 32), TransientError, 1),
     "no hash": (data(hash=None), TransientError, 1),
     "disabled or not is not said": (data(disabled=None), TransientError, 1),
-    "cut": (cut(200, {"data": shown()}), TransientError, 3),
+    "cut": (truncated(200, {"data": key_json()}), TransientError, 3),
     "hang-up": (hang_up(), TransientError, 3),
-    "not closed": (answer(200, b'{"data":"' + b"x" * 500_000), TransientError, 1),
+    "not closed": (send_response(200, b'{"data":"' + b"x" * 500_000), TransientError, 1),
     "no HTTP": (raw(b"hello\r\n\r\n"), TransientError, 3),
 }
 
@@ -280,7 +286,7 @@ OWN = {"label": "sk-or-v1-0e6...c96", "is_management_key": False, "expires_at": 
 
 
 def own(**other: Any) -> Reply:
-    return answer(200, {"data": {**OWN, **other}})
+    return send_response(200, {"data": {**OWN, **other}})
 
 
 def test_a_key_is_asked_about_itself_with_itself(
@@ -306,10 +312,10 @@ def test_the_management_key_is_asked_about_itself(
 def test_a_caller_whose_kind_is_not_told_is_taken_for_what_it_is_used_as(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    server.will(answer(200, {"data": {}}))
+    server.will(send_response(200, {"data": {}}))
     assert issuer.whoami(Secret(PLAINTEXT)) == KeySelfInfo(is_management_key=False)
     assert issuer.whoami_management() == KeySelfInfo(is_management_key=True)
-    server.will(answer(200, {"data": {"is_provisioning_key": True}}))
+    server.will(send_response(200, {"data": {"is_provisioning_key": True}}))
     assert issuer.whoami(Secret(PLAINTEXT)) == KeySelfInfo(is_management_key=True)
 
 
@@ -323,7 +329,7 @@ def test_a_key_that_the_api_refuses_is_none(server: RawServer, issuer: OpenRoute
 def test_a_401_of_something_in_between_does_not_condemn_a_key(
     server: RawServer, issuer: OpenRouterIssuer
 ) -> None:
-    for reply in (page(401), cut(401, {"error": {"code": 401, "message": "x"}})):
+    for reply in (page(401), truncated(401, {"error": {"code": 401, "message": "x"}})):
         server.will(reply)
         with pytest.raises(TransientError):
             issuer.whoami(Secret(PLAINTEXT))
@@ -348,7 +354,7 @@ def test_a_403_about_the_management_key_itself_means_that_it_is_refused(
 def test_a_row_without_its_key_list_is_malformed_and_not_open_to_all_keys(
     server: RawServer, issuer: OpenRouterIssuer, kind: AttachmentKind
 ) -> None:
-    server.will(answer(200, {"data": [{"id": "one"}], "total_count": 1}))
+    server.will(send_response(200, {"data": [{"id": "one"}], "total_count": 1}))
     with pytest.raises(TransientError, match="not of the documented shape"):
         issuer.attached(kind, None, 5.0)
 
@@ -411,7 +417,7 @@ def test_an_instant_that_no_wait_could_be_added_to_is_unknown(
 def test_what_is_left_of_the_credit(
     server: RawServer, issuer: OpenRouterIssuer, told: dict[str, float], left: float | None
 ) -> None:
-    server.will(answer(200, {"data": told}))
+    server.will(send_response(200, {"data": told}))
     assert issuer.credit() == left
 
 
@@ -421,6 +427,6 @@ def test_what_is_left_of_the_credit(
 def test_a_credit_of_an_unknown_shape_is_an_error(
     server: RawServer, issuer: OpenRouterIssuer, odd: Any
 ) -> None:
-    server.will(answer(200, {"data": odd}))
+    server.will(send_response(200, {"data": odd}))
     with pytest.raises(ServiceError, match="get credits"):
         issuer.credit()

@@ -11,8 +11,8 @@ import pytest
 
 from rotator.core.keys.model import NewKeySpec
 from rotator.errors import OutcomeUnknownError, TransientError
-from tests.integration.adapters.openrouter.conftest import HASH, PLAINTEXT, IssuerFor, shown
-from tests.integration.adapters.openrouter.raw_server import RawServer, answer
+from tests.integration.adapters.openrouter.conftest import HASH, PLAINTEXT, IssuerFor, key_json
+from tests.integration.adapters.openrouter.raw_server import RawServer, send_response
 from tests.support.loopback import CERTIFICATE, drip, head
 
 NEW = NewKeySpec(name="a key")
@@ -29,7 +29,7 @@ def tls_server() -> Iterator[RawServer]:
 def test_a_configured_certificate_authority_is_trusted(
     tls_server: RawServer, issuer_for: IssuerFor
 ) -> None:
-    tls_server.will(answer(201, {"key": PLAINTEXT, "data": shown()}))
+    tls_server.will(send_response(201, {"key": PLAINTEXT, "data": key_json()}))
     minted = issuer_for(tls_server.url, ca_cert=CERTIFICATE).create(NEW)
     assert minted.key.hash == HASH
 
@@ -37,7 +37,7 @@ def test_a_configured_certificate_authority_is_trusted(
 def test_any_other_is_not_and_then_nothing_is_sent(
     tls_server: RawServer, issuer_for: IssuerFor
 ) -> None:
-    tls_server.will(answer(201, {"key": PLAINTEXT, "data": shown()}))
+    tls_server.will(send_response(201, {"key": PLAINTEXT, "data": key_json()}))
     with pytest.raises(
         TransientError, match=r"certificate is not accepted.*set openrouter.ca_cert"
     ):
@@ -68,7 +68,7 @@ def test_the_keys_of_a_connection_are_written_to_no_file_that_the_environment_na
 ) -> None:
     keys = tmp_path / "keys"
     monkeypatch.setenv("SSLKEYLOGFILE", str(keys))
-    tls_server.will(answer(201, {"key": PLAINTEXT, "data": shown()}))
+    tls_server.will(send_response(201, {"key": PLAINTEXT, "data": key_json()}))
     issuer = issuer_for(tls_server.url, ca_cert=certificate)
     if certificate is None:
         with pytest.raises(TransientError, match="certificate"):
@@ -82,5 +82,5 @@ def test_an_authority_that_this_machine_trusts_is_trusted(
     tls_server: RawServer, issuer_for: IssuerFor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", str(CERTIFICATE))  # where OpenSSL finds the machine's
-    tls_server.will(answer(201, {"key": PLAINTEXT, "data": shown()}))
+    tls_server.will(send_response(201, {"key": PLAINTEXT, "data": key_json()}))
     assert issuer_for(tls_server.url).create(NEW).key.hash == HASH

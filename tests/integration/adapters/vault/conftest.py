@@ -20,7 +20,7 @@ TOKEN = "hvs.CANARYtokenCANARY"
 VALUE = "sk-or-v1-CANARYvalueCANARY"
 
 
-class HandClock:
+class ManualClock:
     """A clock whose monotonic time moves only when a test moves it."""
 
     def __init__(self) -> None:

@@ -16,7 +16,7 @@ DATE = "Wed, 04 Mar 2026 12:00:00 GMT"
 CREATED = "2026-03-04T11:59:59.123456789Z"
 
 
-class Asked(Message):
+class RecordedRequest(Message):
     """A request as Vault would read it."""
 
     __slots__ = ()
@@ -32,7 +32,7 @@ class Asked(Message):
         return f"{self.method} {self.path}" + (f"?{query}" if query else "")
 
 
-def answer(status: int, body: Any = None, **headers: str | None) -> Reply:
+def send_response(status: int, body: Any = None, **headers: str | None) -> Reply:
     """Send a whole answer; bytes are sent as they are, anything else as JSON.
 
     Headers are named with underscores; None leaves one out.
@@ -50,12 +50,14 @@ def answer(status: int, body: Any = None, **headers: str | None) -> Reply:
 
 def errors(status: int, *messages: str, **headers: str | None) -> Reply:
     """Refuse as Vault does."""
-    return answer(status, {"errors": list(messages)}, **headers)
+    return send_response(status, {"errors": list(messages)}, **headers)
 
 
 def page(status: int, **headers: str | None) -> Reply:
     """Send a page of HTML, as a proxy in between does."""
-    return answer(status, b"<html><h1>Oh no</h1></html>", content_type="text/html", **headers)
+    return send_response(
+        status, b"<html><h1>Oh no</h1></html>", content_type="text/html", **headers
+    )
 
 
 def value(version: int, data: Mapping[str, Any] | None, **headers: str | None) -> Reply:
@@ -66,28 +68,30 @@ def value(version: int, data: Mapping[str, Any] | None, **headers: str | None) -
         "deletion_time": "",
         "destroyed": False,
     }
-    return answer(
+    return send_response(
         404 if data is None else 200, {"data": {"data": data, "metadata": metadata}}, **headers
     )
 
 
 def written(version: int, **headers: str | None) -> Reply:
     """Confirm a write."""
-    return answer(200, {"data": {"version": version, "created_time": CREATED}}, **headers)
+    return send_response(200, {"data": {"version": version, "created_time": CREATED}}, **headers)
 
 
-def cut(status: int, body: Any) -> Reply:
+def truncated(status: int, body: Any) -> Reply:
     """Announce a body, send all but its last bytes, and close."""
     data = json.dumps(body).encode()
     return raw(head(status, {"Date": DATE, "Content-Length": str(len(data))}) + data[:-5])
 
 
-def usual(asked: Asked) -> Reply:
+def default_reply(asked: RecordedRequest) -> Reply:
     """What a Vault with KV v2 at ``secret/`` and a valid token says to what goes before a call."""
     if asked.path == "auth/token/lookup-self":
-        return answer(200, {"data": {"ttl": 0, "renewable": False, "policies": ["rotator"]}})
+        return send_response(200, {"data": {"ttl": 0, "renewable": False, "policies": ["rotator"]}})
     if asked.path.startswith("sys/internal/ui/mounts/"):
-        return answer(200, {"data": {"path": "secret/", "type": "kv", "options": {"version": "2"}}})
+        return send_response(
+            200, {"data": {"path": "secret/", "type": "kv", "options": {"version": "2"}}}
+        )
     return errors(404)
 
 
@@ -99,9 +103,9 @@ class RawVault(Loopback):
     """
 
     replies: list[Reply] = field(default_factory=list)
-    scripted: Callable[[Asked], bool] = lambda asked: asked.path.startswith("secret/")
-    respond: Callable[[Asked], Reply] | None = None
-    asked: list[Asked] = field(default_factory=list)
+    scripted: Callable[[RecordedRequest], bool] = lambda asked: asked.path.startswith("secret/")
+    respond: Callable[[RecordedRequest], Reply] | None = None
+    asked: list[RecordedRequest] = field(default_factory=list)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     @property
@@ -123,13 +127,13 @@ class RawVault(Loopback):
             message = read_message(connection)
             if message is None:
                 return
-            asked = Asked(message.method, message.target, message.headers, message.body)
+            asked = RecordedRequest(message.method, message.target, message.headers, message.body)
             with self._lock:
                 self.asked.append(asked)
                 if self.respond is not None:
                     reply = self.respond(asked)
                 elif not self.scripted(asked) or not self.replies:
-                    reply = usual(asked)
+                    reply = default_reply(asked)
                 else:
                     reply = self.replies.pop(0) if len(self.replies) > 1 else self.replies[0]
             reply(self, connection)

@@ -31,7 +31,7 @@ from rotator.adapters.vault.login import (
 from rotator.errors import UnauthorizedError
 from rotator.secret import Secret
 from tests.contract.secret_store_contract import race
-from tests.integration.adapters.vault.conftest import Connect, HandClock
+from tests.integration.adapters.vault.conftest import Connect, ManualClock
 from tests.support.programs import find_program
 from tests.support.servers.vault_server import VaultServer
 
@@ -56,9 +56,9 @@ class Place:
     mount: str
     make: Connect
 
-    def connect(self, login: LoginMethod, clock: HandClock | None = None) -> VaultClient:
+    def connect(self, login: LoginMethod, clock: ManualClock | None = None) -> VaultClient:
         """Return a client, as a process has it at its start."""
-        return self.make(self.address, login, clock=clock or HandClock())
+        return self.make(self.address, login, clock=clock or ManualClock())
 
     def enable(self, kind: str, **settings: object) -> None:
         """Mount a login method and configure it."""
@@ -447,7 +447,7 @@ def test_a_batch_token_is_not_renewed_but_replaced(place: Place, approle: str) -
     place.role(token_ttl="1h", token_type="batch")
     secret = secret_id(place)
     login = AppRoleLogin(lambda: Secret(approle), lambda: secret, place.mount)
-    clock = HandClock()
+    clock = ManualClock()
     client = place.connect(login, clock)
     store = VaultSecretStore(client)
     assert store.read("secret/methods/a").version == 0
@@ -464,7 +464,7 @@ def test_a_token_is_renewed_until_its_last_end_comes_near_and_replaced_then(
 ) -> None:
     secret = secret_id(place)
     login = AppRoleLogin(lambda: Secret(approle), lambda: secret, place.mount)
-    clock = HandClock()
+    clock = ManualClock()
     client = place.connect(login, clock)
     store = VaultSecretStore(client)
     assert store.read("secret/methods/a").version == 0

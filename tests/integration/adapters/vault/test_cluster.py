@@ -18,7 +18,7 @@ from rotator.secret import Secret, SecretFields
 from rotator.wait_budget import WaitBudget
 from sandbox.server import Sandbox
 from tests.e2e.proxy import Answer, Proxy
-from tests.integration.adapters.vault.conftest import Connect, HandClock
+from tests.integration.adapters.vault.conftest import Connect, ManualClock
 from tests.integration.adapters.vault.raw_vault import RawVault, errors, value, written
 from tests.support.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
 
@@ -39,7 +39,7 @@ UNAVAILABLE = {
 }
 
 
-class SkippingClock(HandClock):
+class SkippingClock(ManualClock):
     def sleep(self, seconds: float) -> None:
         self.seconds += seconds
 
@@ -152,7 +152,7 @@ def test_reads_wait_for_a_lagging_standby_to_show_our_own_write(
     for cas, read in enumerate((cluster.read, cluster.metadata, cluster.read)):
         cluster.write("secret/a", FIELDS, cas)
         assert read("secret/a").version == cas + 1
-    assert clock.seconds - HandClock().seconds < 3 * 0.8
+    assert clock.seconds - ManualClock().seconds < 3 * 0.8
 
 
 def test_a_standby_that_lacks_the_version_we_wrote_is_asked_again_but_not_for_a_pruned_one(

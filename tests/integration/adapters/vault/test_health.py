@@ -13,14 +13,14 @@ from rotator.adapters.vault.login import TokenLogin
 from rotator.errors import OutcomeUnknownError, TransientError
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.vault.conftest import Connect
-from tests.integration.adapters.vault.raw_vault import RawVault, answer, errors, page
+from tests.integration.adapters.vault.raw_vault import RawVault, errors, page, send_response
 from tests.support.loopback import Reply, hang_up
 from tests.support.servers.vault_server import VaultServer
 
 
 def health(status: int, **rest: Any) -> Reply:
     document = {"initialized": True, "sealed": False, "standby": False, "version": "1.21.0"}
-    return answer(status, {**document, **rest})
+    return send_response(status, {**document, **rest})
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,14 @@ def test_a_servers_state_is_read_without_a_token(
 
 @pytest.mark.parametrize(
     "reply",
-    [page(200), page(503), hang_up(), errors(500), answer(200, {}), health(501, initialized=False)],
+    [
+        page(200),
+        page(503),
+        hang_up(),
+        errors(500),
+        send_response(200, {}),
+        health(501, initialized=False),
+    ],
 )
 def test_what_is_no_working_vault_is_transient(
     vault: RawVault, connect: Connect, reply: Reply

@@ -17,14 +17,14 @@ from rotator.adapters.vault.login import AppRoleLogin, CertLogin, JwtLogin, Logi
 from rotator.errors import RejectedError, TransientError, UnauthorizedError
 from rotator.secret import Secret, SecretFields
 from tests.contract.secret_store_contract import race
-from tests.integration.adapters.vault.conftest import TOKEN, Connect, HandClock
+from tests.integration.adapters.vault.conftest import TOKEN, Connect, ManualClock
 from tests.integration.adapters.vault.raw_vault import (
-    Asked,
     RawVault,
-    answer,
+    RecordedRequest,
+    default_reply,
     errors,
     page,
-    usual,
+    send_response,
     value,
     written,
 )
@@ -144,7 +144,7 @@ def test_a_token_file_that_an_agent_rewrote_is_read_again_after_a_refusal(
 def test_a_renewable_token_is_prolonged_after_two_thirds_of_its_life(
     real_vault: VaultServer, root: hvac.Client, policy: str, connect: Connect
 ) -> None:
-    token, clock = a_token(root, policy, ttl="1h", period="1h"), HandClock()
+    token, clock = a_token(root, policy, ttl="1h", period="1h"), ManualClock()
     client = connect(real_vault.address, TokenLogin(lambda: Secret(token)), clock=clock)
     store = VaultSecretStore(client)
     store.read("secret/login/renewed")
@@ -208,23 +208,25 @@ class Tokens:
         self.issued += 1
         token = f"hvs.CANARY{self.issued}"
         self.alive = {token}
-        return answer(200, {"auth": self.auth(token, self.ttl)})
+        return send_response(200, {"auth": self.auth(token, self.ttl)})
 
     def auth(self, token: str, ttl: int) -> dict[str, Any]:
         return {"client_token": token, "lease_duration": ttl, "renewable": self.renewable}
 
-    def usually(self, asked: Asked) -> Reply:
+    def usually(self, asked: RecordedRequest) -> Reply:
         if asked.path.endswith("/login"):
             return self.login()
         if asked.headers.get("x-vault-token") not in self.alive:
             return errors(403, *DEAD)
         if asked.path == "auth/token/renew-self" and self.renewed is not None:
-            return answer(200, {"auth": self.auth(asked.headers["x-vault-token"], self.renewed)})
+            return send_response(
+                200, {"auth": self.auth(asked.headers["x-vault-token"], self.renewed)}
+            )
         if asked.path in self.denied:
             return errors(403, "1 error occurred:\n\t* permission denied\n\n")
         if asked.path.startswith("secret/data/"):
             return value(1, {"a": "b"}) if asked.method == "GET" else written(1)
-        return usual(asked)
+        return default_reply(asked)
 
     def count(self, part: str) -> int:
         return sum(part in call for call in self.vault.calls)
@@ -302,7 +304,7 @@ def test_threads_that_wait_for_one_login_share_its_failure(
 def test_a_missing_right_does_not_make_a_login_of_every_call(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
-    clock = HandClock()
+    clock = ManualClock()
     store = VaultSecretStore(connect(vault.address, APPROLE, clock=clock))
     tokens.denied = ("secret/data/no",)
     for _ in range(5):
@@ -318,7 +320,7 @@ def test_a_missing_right_does_not_make_a_login_of_every_call(
 def test_an_approle_token_is_replaced_after_two_thirds_of_its_life_by_one_thread(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
-    clock = HandClock()
+    clock = ManualClock()
     store = VaultSecretStore(connect(vault.address, APPROLE, clock=clock))
     store.read("secret/a")
     clock.seconds += 2401
@@ -329,7 +331,7 @@ def test_an_approle_token_is_replaced_after_two_thirds_of_its_life_by_one_thread
 def test_a_token_is_renewed_in_time_for_as_long_as_it_is_renewed_in_full(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
-    clock = HandClock()
+    clock = ManualClock()
     store = VaultSecretStore(connect(vault.address, APPROLE, clock=clock))
     store.read("secret/a")
     tokens.renewed = 3600
@@ -351,7 +353,7 @@ def test_a_token_is_renewed_in_time_for_as_long_as_it_is_renewed_in_full(
 def test_a_token_that_is_not_renewable_is_replaced_without_asking(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
-    clock = HandClock()
+    clock = ManualClock()
     store = VaultSecretStore(connect(vault.address, APPROLE, clock=clock))
     tokens.renewable = False
     store.read("secret/a")
@@ -363,7 +365,7 @@ def test_a_token_that_is_not_renewable_is_replaced_without_asking(
 def test_a_token_that_no_call_uses_is_kept_alive_by_the_heartbeat(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
-    clock = HandClock()
+    clock = ManualClock()
     client = connect(vault.address, APPROLE, clock=clock)
     tokens.renewed = 3600
     client.stay_logged_in()
@@ -382,7 +384,7 @@ def test_replicas_renew_at_different_times_and_none_after_two_thirds(
     renews_at: int,
 ) -> None:
     monkeypatch.setattr("random.uniform", lambda low, high: high - sooner * (high - low))
-    clock = HandClock()
+    clock = ManualClock()
     client = VaultClient(VaultSettings(vault.address), APPROLE, clock)
     tokens.renewed = 3600
     client.stay_logged_in()
@@ -398,7 +400,7 @@ def test_replicas_renew_at_different_times_and_none_after_two_thirds(
 def test_a_token_file_that_was_written_anew_is_taken_up_before_the_old_token_is_refused(
     vault: RawVault, tokens: Tokens, connect: Connect, tmp_path: Path
 ) -> None:
-    file, clock = tmp_path / "token", HandClock()
+    file, clock = tmp_path / "token", ManualClock()
     tokens.alive = {"old", "new"}
     file.write_text("old")
 
@@ -433,7 +435,7 @@ def test_a_token_file_that_was_written_anew_is_taken_up_before_the_old_token_is_
 def test_a_bad_credential_written_anew_does_not_keep_the_token_from_being_renewed(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
-    clock, stamp = HandClock(), ["good"]
+    clock, stamp = ManualClock(), ["good"]
 
     def secret_id() -> Secret:
         if stamp[0] == "bad":
@@ -480,7 +482,7 @@ def test_the_namespace_goes_with_a_login_as_with_every_call(
     vault: RawVault, tokens: Tokens, auth: LoginMethod
 ) -> None:
     settings = VaultSettings(vault.address, namespace="team-a/eu")
-    client = VaultClient(settings, auth, HandClock())
+    client = VaultClient(settings, auth, ManualClock())
     tokens.renewed = 3600
     VaultSecretStore(client).read("secret/a")
     client.close()
@@ -491,7 +493,7 @@ def test_the_namespace_goes_with_a_login_as_with_every_call(
 def test_a_token_that_ended_unused_is_replaced_before_the_next_call(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
-    clock = HandClock()
+    clock = ManualClock()
     store = VaultSecretStore(connect(vault.address, APPROLE, clock=clock))
     store.read("secret/a")
     clock.seconds += 4000
@@ -503,7 +505,7 @@ def test_a_token_that_ended_unused_is_replaced_before_the_next_call(
 def test_while_a_renewal_fails_the_token_that_still_lives_is_used(
     vault: RawVault, tokens: Tokens, connect: Connect
 ) -> None:
-    clock = HandClock()
+    clock = ManualClock()
     store = VaultSecretStore(connect(vault.address, APPROLE, clock=clock))
     store.read("secret/a")
     vault.respond = lambda asked: (
@@ -533,10 +535,10 @@ def test_while_a_renewal_fails_the_token_that_still_lives_is_used(
         (page(403), TransientError),
         (page(200), TransientError),
         (hang_up(), TransientError),
-        (answer(200, {"auth": None}), TransientError),
-        (answer(200, {"auth": {"client_token": 7}}), TransientError),
-        (answer(200, {"auth": {"client_token": ""}}), TransientError),
-        (answer(307, b"", location="http://elsewhere.invalid/"), RejectedError),
+        (send_response(200, {"auth": None}), TransientError),
+        (send_response(200, {"auth": {"client_token": 7}}), TransientError),
+        (send_response(200, {"auth": {"client_token": ""}}), TransientError),
+        (send_response(307, b"", location="http://elsewhere.invalid/"), RejectedError),
     ],
 )
 def test_a_login_that_fails_says_whether_it_may_succeed_later(

@@ -24,8 +24,15 @@ from rotator.adapters.vault.connection import MAX_ATTEMPTS
 from rotator.adapters.vault.login import TokenLogin
 from rotator.errors import RejectedError, TransientError
 from rotator.secret import Secret, SecretFields
-from tests.integration.adapters.vault.conftest import Connect, HandClock
-from tests.integration.adapters.vault.raw_vault import Asked, RawVault, answer, errors, page, value
+from tests.integration.adapters.vault.conftest import Connect, ManualClock
+from tests.integration.adapters.vault.raw_vault import (
+    RawVault,
+    RecordedRequest,
+    errors,
+    page,
+    send_response,
+    value,
+)
 from tests.support.loopback import Reply
 from tests.support.servers.vault_server import VaultServer
 
@@ -175,10 +182,10 @@ def test_a_mount_that_does_not_exist_is_no_absent_secret(
 def test_an_engine_in_a_namespace_below_ours_is_found(vault: RawVault, named: str) -> None:
     """Vault Enterprise and OpenBao name it with all its namespaces, one without them with its own name."""
 
-    def respond(asked: Asked) -> Reply:
+    def respond(asked: RecordedRequest) -> Reply:
         if asked.path.startswith("sys/internal/ui/mounts/"):
             found = {"path": named, "type": "kv", "options": {"version": "2"}}
-            return answer(200, {"data": found})
+            return send_response(200, {"data": found})
         return (
             value(1, {"a": "1"}) if asked.path == "team-a/kv/data/app" else errors(404, "no route")
         )
@@ -206,12 +213,12 @@ def test_a_mount_is_asked_for_once_however_many_paths_it_has(
 def test_where_vault_does_not_say_the_first_segment_is_the_mount_for_a_while(
     vault: RawVault, connect: Connect
 ) -> None:
-    clock = HandClock()
+    clock = ManualClock()
     store = VaultSecretStore(connect(vault.address, clock=clock))
     vault.respond = lambda asked: (
         errors(403, "preflight capability check returned 403")
         if "mounts" in asked.path
-        else answer(200, {"data": {"ttl": 0}})
+        else send_response(200, {"data": {"ttl": 0}})
         if "lookup" in asked.path
         else errors(404)
     )
@@ -228,7 +235,9 @@ def test_a_mount_that_cannot_be_asked_for_now_is_not_guessed(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
     vault.scripted = lambda asked: "mounts" in asked.path
-    elsewhere = answer(200, {"data": {"path": "other/", "type": "kv", "options": {"version": "2"}}})
+    elsewhere = send_response(
+        200, {"data": {"path": "other/", "type": "kv", "options": {"version": "2"}}}
+    )
     sealed = errors(503, "Vault is sealed")
     for reply in (page(404), sealed, elsewhere):
         vault.will(reply)

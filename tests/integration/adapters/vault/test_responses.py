@@ -23,10 +23,10 @@ from tests.integration.adapters.vault.raw_vault import (
     CREATED,
     DATE,
     RawVault,
-    answer,
-    cut,
     errors,
     page,
+    send_response,
+    truncated,
     value,
     written,
 )
@@ -38,7 +38,7 @@ FIELDS = SecretFields({"KEY": VALUE})
 
 NOT_UNDERSTOOD: dict[str, Reply] = {
     "nothing at all": hang_up(),
-    "a cut answer": cut(200, {"data": {"version": 3, "created_time": CREATED}}),
+    "a cut answer": truncated(200, {"data": {"version": 3, "created_time": CREATED}}),
     "not HTTP": raw(b"SSH-2.0-OpenSSH_9.2\r\n"),
     "silence": silence(),
     "a dripping body": drip(head(200, {"Date": DATE, "Content-Length": "999999"}), b" "),
@@ -50,16 +50,16 @@ NOT_UNDERSTOOD: dict[str, Reply] = {
     "a page with 404": page(404),
     "a page with 429": page(429),
     "a page with 503": page(503),
-    "another API's 404": answer(404, {"message": "no Route matched with those values"}),
-    "another API's 200": answer(200, {"message": "hello"}),
-    "a 200 without data": answer(200, {"data": None}),
-    "versions without their times": answer(
+    "another API's 404": send_response(404, {"message": "no Route matched with those values"}),
+    "another API's 200": send_response(200, {"message": "hello"}),
+    "a 200 without data": send_response(200, {"data": None}),
+    "versions without their times": send_response(
         200, {"data": {"current_version": 1, "versions": {"1": {}}, "metadata": {"version": 1}}}
     ),
-    "an empty 200": answer(200, b""),
-    "a list": answer(200, [1, 2]),
-    "broken compression": answer(200, b"not gzip", content_encoding="gzip"),
-    "deeply nested JSON": answer(200, b"[" * 100_000),
+    "an empty 200": send_response(200, b""),
+    "a list": send_response(200, [1, 2]),
+    "broken compression": send_response(200, b"not gzip", content_encoding="gzip"),
+    "deeply nested JSON": send_response(200, b"[" * 100_000),
     "a failure": errors(500, "internal error"),
     "a bad gateway": errors(502, "bad gateway"),
     "a gateway timeout": page(504),
@@ -124,7 +124,7 @@ NOTHING_HAPPENED: dict[str, tuple[Reply, type[ServiceError]]] = {
 OF_A_STANDBY: dict[str, tuple[Reply, type[ServiceError]]] = {
     "sealed": (errors(503, "Vault is sealed"), TransientError),
     "no active node": (errors(503, "no active Vault instance found"), TransientError),
-    "a redirect": (answer(307, b"", location="http://127.0.0.1:1/v1/x?y=z"), RejectedError),
+    "a redirect": (send_response(307, b"", location="http://127.0.0.1:1/v1/x?y=z"), RejectedError),
     "a redirect in JSON": (errors(302, location="/ui"), RejectedError),
 }
 
@@ -177,11 +177,11 @@ def test_a_redirect_names_where_it_points_and_takes_nothing_there(
     vault: RawVault, store: VaultSecretStore, connect: Connect
 ) -> None:
     with RawVault() as elsewhere:
-        vault.will(answer(307, b"", location=f"{elsewhere.address}/v1/secret/data/a"))
+        vault.will(send_response(307, b"", location=f"{elsewhere.address}/v1/secret/data/a"))
         with pytest.raises(RejectedError) as caught:
             store.read("secret/a")
         assert elsewhere.address in str(caught.value)
-        vault.will(answer(307, b"", location=f"{elsewhere.address}/v1/secret/data/a"))
+        vault.will(send_response(307, b"", location=f"{elsewhere.address}/v1/secret/data/a"))
         with pytest.raises(OutcomeUnknownError):
             store.write("secret/a", FIELDS, cas=0)
         assert elsewhere.asked == []
@@ -192,7 +192,7 @@ def test_an_answer_without_end_is_given_up(
     vault: RawVault, store: VaultSecretStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rotator.adapters.vault.connection.MAX_RESPONSE_BYTES", 1000)
-    vault.will(answer(200, b" " * 1001))
+    vault.will(send_response(200, b" " * 1001))
     with pytest.raises(TransientError):
         store.read("secret/a")
 
@@ -290,9 +290,9 @@ def test_a_lost_answer_is_settled_by_who_made_the_version(
     "reply",
     [
         written(7),
-        answer(200, {"data": {"version": 3}}),
-        answer(200, {"data": None}),
-        answer(204, b""),
+        send_response(200, {"data": {"version": 3}}),
+        send_response(200, {"data": None}),
+        send_response(204, b""),
     ],
     ids=["another number", "no time", "no data", "no content"],
 )
@@ -324,7 +324,7 @@ def test_a_version_is_live_until_its_deletion_time(
         "deletion_time": deletion_time,
         "destroyed": destroyed,
     }
-    vault.will(answer(200, {"data": {"current_version": 4, "versions": {"4": version}}}))
+    vault.will(send_response(200, {"data": {"current_version": 4, "versions": {"4": version}}}))
     metadata = store.metadata("secret/a")
     assert (metadata.version, metadata.live) == (4, live)
     assert metadata.vault_time == datetime(2026, 3, 4, 12, tzinfo=UTC)
@@ -333,7 +333,7 @@ def test_a_version_is_live_until_its_deletion_time(
 def test_metadata_that_was_made_before_any_version_counts_as_none(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
-    vault.will(answer(200, {"data": {"current_version": 0, "versions": {}}}))
+    vault.will(send_response(200, {"data": {"current_version": 0, "versions": {}}}))
     metadata = store.metadata("secret/a")
     assert (metadata.version, metadata.created_time, metadata.live) == (0, None, False)
 
@@ -353,7 +353,7 @@ def test_a_mount_of_version_1_is_noticed_by_its_answers_where_vault_does_not_nam
     vault.respond = lambda asked: (
         errors(403, "preflight capability check returned 403")
         if "mounts" in asked.path
-        else answer(200, {"data": {"KEY": VALUE}})
+        else send_response(200, {"data": {"KEY": VALUE}})
     )
     with pytest.raises(TransientError, match="not that of a KV engine of version 2"):
         store.read("secret/a")
@@ -365,7 +365,7 @@ def test_a_token_that_is_described_oddly_counts_as_one_that_lives_for_ever(
 ) -> None:
     vault.scripted = lambda _: True
     told = {"ttl": odd, "policies": [[None], "a", 7], "identity_policies": None}
-    vault.will(answer(200, {"data": told}))
+    vault.will(send_response(200, {"data": told}))
     facts = connect(vault.address).token()
     assert (facts.policies, facts.ttl) == (frozenset({"a"}), None)
 

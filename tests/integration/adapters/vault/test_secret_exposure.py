@@ -21,7 +21,14 @@ from rotator.adapters.vault.login import AppRoleLogin, TokenLogin
 from rotator.errors import RotatorError, ServiceError
 from rotator.secret import Secret, SecretFields
 from tests.integration.adapters.vault.conftest import TOKEN, VALUE, Connect
-from tests.integration.adapters.vault.raw_vault import Asked, RawVault, answer, errors, page, usual
+from tests.integration.adapters.vault.raw_vault import (
+    RawVault,
+    RecordedRequest,
+    default_reply,
+    errors,
+    page,
+    send_response,
+)
 from tests.integration.adapters.vault.test_responses import NOT_UNDERSTOOD, NOTHING_HAPPENED
 from tests.support.loopback import Reply, hang_up
 from tests.support.paths import ROOT
@@ -37,7 +44,7 @@ ECHOES = {
 }
 
 
-def echo(status: int, part: str, asked: Asked) -> Reply:
+def echo(status: int, part: str, asked: RecordedRequest) -> Reply:
     told = {
         "token": asked.headers.get("x-vault-token", ""),
         "body": asked.body.decode(),
@@ -95,7 +102,7 @@ def test_a_server_that_repeats_what_it_was_sent_is_not_quoted(
     vault: RawVault, store: VaultSecretStore, status: int, part: str
 ) -> None:
     vault.respond = lambda asked: (
-        echo(status, part, asked) if asked.path.startswith("secret/") else usual(asked)
+        echo(status, part, asked) if asked.path.startswith("secret/") else default_reply(asked)
     )
     for act in (lambda: store.write("secret/a", FIELDS, cas=2), lambda: store.read("secret/a")):
         with pytest.raises(ServiceError) as caught:
@@ -243,11 +250,11 @@ def test_a_namespace_is_sent_with_every_call(vault: RawVault) -> None:
     from rotator.adapters.clock import SystemClock
     from rotator.adapters.vault import VaultClient, VaultSettings
 
-    def both(asked: Asked) -> Reply:
+    def both(asked: RecordedRequest) -> Reply:
         if asked.path.endswith("/login"):
             auth: dict[str, Any] = {"client_token": "hvs.x", "lease_duration": 60}
-            return answer(200, {"auth": auth})
-        return usual(asked)
+            return send_response(200, {"auth": auth})
+        return default_reply(asked)
 
     vault.respond = both
     login = AppRoleLogin(lambda: Secret("role"), lambda: Secret("id"))
@@ -260,7 +267,7 @@ def test_a_namespace_is_sent_with_every_call(vault: RawVault) -> None:
 def test_a_page_that_repeats_the_token_is_not_quoted(
     vault: RawVault, store: VaultSecretStore
 ) -> None:
-    vault.will(page(502, x_echo=TOKEN), answer(500, TOKEN.encode()))
+    vault.will(page(502, x_echo=TOKEN), send_response(500, TOKEN.encode()))
     for _ in range(2):
         with pytest.raises(ServiceError) as caught:
             store.read("secret/a")

@@ -24,11 +24,11 @@ from tests.unit.core.builders import (
     A,
     B,
     issued,
+    key_lookups,
     ledger,
-    looks,
+    observed_secret,
     plan,
     policy,
-    seen,
     served,
     snapshot,
     target,
@@ -90,12 +90,12 @@ def test_an_adoption_never_rotates_and_never_removes(days: int) -> None:
 
 def test_a_foreign_value_is_compared_with_the_account_once_more() -> None:
     book = ledger(served=None, foreign=FOREIGN)
-    unread = adopting(book, secret=seen(FOREIGN.secret_version))
+    unread = adopting(book, secret=observed_secret(FOREIGN.secret_version))
     assert of(unread).needs == (NeedSecretValue(),)
-    read = replace(unread, secret=seen(FOREIGN.secret_version, B))
+    read = replace(unread, secret=observed_secret(FOREIGN.secret_version, B))
     assert of(read).needs == (NeedKeyLookup(B),)
     explained = the_edit(
-        of(replace(read, lookups=looks(issued(B, name="made by hand")))), RecordSecretDrift
+        of(replace(read, lookups=key_lookups(issued(B, name="made by hand")))), RecordSecretDrift
     )
     assert explained.served is not None
     assert (explained.served.hash, explained.served.minted_by_us) == (B, False)
@@ -104,8 +104,8 @@ def test_a_foreign_value_is_compared_with_the_account_once_more() -> None:
 def test_what_no_key_explains_waits_for_one_of_two_things_and_both_are_named() -> None:
     book = ledger(served=None, foreign=FOREIGN)
     created = FOREIGN.secret_created_time
-    secret = replace(seen(FOREIGN.secret_version, B), created_time=created)
-    chosen = of(adopting(book, secret=secret, lookups=looks(gone=(B,))))
+    secret = replace(observed_secret(FOREIGN.secret_version, B), created_time=created)
+    chosen = of(adopting(book, secret=secret, lookups=key_lookups(gone=(B,))))
     (finding,) = chosen.findings
     assert (finding.reason, finding.attention) == (Reason.FOREIGN_VALUE, True)
     assert "Put one into " in finding.sentence
@@ -120,6 +120,6 @@ def test_two_targets_that_serve_one_key_are_told_of() -> None:
 
 
 def test_where_nothing_is_served_there_is_nothing_to_adopt() -> None:
-    chosen = of(adopting(ledger(served=None), secret=seen(3, value=ABSENT)))
+    chosen = of(adopting(ledger(served=None), secret=observed_secret(3, value=ABSENT)))
     assert (chosen.reason, chosen.action) == (Reason.NOTHING_TO_ADOPT, None)
     assert chosen.findings == (Finding(Reason.NOTHING_TO_ADOPT),)

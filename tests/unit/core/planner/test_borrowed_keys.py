@@ -22,18 +22,18 @@ from tests.unit.core.builders import (
     C,
     claim,
     issued,
+    key_lookups,
     ledger,
     listing,
-    looks,
     marked,
+    observed_secret,
     plan,
     quarantined,
     retiring,
-    seen,
     served,
     snapshot,
     target,
-    the_change,
+    the_action,
     the_edit,
 )
 
@@ -59,9 +59,9 @@ def test_the_copy_takes_over_what_is_served_and_nothing_that_is_under_way() -> N
 
 @pytest.mark.parametrize("key", [issued(), issued(disabled=True)], ids=["works", "disabled"])
 def test_it_is_replaced_at_once_whatever_the_original_did_with_it(key: object) -> None:
-    chosen = plan(snapshot(BORROWED, identity=COPY, lookups=looks(key)))  # type: ignore[arg-type]
+    chosen = plan(snapshot(BORROWED, identity=COPY, lookups=key_lookups(key)))  # type: ignore[arg-type]
     assert chosen.reason is Reason.BORROWED
-    the_change(chosen, RotateKey)
+    the_action(chosen, RotateKey)
 
 
 def test_then_it_is_forgotten_and_not_removed() -> None:
@@ -81,18 +81,20 @@ def test_nothing_else_is_done_to_it() -> None:
     suspended = target(access=AccessState.SUSPENDED)
     off = replace(BORROWED, paused=Deactivation(Reason.SUSPENDED, NOW - HOUR))
     key = issued(limit=50.0)
-    seen_key = {"identity": COPY, "listing": listing(key), "lookups": looks(key)}
-    the_change(plan(snapshot(BORROWED, target=limited, **seen_key)), RotateKey)
+    seen_key = {"identity": COPY, "listing": listing(key), "lookups": key_lookups(key)}
+    the_action(plan(snapshot(BORROWED, target=limited, **seen_key)), RotateKey)
     assert plan(snapshot(off, target=suspended, **seen_key)).action is None
 
 
 def test_one_that_a_person_puts_there_again_waits_for_its_turn() -> None:
     """Otherwise each run of a pipeline that does so would have a key made."""
     book = ledger(installation=OWN, served=served(C))
-    keys = looks(issued(A, name=marked()), issued(C, usage=0.0))
-    observed = snapshot(book, identity=COPY, secret=seen(4, A), lookups=keys)
+    keys = key_lookups(issued(A, name=marked()), issued(C, usage=0.0))
+    observed = snapshot(book, identity=COPY, secret=observed_secret(4, A), lookups=keys)
     followed = the_edit(plan(observed), RecordSecretDrift)
     assert followed.served is not None
     assert followed.served.borrowed
-    again = snapshot(followed.apply(book), identity=COPY, secret=seen(4, A), lookups=keys)
+    again = snapshot(
+        followed.apply(book), identity=COPY, secret=observed_secret(4, A), lookups=keys
+    )
     assert plan(again).action is None

@@ -50,19 +50,19 @@ from tests.unit.core.builders import (
     claim,
     h,
     issued,
+    key_lookups,
     ledger,
     listing,
-    looks,
     marked,
+    observed_secret,
     plan,
     policy,
     quarantined,
     retiring,
-    seen,
     served,
     snapshot,
     target,
-    the_change,
+    the_action,
     the_edit,
     without_ledger,
 )
@@ -80,18 +80,20 @@ def created(chosen: Plan) -> Ledger:
 
 
 def test_a_lost_ledger_is_rebuilt_and_every_grace_starts_afresh() -> None:
-    book = created(plan(without_ledger(secret=seen(3, A), lookups=looks(issued(A)))))
+    book = created(
+        plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(issued(A))))
+    )
     assert book.served is not None
     assert (book.served.hash, book.served.minted_by_us, book.served.due_from) == (A, True, WRITTEN)
     assert (book.retiring, book.first_seen) == ((), NOW)
-    orphaned = snapshot(book, secret=seen(3, A), listing=listing(issued(A), issued(B)))
+    orphaned = snapshot(book, secret=observed_secret(3, A), listing=listing(issued(A), issued(B)))
     (entry,) = after(orphaned, plan(orphaned)).retiring
     assert compute_stage(entry, book.policy, NOW + DAY - MINUTE).stage is RetirementStage.GRACE
 
 
 def test_a_lost_ledger_needs_the_value_and_then_its_key() -> None:
     assert plan(without_ledger()).needs == (NeedSecretValue(),)
-    assert plan(without_ledger(secret=seen(3, A))).needs == (NeedKeyLookup(A),)
+    assert plan(without_ledger(secret=observed_secret(3, A))).needs == (NeedKeyLookup(A),)
 
 
 def test_a_deleted_ledger_is_rebuilt_like_a_lost_one() -> None:
@@ -101,7 +103,7 @@ def test_a_deleted_ledger_is_rebuilt_like_a_lost_one() -> None:
 
 @pytest.mark.parametrize("value", [ABSENT, None], ids=["no field", "no secret"])
 def test_a_first_key_begins_with_an_empty_ledger(value: object) -> None:
-    secret = NO_SECRET if value is None else seen(3, value=value)
+    secret = NO_SECRET if value is None else observed_secret(3, value=value)
     observed = without_ledger(secret=secret)
     book = created(plan(observed))
     assert (book.served, book.foreign) == (None, None)
@@ -112,7 +114,7 @@ def test_a_first_key_begins_with_an_empty_ledger(value: object) -> None:
 
 def test_a_key_of_ours_by_its_hash_is_served_whatever_target_its_name_says() -> None:
     renamed = issued(A, name=marked(target="old-name"))
-    book = created(plan(without_ledger(secret=seen(3, A), lookups=looks(renamed))))
+    book = created(plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(renamed))))
     assert book.served is not None
     assert book.served.minted_by_us
 
@@ -120,7 +122,7 @@ def test_a_key_of_ours_by_its_hash_is_served_whatever_target_its_name_says() -> 
 def test_a_key_of_another_installation_is_never_removed_by_this_one() -> None:
     """Another rotator may serve it, whatever the policy says of old keys."""
     theirs = issued(A, name=marked(installation="f" * 16))
-    book = created(plan(without_ledger(secret=seen(3, A), lookups=looks(theirs))))
+    book = created(plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(theirs))))
     assert book.served is not None
     assert book.served.is_read_only
     replaced = PromoteKey(served(B, secret_version=4)).apply(book)
@@ -130,7 +132,7 @@ def test_a_key_of_another_installation_is_never_removed_by_this_one() -> None:
 @pytest.mark.parametrize("name", ["by hand", marked(installation="f" * 16)])
 def test_a_hand_made_or_copied_key_is_taken_under_management_but_is_not_ours(name: str) -> None:
     by_hand = issued(A, name=name)
-    book = created(plan(without_ledger(secret=seen(3, A), lookups=looks(by_hand))))
+    book = created(plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(by_hand))))
     assert book.served is not None
     assert not book.served.minted_by_us
 
@@ -140,7 +142,7 @@ def test_a_ledger_that_cannot_be_used_makes_its_target_stand_still(trouble: Reas
     bad = ObservedLedger(7, NOW, None, trouble, "line 1")
     everything = snapshot(
         observed_ledger=bad,
-        secret=seen(4, NOBODYS),
+        secret=observed_secret(4, NOBODYS),
         listing=listing(issued(B)),
         request=OperatorRequest(),
     )
@@ -152,7 +154,9 @@ def test_a_ledger_that_cannot_be_used_makes_its_target_stand_still(trouble: Reas
 def test_an_older_ledger_put_back_by_hand_is_brought_up_to_the_secret() -> None:
     """The ledger says B, restored from an old backup; the secret serves A, which it never knew."""
     old = ledger(served=served(B, secret_version=2, secret_created_time=WRITTEN - DAY))
-    observed = snapshot(old, secret=seen(3, A), lookups=looks(issued(A), issued(B)))
+    observed = snapshot(
+        old, secret=observed_secret(3, A), lookups=key_lookups(issued(A), issued(B))
+    )
     book = after(observed, plan(observed))
     assert book.served is not None
     assert book.served.hash == A
@@ -160,7 +164,9 @@ def test_an_older_ledger_put_back_by_hand_is_brought_up_to_the_secret() -> None:
 
 
 def test_a_ledger_that_names_another_key_at_the_very_version_yields_to_what_is_read() -> None:
-    observed = snapshot(ledger(retiring=(retiring(),)), secret=seen(3, B), lookups=looks(issued(B)))
+    observed = snapshot(
+        ledger(retiring=(retiring(),)), secret=observed_secret(3, B), lookups=key_lookups(issued(B))
+    )
     chosen = plan(observed)
     assert after(observed, chosen).served == replace(
         served(B, minted_at=NOW - 50 * DAY, claimed_at=None, due_from=NOW, terms=None)
@@ -175,14 +181,16 @@ def test_where_the_version_has_not_moved_the_value_is_not_read() -> None:
 
 
 @pytest.mark.parametrize(
-    "secret", [seen(4), seen(3, created_time=NOW)], ids=["newer", "recreated to the same version"]
+    "secret",
+    [observed_secret(4), observed_secret(3, created_time=NOW)],
+    ids=["newer", "recreated to the same version"],
 )
 def test_where_the_version_moved_the_value_is_read(secret: ObservedSecret) -> None:
     assert plan(snapshot(secret=secret)).needs == (NeedSecretValue(),)
 
 
 def test_status_and_plan_say_changed_not_read() -> None:
-    chosen = plan(snapshot(secret=seen(4), may_read_values=False))
+    chosen = plan(snapshot(secret=observed_secret(4), may_read_values=False))
     assert (chosen.reason, chosen.needs) == (Reason.CHANGED_NOT_READ, ())
     assert chosen.findings == (
         Finding(Reason.CHANGED_NOT_READ, "Version 4: `rotator run --once` looks now."),
@@ -195,7 +203,7 @@ def test_status_and_plan_do_not_read_a_target_seen_for_the_first_time() -> None:
 
 
 def test_if_only_other_fields_changed_the_served_key_stays_and_its_age_too() -> None:
-    observed = snapshot(secret=seen(4, A))
+    observed = snapshot(secret=observed_secret(4, A))
     book = after(observed, plan(observed))
     assert book.served is not None
     assert (book.served.secret_version, book.served.due_from) == (4, WRITTEN)
@@ -206,7 +214,7 @@ def busy(**changes: object) -> Snapshot:
     """B and C are retiring, almost done with their grace; the secret went from 3 to 6."""
     since = NOW - 3 * DAY
     book = ledger(retiring=(retiring(B, since=since), retiring(C, since=since)))
-    return replace(snapshot(book, secret=seen(6, A)), **changes)  # type: ignore[arg-type]
+    return replace(snapshot(book, secret=observed_secret(6, A)), **changes)  # type: ignore[arg-type]
 
 
 def test_the_versions_in_between_are_read() -> None:
@@ -215,7 +223,7 @@ def test_the_versions_in_between_are_read() -> None:
 
 
 def test_without_retiring_keys_no_version_in_between_is_read() -> None:
-    assert plan(snapshot(secret=seen(6, A))).needs == ()
+    assert plan(snapshot(secret=observed_secret(6, A))).needs == ()
 
 
 def fresh(observed: Snapshot) -> set[str]:
@@ -230,38 +238,42 @@ def test_a_retiring_key_among_the_versions_in_between_gets_its_grace_afresh() ->
 
 def test_every_retiring_key_gets_its_grace_afresh_if_they_cannot_be_read() -> None:
     assert fresh(busy(version_digests={4: None, 5: A})) == {B, C}
-    assert fresh(busy(secret=seen(60, A))) == {B, C}
-    assert fresh(busy(secret=seen(3, A, created_time=NOW))) == {B, C}
+    assert fresh(busy(secret=observed_secret(60, A))) == {B, C}
+    assert fresh(busy(secret=observed_secret(3, A, created_time=NOW))) == {B, C}
 
 
 def test_a_version_that_was_deleted_before_anybody_read_it_may_have_served_any_old_key() -> None:
-    assert fresh(busy(secret=replace(seen(4, A), live=False, value=None))) == {A, B, C}
+    assert fresh(busy(secret=replace(observed_secret(4, A), live=False, value=None))) == {A, B, C}
 
 
 def test_a_key_in_quarantine_that_was_served_in_between_has_its_quarantine_afresh() -> None:
     book = ledger(retiring=(quarantined(B, disabled_at=NOW - 3 * DAY),))
-    observed = snapshot(book, secret=seen(5, A), version_digests={4: B})
+    observed = snapshot(book, secret=observed_secret(5, A), version_digests={4: B})
     (entry,) = after(observed, plan(observed)).retiring
     assert compute_stage(entry, book.policy, NOW + DAY).stage is RetirementStage.QUARANTINE
 
 
 def test_a_never_served_key_that_was_served_in_between_gets_a_full_grace_after_all() -> None:
     book = ledger(retiring=(retiring(B, why=Reason.NEVER_SERVED),))
-    observed = snapshot(book, secret=seen(5, A), version_digests={4: B})
+    observed = snapshot(book, secret=observed_secret(5, A), version_digests={4: B})
     (entry,) = after(observed, plan(observed)).retiring
     assert compute_stage(entry, book.policy, NOW).stage is RetirementStage.GRACE
 
 
 def test_what_was_retired_by_hand_or_compromised_gets_no_grace_by_being_served_in_between() -> None:
     hurried = (retiring(B, why=Reason.RETIRED), retiring(C, why=Reason.COMPROMISED))
-    observed = snapshot(ledger(retiring=hurried), secret=seen(6, A), version_digests={4: B, 5: C})
+    observed = snapshot(
+        ledger(retiring=hurried), secret=observed_secret(6, A), version_digests={4: B, 5: C}
+    )
     book = after(observed, plan(observed))
     assert [each.why for each in book.retiring] == [Reason.RETIRED, Reason.COMPROMISED]
 
 
 def test_a_key_served_between_two_foreign_values_gets_its_grace_afresh() -> None:
     book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(B), retiring(C)))
-    observed = snapshot(book, secret=seen(5, NOBODYS), lookups=looks(gone=(NOBODYS,)))
+    observed = snapshot(
+        book, secret=observed_secret(5, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+    )
     assert plan(observed).needs == (NeedSecretVersions((4,)),)
     assert fresh(replace(observed, version_digests={4: B})) == {B}
 
@@ -269,7 +281,9 @@ def test_a_key_served_between_two_foreign_values_gets_its_grace_afresh() -> None
 def test_a_value_after_a_time_without_one_gives_every_retiring_key_its_grace_afresh() -> None:
     """Since when it was there is not known, so the versions in between are not either."""
     book = ledger(served=None, retiring=(retiring(B), retiring(C)))
-    observed = snapshot(book, secret=seen(9, NOBODYS), lookups=looks(gone=(NOBODYS,)))
+    observed = snapshot(
+        book, secret=observed_secret(9, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+    )
     assert fresh(observed) == {B, C}
 
 
@@ -282,7 +296,7 @@ def test_a_grace_begins_by_the_later_clock_so_that_a_corrected_one_does_not_cut_
 
 @pytest.mark.parametrize(
     "secret",
-    [NO_SECRET, DELETED, seen(4, value=ABSENT)],
+    [NO_SECRET, DELETED, observed_secret(4, value=ABSENT)],
     ids=["destroyed", "deleted", "field removed"],
 )
 def test_if_the_value_vanished_the_key_retires_and_a_first_key_follows(
@@ -297,9 +311,9 @@ def test_if_the_value_vanished_the_key_retires_and_a_first_key_follows(
     ]
     again = replace(observed, observed_ledger=ObservedLedger(8, NOW, book))
     assert plan(again).needs == (NeedKeyLookup(A),)
-    nexts = plan(replace(again, lookups=looks(issued(A, limit=7.0, limit_remaining=2.0))))
+    nexts = plan(replace(again, lookups=key_lookups(issued(A, limit=7.0, limit_remaining=2.0))))
     assert nexts.reason is Reason.FIRST_KEY
-    assert the_change(nexts, RotateKey).new_key.limit == 2.0, (
+    assert the_action(nexts, RotateKey).new_key.limit == 2.0, (
         "a withdrawn key's limit is not lifted"
     )
 
@@ -317,7 +331,7 @@ def test_if_a_foreign_value_vanished_the_target_gets_a_first_key() -> None:
 def put_back(**changes: object) -> Snapshot:
     """A person pastes B, a retiring key, over A."""
     book = ledger(retiring=(retiring(B), quarantined(C)))
-    return replace(snapshot(book, secret=seen(4, B)), **changes)  # type: ignore[arg-type]
+    return replace(snapshot(book, secret=observed_secret(4, B)), **changes)  # type: ignore[arg-type]
 
 
 def test_a_value_pasted_back_by_hand_is_the_served_one_and_the_newer_key_gets_a_full_grace() -> (
@@ -333,7 +347,7 @@ def test_a_value_pasted_back_by_hand_is_the_served_one_and_the_newer_key_gets_a_
     assert set(by_hash) == {A, C}
     assert (by_hash[A].why, by_hash[A].since) == (Reason.PUT_ASIDE, NOW)
     assert (book.put_back, book.hold) == (PutBackRecord(B, NOW), None)
-    nexts = plan(snapshot(book, secret=seen(4, B)))
+    nexts = plan(snapshot(book, secret=observed_secret(4, B)))
     assert nexts.reason is Reason.NOT_DUE  # the schedule started afresh
 
 
@@ -342,39 +356,39 @@ def test_a_known_key_put_back_a_second_time_within_one_period_is_served_but_cont
     before: str,
 ) -> None:
     book = ledger(retiring=(retiring(B),), put_back=PutBackRecord(before, NOW - 29 * DAY))
-    observed = snapshot(book, secret=seen(4, B))
+    observed = snapshot(book, secret=observed_secret(4, B))
     held = after(observed, plan(observed))
     assert held.served is not None
     assert held.served.hash == B
     why = "known keys were put back twice within one period"
     assert held.hold == Hold(Reason.CONTESTED, why, "rotator", NOW)
     later = NOW + 300 * DAY
-    nexts = plan(snapshot(held, secret=seen(4, B), vault_now=later), later)
+    nexts = plan(snapshot(held, secret=observed_secret(4, B), vault_now=later), later)
     assert not isinstance(nexts.action, RotateKey)
     assert [each.reason for each in nexts.findings if each.attention] == [Reason.CONTESTED]
 
 
 def test_a_known_key_put_back_a_second_time_a_period_later_is_not_contested() -> None:
     book = ledger(retiring=(retiring(B),), put_back=PutBackRecord(A, NOW - 30 * DAY))
-    observed = snapshot(book, secret=seen(4, B))
+    observed = snapshot(book, secret=observed_secret(4, B))
     assert after(observed, plan(observed)).hold is None
 
 
 def test_a_contested_target_that_an_operator_holds_stays_his() -> None:
     book = ledger(retiring=(retiring(B),), put_back=PutBackRecord(A, NOW - DAY), hold=HELD)
-    observed = snapshot(book, secret=seen(4, B))
+    observed = snapshot(book, secret=observed_secret(4, B))
     assert after(observed, plan(observed)).hold == HELD
 
 
 def test_a_disabled_key_put_back_by_hand_is_enabled_at_once() -> None:
     book = ledger(retiring=(quarantined(),))
-    observed = snapshot(book, secret=seen(4, B))
+    observed = snapshot(book, secret=observed_secret(4, B))
     back = after(observed, plan(observed))
     assert back.served is not None
     assert back.served.disable_claimed  # that stays with the key
-    again = snapshot(back, secret=seen(4, B))
+    again = snapshot(back, secret=observed_secret(4, B))
     assert plan(again).needs == (NeedKeyLookup(B),)
-    chosen = plan(replace(again, lookups=looks(issued(B, disabled=True))))
+    chosen = plan(replace(again, lookups=key_lookups(issued(B, disabled=True))))
     assert (chosen.action, chosen.reason, chosen.urgent) == (
         EnableServedKey(B),
         Reason.DISABLED_BY_US,
@@ -385,14 +399,16 @@ def test_a_disabled_key_put_back_by_hand_is_enabled_at_once() -> None:
 @pytest.mark.parametrize("off", [True, False], ids=["disabled", "not yet"])
 def test_a_compromised_key_put_back_by_hand_is_replaced_at_once_and_not_enabled(off: bool) -> None:
     entry = retiring(B, why=Reason.COMPROMISED, disable_claimed=True)
-    observed = snapshot(ledger(retiring=(entry,)), secret=seen(4, B))
+    observed = snapshot(ledger(retiring=(entry,)), secret=observed_secret(4, B))
     told = Finding(Reason.PUT_BACK_COMPROMISED, "", B)
     assert plan(observed).findings == (told,)
     book = after(observed, plan(observed))
-    again = snapshot(book, secret=seen(4, B), lookups=looks(issued(B, disabled=off)))
+    again = snapshot(
+        book, secret=observed_secret(4, B), lookups=key_lookups(issued(B, disabled=off))
+    )
     assert compute_rotation_due(again) == RotationDue(NOW, Reason.PUT_BACK_COMPROMISED)
     assert plan(again).needs == (NeedKeyLookup(A),)  # the key that was pushed aside is the way back
-    without = replace(again, lookups={**again.lookups, **looks(gone=(A,))})
+    without = replace(again, lookups={**again.lookups, **key_lookups(gone=(A,))})
     chosen = plan(without)
     assert (chosen.reason, chosen.urgent) == (Reason.PUT_BACK_COMPROMISED, True)
     assert isinstance(chosen.action, RotateKey)
@@ -400,7 +416,9 @@ def test_a_compromised_key_put_back_by_hand_is_replaced_at_once_and_not_enabled(
 
 def test_a_compromised_key_put_back_waits_for_the_release_of_a_hold_and_is_reported() -> None:
     book = ledger(served=served(compromised=True, disable_claimed=True), hold=HELD)
-    observed = snapshot(book, secret=seen(3, A), lookups=looks(issued(disabled=True)))
+    observed = snapshot(
+        book, secret=observed_secret(3, A), lookups=key_lookups(issued(disabled=True))
+    )
     chosen = plan(observed)
     assert (chosen.reason, chosen.action) == (Reason.HELD, None)
     assert Finding(Reason.PUT_BACK_COMPROMISED, "", A) in chosen.findings
@@ -408,7 +426,7 @@ def test_a_compromised_key_put_back_waits_for_the_release_of_a_hold_and_is_repor
 
 def test_a_compromised_key_that_another_account_lacks_is_not_replaced_there() -> None:
     book = ledger(served=served(compromised=True))
-    observed = snapshot(book, secret=seen(3, A), lookups=looks(gone=(A,)))
+    observed = snapshot(book, secret=observed_secret(3, A), lookups=key_lookups(gone=(A,)))
     assert plan(observed).needs == (NeedServedKeyProbe(),)
     assert plan(replace(observed, served_key_accepted=True)).reason is Reason.WRONG_ACCOUNT
 
@@ -416,7 +434,10 @@ def test_a_compromised_key_that_another_account_lacks_is_not_replaced_there() ->
 def test_a_late_delete_of_a_key_that_was_pasted_back_is_met_by_a_new_mint() -> None:
     gone = served(disable_claimed=True, delete_claimed=True)
     observed = snapshot(
-        ledger(served=gone), secret=seen(3, A), lookups=looks(gone=(A,)), served_key_accepted=False
+        ledger(served=gone),
+        secret=observed_secret(3, A),
+        lookups=key_lookups(gone=(A,)),
+        served_key_accepted=False,
     )
     chosen = plan(observed)
     assert (chosen.reason, chosen.urgent) == (Reason.GONE, True)
@@ -433,13 +454,15 @@ def test_a_served_key_marked_and_found_disabled_was_disabled_by_us_and_is_enable
 
 def test_a_key_disabled_by_us_is_not_enabled_where_the_secret_moved_away_from_it() -> None:
     book = ledger(served=served(disable_claimed=True), retiring=(retiring(B),))
-    observed = snapshot(book, secret=seen(4, B), lookups=looks(issued(A, disabled=True)))
+    observed = snapshot(
+        book, secret=observed_secret(4, B), lookups=key_lookups(issued(A, disabled=True))
+    )
     assert isinstance(plan(observed).action, UpdateLedger)
 
 
 def test_an_unknown_key_of_the_account_pasted_over_the_served_one_is_followed() -> None:
     by_hand = issued(C, name="by hand", created_at=NOW - 400 * DAY)
-    observed = snapshot(secret=seen(4, C), lookups=looks(by_hand, issued(A)))
+    observed = snapshot(secret=observed_secret(4, C), lookups=key_lookups(by_hand, issued(A)))
     chosen = plan(observed)
     book = after(observed, chosen)
     assert book.served is not None
@@ -455,21 +478,23 @@ def test_a_served_key_of_ours_that_the_ledger_never_made_shows_that_an_older_one
 ) -> None:
     """So other keys may have spent some of a limit for life, and nobody knows how much."""
     key = issued(C, name=name)
-    observed = snapshot(ledger(whole_life=True), secret=seen(4, C), lookups=looks(key, issued(A)))
+    observed = snapshot(
+        ledger(whole_life=True), secret=observed_secret(4, C), lookups=key_lookups(key, issued(A))
+    )
     book = after(observed, plan(observed))
     assert book.served is not None
     assert (book.served.hash, book.whole_life) == (C, whole)
 
 
 def test_a_moved_value_that_no_entry_knows_is_looked_up() -> None:
-    assert plan(snapshot(secret=seen(4, C))).needs == (NeedKeyLookup(C),)
+    assert plan(snapshot(secret=observed_secret(4, C))).needs == (NeedKeyLookup(C),)
 
 
 # Foreign values.
 
 
 def test_a_value_that_no_key_explains_is_foreign_and_the_former_key_retires() -> None:
-    observed = snapshot(secret=seen(4, NOBODYS), lookups=looks(gone=(NOBODYS,)))
+    observed = snapshot(secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,)))
     chosen = plan(observed)
     book = after(observed, chosen)
     assert chosen.reason is Reason.FOREIGN_VALUE
@@ -483,13 +508,17 @@ def test_a_limit_that_a_key_has_spent_already_waits_until_the_key_is_replaced(
 ) -> None:
     key = issued(A, name="by hand", credits=SpendCounters(total=spent, monthly=spent))
     limited = target(key=KeySettings(limit=10.0, limit_reset="monthly"))
-    book = created(plan(without_ledger(target=limited, secret=seen(3, A), lookups=looks(key))))
+    book = created(
+        plan(without_ledger(target=limited, secret=observed_secret(3, A), lookups=key_lookups(key)))
+    )
     assert book.served is not None
     assert book.served.limit_kept is kept
 
 
 def test_a_foreign_value_on_the_first_day_is_recorded_as_such() -> None:
-    observed = without_ledger(secret=seen(3, NOBODYS), lookups=looks(gone=(NOBODYS,)))
+    observed = without_ledger(
+        secret=observed_secret(3, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+    )
     foreign = created(plan(observed)).foreign
     assert foreign == ForeignValue(3, WRITTEN, since=NOW)
 
@@ -501,7 +530,7 @@ def test_a_foreign_value_is_never_overwritten_whatever_is_due_and_nothing_is_rem
     old = (retiring(B), quarantined(C, disabled_at=NOW - 900 * DAY))
     book = ledger(served=None, foreign=FOREIGN, retiring=old)
     keys = (issued(B), issued(C, disabled=True))
-    observed = snapshot(book, lookups=looks(*keys), vault_now=NOW + days * DAY)
+    observed = snapshot(book, lookups=key_lookups(*keys), vault_now=NOW + days * DAY)
     chosen = plan(observed, NOW + days * DAY)
     assert (chosen.action, chosen.needs) == (None, ())
     assert Reason.FOREIGN_VALUE in {each.reason for each in chosen.findings if each.attention}
@@ -520,7 +549,7 @@ def test_a_foreign_value_gives_way_to_no_other_demand(demand: OperatorRequest) -
 def test_a_foreign_value_gives_way_to_overwrite_foreign(compromised: bool) -> None:
     book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(A),))
     demand = OperatorRequest(compromised=compromised, overwrite_foreign=True)
-    chosen = plan(snapshot(book, request=demand, lookups=looks(issued(A))))
+    chosen = plan(snapshot(book, request=demand, lookups=key_lookups(issued(A))))
     assert isinstance(chosen.action, RotateKey)
     expected = Reason.COMPROMISED if compromised else Reason.OVERWRITE_FOREIGN
     assert chosen.reason is expected
@@ -528,7 +557,9 @@ def test_a_foreign_value_gives_way_to_overwrite_foreign(compromised: bool) -> No
 
 def test_a_foreign_value_that_moved_stays_foreign_since_it_was_first_seen() -> None:
     book = ledger(served=None, foreign=FOREIGN)
-    observed = snapshot(book, secret=seen(4, NOBODYS), lookups=looks(gone=(NOBODYS,)))
+    observed = snapshot(
+        book, secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+    )
     now_foreign = after(observed, plan(observed)).foreign
     assert now_foreign is not None
     assert (now_foreign.secret_version, now_foreign.since) == (4, FOREIGN.since)
@@ -536,18 +567,20 @@ def test_a_foreign_value_that_moved_stays_foreign_since_it_was_first_seen() -> N
 
 def test_a_foreign_value_is_compared_with_each_listing_until_a_key_explains_it() -> None:
     book = ledger(served=None, foreign=FOREIGN)
-    observed = snapshot(book, secret=seen(3, C), listing=listing(issued(C, name="by hand")))
+    observed = snapshot(
+        book, secret=observed_secret(3, C), listing=listing(issued(C, name="by hand"))
+    )
     explained = after(observed, plan(observed))
     assert explained.served is not None
     assert (explained.served.hash, explained.foreign) == (C, None)
     assert explained.served.due_from == WRITTEN  # its age counts from its making
-    still = replace(observed, listing=listing(), lookups=looks(gone=(C,)))
+    still = replace(observed, listing=listing(), lookups=key_lookups(gone=(C,)))
     assert plan(still).reason is Reason.FOREIGN_VALUE or not plan(still).action
 
 
 def test_a_foreign_value_replaced_by_a_known_key_is_a_paste_back() -> None:
     book = ledger(served=None, foreign=FOREIGN, retiring=(retiring(A),))
-    observed = snapshot(book, secret=seen(4, A))
+    observed = snapshot(book, secret=observed_secret(4, A))
     chosen = plan(observed)
     assert chosen.reason is Reason.PUT_BACK
     assert isinstance(the_edit(chosen, RecordSecretDrift), RecordSecretDrift)
@@ -559,12 +592,14 @@ def test_a_foreign_value_replaced_by_a_known_key_is_a_paste_back() -> None:
 def dead(why: Reason, **changes: object) -> Snapshot:
     """The served key is dead for a reason, as a GET said, and it is refused itself."""
     seen_as = {
-        Reason.GONE: looks(gone=(A,)),
-        Reason.EXPIRED: looks(issued(A, expires_at=NOW)),
-        Reason.DISABLED: looks(issued(A, disabled=True)),
+        Reason.GONE: key_lookups(gone=(A,)),
+        Reason.EXPIRED: key_lookups(issued(A, expires_at=NOW)),
+        Reason.DISABLED: key_lookups(issued(A, disabled=True)),
     }[why]
     rotating = target(policy=policy(on_disabled=OnDisabledAction.ROTATE))
-    base = snapshot(target=rotating, secret=seen(3, A), lookups=seen_as, served_key_accepted=False)
+    base = snapshot(
+        target=rotating, secret=observed_secret(3, A), lookups=seen_as, served_key_accepted=False
+    )
     return replace(base, **changes)  # type: ignore[arg-type]
 
 
@@ -581,7 +616,9 @@ def test_a_served_key_that_died_is_due_at_once(why: Reason) -> None:
 @DEATHS
 def test_a_death_is_believed_only_if_the_key_itself_is_refused_too(why: Reason) -> None:
     assert plan(dead(why, served_key_accepted=None)).needs == (NeedServedKeyProbe(),)
-    assert plan(dead(why, served_key_accepted=None, secret=seen(3))).needs == (NeedSecretValue(),)
+    assert plan(dead(why, served_key_accepted=None, secret=observed_secret(3))).needs == (
+        NeedSecretValue(),
+    )
 
 
 @DEATHS
@@ -655,13 +692,15 @@ def test_a_key_that_a_listing_leaves_out_is_asked_for() -> None:
 
 
 def test_where_no_value_may_be_read_a_dead_key_is_planned_for_without_a_proof() -> None:
-    observed = dead(Reason.GONE, may_read_values=False, served_key_accepted=None, secret=seen(3))
+    observed = dead(
+        Reason.GONE, may_read_values=False, served_key_accepted=None, secret=observed_secret(3)
+    )
     assert plan(observed).reason is Reason.GONE
 
 
 def test_an_expiry_is_judged_by_the_earlier_clock() -> None:
     key = issued(A, expires_at=NOW)
-    observed = dead(Reason.EXPIRED, lookups=looks(key), vault_now=NOW - timedelta(seconds=1))
+    observed = dead(Reason.EXPIRED, lookups=key_lookups(key), vault_now=NOW - timedelta(seconds=1))
     assert plan(observed).reason is not Reason.EXPIRED
 
 
@@ -673,7 +712,7 @@ def test_while_the_served_key_is_in_doubt_no_old_key_is_disabled_or_deleted(
 ) -> None:
     old = (retiring(B), quarantined(C, disabled_at=NOW - 9 * DAY))
     book = ObservedLedger(7, NOW - HOUR, ledger(retiring=old))
-    found = looks(issued(A, disabled=True), issued(B), issued(C, disabled=True))
+    found = key_lookups(issued(A, disabled=True), issued(B), issued(C, disabled=True))
     observed = dead(
         Reason.DISABLED,
         target=target(),
@@ -688,7 +727,7 @@ def test_while_the_served_key_is_in_doubt_no_old_key_is_disabled_or_deleted(
 
 def test_while_the_served_key_is_in_doubt_an_operator_may_still_retire_an_old_one() -> None:
     book = ObservedLedger(7, NOW - HOUR, ledger(retiring=(retiring(B, why=Reason.RETIRED),)))
-    found = looks(issued(A, disabled=True), issued(B))
+    found = key_lookups(issued(A, disabled=True), issued(B))
     observed = dead(Reason.DISABLED, target=target(), observed_ledger=book, lookups=found)
     assert isinstance(plan(observed).action, DisableOldKey)
 
@@ -696,10 +735,10 @@ def test_while_the_served_key_is_in_doubt_an_operator_may_still_retire_an_old_on
 def test_a_path_changed_and_changed_back_takes_the_left_behind_key_again() -> None:
     left = retiring(A, why=Reason.LEFT_BEHIND)
     book = ledger(secret=OTHER_PATH, served=served(B), retiring=(left,))
-    observed = snapshot(book, secret=seen(3, A))
+    observed = snapshot(book, secret=observed_secret(3, A))
     home = after(observed, plan(observed))
     assert (home.secret, home.served) == (PATH, None)
-    again = snapshot(home, secret=seen(3, A))
+    again = snapshot(home, secret=observed_secret(3, A))
     back = after(again, plan(again))
     assert back.served is not None
     assert back.served.hash == A
@@ -711,31 +750,33 @@ def test_a_path_changed_and_changed_back_takes_the_left_behind_key_again() -> No
 def test_a_claim_of_any_kind_is_settled_before_the_secret_is_followed() -> None:
     for kind in ClaimKind:
         book = ledger(claim=claim(kind), retiring=(retiring(B),))
-        chosen = plan(snapshot(book, secret=seen(5, C)))
+        chosen = plan(snapshot(book, secret=observed_secret(5, C)))
         assert chosen.reason is Reason.CLAIM_EXPIRED
 
 
 def test_the_served_key_keeps_the_nonces_of_others_abandoned() -> None:
     book = ledger(abandoned=(NONCE,))
     by_hand = issued(C, name="by hand")
-    observed = snapshot(book, secret=seen(4, C), lookups=looks(by_hand))
+    observed = snapshot(book, secret=observed_secret(4, C), lookups=key_lookups(by_hand))
     assert after(observed, plan(observed)).abandoned == (NONCE,)
 
 
 def test_a_key_that_says_it_was_made_in_the_future_is_due_a_period_from_now() -> None:
     future = issued(A, created_at=NOW + 3650 * DAY)
-    book = created(plan(without_ledger(secret=seen(3, A), lookups=looks(future))))
+    book = created(plan(without_ledger(secret=observed_secret(3, A), lookups=key_lookups(future))))
     assert book.served is not None
     assert (book.served.minted_at, book.served.due_from) == (NOW, NOW)
 
 
 def test_a_deleted_key_put_back_is_the_served_one_among_several_that_were_deleted() -> None:
     book = ledger(deleted=(quarantined(C), quarantined(B)))
-    observed = snapshot(book, secret=seen(4, B), lookups=looks(gone=(B,)))
+    observed = snapshot(book, secret=observed_secret(4, B), lookups=key_lookups(gone=(B,)))
     chosen = plan(observed)
     assert chosen.reason is Reason.PUT_BACK
     back = after(observed, chosen).served
     assert back is not None
     assert back.hash == B
-    nobodys = snapshot(book, secret=seen(4, NOBODYS), lookups=looks(gone=(NOBODYS,)))
+    nobodys = snapshot(
+        book, secret=observed_secret(4, NOBODYS), lookups=key_lookups(gone=(NOBODYS,))
+    )
     assert plan(nobodys).reason is Reason.FOREIGN_VALUE

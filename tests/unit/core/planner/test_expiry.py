@@ -23,14 +23,14 @@ from tests.unit.core.builders import (
     WRITTEN,
     A,
     issued,
+    key_lookups,
     ledger,
-    looks,
+    observed_secret,
     plan,
-    seen,
     served,
     snapshot,
     target,
-    the_change,
+    the_action,
     the_edit,
     without_ledger,
 )
@@ -44,7 +44,7 @@ def ending(after: timedelta, **changes: Any) -> Ledger:
 def looked_at(book: Ledger, **changes: Any) -> Snapshot:
     assert book.served is not None
     key = issued(A, expires_at=book.served.expires_at)
-    return snapshot(book, **{"lookups": looks(key), **changes})
+    return snapshot(book, **{"lookups": key_lookups(key), **changes})
 
 
 def until(day: datetime, **changes: Any) -> Target:
@@ -54,7 +54,7 @@ def until(day: datetime, **changes: Any) -> Target:
 def test_the_end_of_a_key_is_known_from_the_first_look_on() -> None:
     ends = NOW + 2 * DAY
     key = issued(A, name="contractor", expires_at=ends)
-    first = without_ledger(secret=seen(digest=A), lookups=looks(key))
+    first = without_ledger(secret=observed_secret(digest=A), lookups=key_lookups(key))
     book = the_edit(plan(first), CreateLedger).ledger
     assert book.served is not None
     assert (book.served.expires_at, book.served.lifetime_kept) == (ends, True)
@@ -68,21 +68,21 @@ def test_the_end_of_a_key_is_known_from_the_first_look_on() -> None:
 def test_the_next_key_is_made_in_time_and_lives_as_long(life: timedelta, age: timedelta) -> None:
     before, at = WRITTEN + age - MINUTE, WRITTEN + age + MINUTE
     assert plan(looked_at(ending(life), vault_now=before), before).action is None
-    rotate = the_change(plan(looked_at(ending(life), vault_now=at), at), RotateKey)
+    rotate = the_action(plan(looked_at(ending(life), vault_now=at), at), RotateKey)
     assert rotate.new_key.expires_at == at + life
 
 
 @pytest.mark.parametrize("seconds", [-20, 20])
 def test_a_lifetime_does_not_drift_with_clocks_that_differ(seconds: int) -> None:
     """The key was made by a clock of which OpenRouter's differs."""
-    rotate = the_change(plan(looked_at(ending(22 * DAY + timedelta(seconds=seconds)))), RotateKey)
+    rotate = the_action(plan(looked_at(ending(22 * DAY + timedelta(seconds=seconds)))), RotateKey)
     assert rotate.new_key.expires_at == NOW + 22 * DAY
 
 
 @pytest.mark.parametrize(("life", "ends"), [(60 * DAY, NOW + 60 * DAY), (NO_EXPIRY, None)])
 def test_a_configured_lifetime_decides(life: timedelta, ends: Any) -> None:
     observed = looked_at(ending(22 * DAY), target=target(key=KeySettings(expires_in=life)))
-    assert the_change(plan(observed), RotateKey).new_key.expires_at == ends
+    assert the_action(plan(observed), RotateKey).new_key.expires_at == ends
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_a_configured_lifetime_decides(life: timedelta, ends: Any) -> None:
 def test_a_key_that_rotator_made_to_end_on_a_day_tells_no_lifetime(made: dict[str, Any]) -> None:
     """So keys have no end any more once that is taken out of the configuration."""
     key = served(expires_at=WRITTEN + 22 * DAY, **made)
-    assert the_change(plan(looked_at(ledger(served=key))), RotateKey).new_key.expires_at is None
+    assert the_action(plan(looked_at(ledger(served=key))), RotateKey).new_key.expires_at is None
 
 
 @pytest.mark.parametrize(
@@ -116,21 +116,21 @@ def test_access_that_has_ended_stays_ended_and_is_reported(
         demand = OperatorRequest(
             names_target=True, compromised=compromised, baseline=RequestBaseline(A)
         )
-        the_change(plan(replace(observed, request=demand)), RotateKey)
+        the_action(plan(replace(observed, request=demand)), RotateKey)
     assert plan(replace(observed, target=until(NOW + 9 * DAY))).reason is not Reason.ACCESS_OVER
 
 
 def test_a_key_that_ended_while_rotator_was_away_is_replaced_at_once() -> None:
-    dead = looked_at(ending(19 * DAY), secret=seen(digest=A), served_key_accepted=False)
+    dead = looked_at(ending(19 * DAY), secret=observed_secret(digest=A), served_key_accepted=False)
     chosen = plan(dead)
     assert chosen.reason is Reason.EXPIRED
-    assert the_change(chosen, RotateKey).new_key.expires_at == NOW + 19 * DAY
+    assert the_action(chosen, RotateKey).new_key.expires_at == NOW + 19 * DAY
 
 
 @pytest.mark.parametrize("lifetime", [None, 60 * DAY])
 def test_no_key_lives_longer_than_access(lifetime: timedelta | None) -> None:
     aim = until(NOW + 9 * DAY, expires_in=lifetime)
-    rotate = the_change(plan(looked_at(ledger(), target=aim, request=OperatorRequest())), RotateKey)
+    rotate = the_action(plan(looked_at(ledger(), target=aim, request=OperatorRequest())), RotateKey)
     assert rotate.new_key.expires_at == NOW + 9 * DAY
 
 

@@ -49,13 +49,13 @@ from tests.unit.core.builders import (
     B,
     C,
     claim,
-    goes,
     issued,
+    key_lookups,
     ledger,
-    looks,
+    observed_secret,
     quarantined,
+    retirement_fields,
     retiring,
-    seen,
     served,
     snapshot,
     target,
@@ -71,11 +71,11 @@ DELETE_B = DeleteOldKey(claim(ClaimKind.DELETE), PATH)
 ROLL_BACK = RollBackKey(claim(ClaimKind.ROLLBACK), version=2, enable=False)
 ABANDON = RecoverClaim(claim(), AbandonAttempt(NONCE), fence=True)
 
-OLD = snapshot(ledger(retiring=(retiring(),)), lookups=looks(issued(B)))
+OLD = snapshot(ledger(retiring=(retiring(),)), lookups=key_lookups(issued(B)))
 """B is retiring, its grace is over, and a look shows it quiet."""
 OVER = snapshot(
     ledger(retiring=(quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY),)),
-    lookups=looks(issued(B, disabled=True)),
+    lookups=key_lookups(issued(B, disabled=True)),
 )
 """B's quarantine is over, and a look shows it disabled."""
 BACK = replace(OLD, version_digests={2: B})
@@ -206,13 +206,13 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ),
     (
         "a promotion of another value",
-        replace(CALM, secret=seen(4, C)),
+        replace(CALM, secret=observed_secret(4, C)),
         UpdateLedger(PromoteKey(served(B))),
         "only a key that the secret was seen to hold",
     ),
     (
         "a promotion of another value at the end of a claim",
-        replace(EXPIRED, secret=seen(4, C)),
+        replace(EXPIRED, secret=observed_secret(4, C)),
         RecoverClaim(claim(), PromoteKey(served(B))),
         "only a key that the secret was seen to hold",
     ),
@@ -236,14 +236,14 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ),
     (
         "a disabled key published",
-        replace(BACK, lookups=looks(issued(B, disabled=True))),
+        replace(BACK, lookups=key_lookups(issued(B, disabled=True))),
         ROLL_BACK,
         "only an enabled key is published",
     ),
     ("a key published without a look", replace(BACK, lookups={}), ROLL_BACK, "only an enabled key"),
     (
         "a key published that is gone",
-        replace(BACK, lookups=looks(gone=(B,))),
+        replace(BACK, lookups=key_lookups(gone=(B,))),
         replace(ROLL_BACK, enable=True),
         "only an enabled key is published",
     ),
@@ -261,7 +261,12 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
         DISABLE_B,
         "only a retiring key is removed",
     ),
-    ("a value that is it", replace(OLD, secret=seen(4, B)), DISABLE_B, "the target serves this"),
+    (
+        "a value that is it",
+        replace(OLD, secret=observed_secret(4, B)),
+        DISABLE_B,
+        "the target serves this",
+    ),
     (
         "another target serves it",
         replace(OLD, served_by_peers=PAYROLL),
@@ -286,26 +291,26 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ("no look", replace(OLD, lookups={}), DISABLE_B, "no proof that it is no longer used"),
     (
         "a key in use",
-        replace(OLD, lookups=looks(issued(B, last_used_at=NOW))),
+        replace(OLD, lookups=key_lookups(issued(B, last_used_at=NOW))),
         DISABLE_B,
         "no proof that it is no longer used",
     ),
     (
         "a key that is gone",
-        replace(OLD, lookups=looks(gone=(B,))),
+        replace(OLD, lookups=key_lookups(gone=(B,))),
         DISABLE_B,
         "no proof that it is no longer used",
     ),
     (
         "a key that was left behind",
-        entry(OLD, **goes(Reason.LEFT_BEHIND)),
+        entry(OLD, **retirement_fields(Reason.LEFT_BEHIND)),
         DISABLE_B,
         "no proof that it is no longer used",
     ),
     ("a delete without a look", replace(OVER, lookups={}), DELETE_B, "that a look shows disabled"),
     (
         "a delete of an enabled key",
-        replace(OVER, lookups=looks(issued(B))),
+        replace(OVER, lookups=key_lookups(issued(B))),
         DELETE_B,
         "only a key that a look shows disabled is deleted",
     ),
@@ -324,7 +329,7 @@ BROKEN: list[tuple[str, Snapshot, Action, str]] = [
     ),
     (
         "a compromised key in quarantine",
-        entry(OVER, disabled_at=NOW - DAY, **goes(Reason.COMPROMISED)),
+        entry(OVER, disabled_at=NOW - DAY, **retirement_fields(Reason.COMPROMISED)),
         DELETE_B,
         "its quarantine is not over",
     ),
@@ -359,7 +364,7 @@ KEPT: list[tuple[str, Snapshot, Action | None]] = [
     ("a rollback", BACK, ROLL_BACK),
     (
         "a rollback out of quarantine",
-        replace(BACK, lookups=looks(issued(B, disabled=True))),
+        replace(BACK, lookups=key_lookups(issued(B, disabled=True))),
         replace(ROLL_BACK, enable=True),
     ),
     ("a disable", OLD, DISABLE_B),
@@ -368,13 +373,13 @@ KEPT: list[tuple[str, Snapshot, Action | None]] = [
     ("a limit", LIMITED, SetKeyLimit(A, FIVE)),
     (
         "a key promoted that the secret holds",
-        with_ledger(replace(OLD, secret=seen(4, B)), claim=claim(ClaimKind.DISABLE)),
+        with_ledger(replace(OLD, secret=observed_secret(4, B)), claim=claim(ClaimKind.DISABLE)),
         RecoverClaim(claim(ClaimKind.DISABLE), PromoteKey(served(B))),
     ),
     ("a first ledger", without_ledger(), UpdateLedger(CreateLedger(ledger()))),
     (
         "a compromised key without a grace",
-        entry(replace(OLD, lookups={}), since=NOW, **goes(Reason.COMPROMISED)),
+        entry(replace(OLD, lookups={}), since=NOW, **retirement_fields(Reason.COMPROMISED)),
         DISABLE_B,
     ),
 ]

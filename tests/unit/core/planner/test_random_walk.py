@@ -19,7 +19,7 @@ from rotator.core.ledger.model import Hold, Ledger
 from rotator.core.model.request import OperatorRequest, RollbackSelection
 from rotator.core.reasons import Reason
 from tests.unit.core.builders import DAY, HOUR, MINUTE, NOW, h, policy, target
-from tests.unit.core.planner_model import Cut, World, ours
+from tests.unit.core.planner_model import SimulatedCrash, World, own_keys
 
 TARGET = target(policy=policy(every=10 * DAY, deadline=2 * DAY, quarantine=DAY))
 
@@ -101,7 +101,7 @@ class Life:
         world.tick(event.gap)
         world.demand, world.writes_left = None, None
         self.disturb(event)
-        with suppress(Cut):
+        with suppress(SimulatedCrash):
             world.run(listing=event.listing)
         if world.ledger is not None:
             self.ledgers.append(world.ledger)
@@ -216,7 +216,7 @@ def test_whatever_happens_the_planner_comes_to_rest_and_what_it_remembers_is_so(
 def test_whatever_happens_no_key_of_ours_is_forgotten(story: list[Event]) -> None:
     world = lived(story)
     assert world.ledger is not None
-    forgotten = [each for each in ours(world) if not world.ledger.tracks_key(each.hash)]
+    forgotten = [each for each in own_keys(world) if not world.ledger.tracks_key(each.hash)]
     assert not forgotten
 
 

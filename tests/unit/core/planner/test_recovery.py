@@ -70,19 +70,19 @@ from tests.unit.core.builders import (
     claim,
     h,
     issued,
+    key_lookups,
     ledger,
     listing,
-    looks,
     marked,
+    observed_secret,
     plan,
     policy,
     quarantined,
     retiring,
-    seen,
     served,
     snapshot,
     target,
-    the_change,
+    the_action,
     the_edit,
     with_ledger,
 )
@@ -105,7 +105,7 @@ def claimed(kind: ClaimKind, **changes: object) -> Snapshot:
 
 def test_while_a_live_claim_stands_nothing_is_done_until_it_expires() -> None:
     seen_ledger = ObservedLedger(7, NOW - MINUTE, ROTATING)
-    chosen = plan(snapshot(observed_ledger=seen_ledger, secret=seen(4)))
+    chosen = plan(snapshot(observed_ledger=seen_ledger, secret=observed_secret(4)))
     assert chosen.reason is Reason.CLAIMED
     assert (chosen.action, chosen.needs) == (None, ())
     rollback = ObservedLedger(7, NOW - MINUTE, ledger(claim=claim(ClaimKind.ROLLBACK)))
@@ -138,8 +138,8 @@ def test_while_a_live_claim_stands_a_served_key_disabled_by_us_is_enabled_all_th
     book = ledger(claim=claim(ClaimKind.DISABLE), served=served(disable_claimed=True))
     observed = snapshot(
         observed_ledger=ObservedLedger(7, NOW, book),
-        lookups=looks(issued(A, disabled=True)),
-        secret=seen(3, A),
+        lookups=key_lookups(issued(A, disabled=True)),
+        secret=observed_secret(3, A),
     )
     assert plan(observed).action == EnableServedKey(A)
 
@@ -171,12 +171,12 @@ def test_where_no_value_may_be_read_an_expired_claim_is_only_told_of() -> None:
 def test_no_key_with_the_nonce_and_the_secret_moved_it_may_have_been_served() -> None:
     """If a later listing has the key, it gets a grace period and its quarantine."""
     rotating = ledger(served=None, claim=claim())
-    observed = snapshot(rotating, secret=seen(5, value=ABSENT), listing=listing())
+    observed = snapshot(rotating, secret=observed_secret(5, value=ABSENT), listing=listing())
     chosen = plan(observed)
-    assert the_change(chosen, RecoverClaim).fence
+    assert the_action(chosen, RecoverClaim).fence
     book = after(observed, chosen)
     assert (book.claim, book.abandoned) == (None, (f"?{NONCE}",))
-    late = snapshot(book, secret=seen(6, value=ABSENT), listing=listing(NEW))
+    late = snapshot(book, secret=observed_secret(6, value=ABSENT), listing=listing(NEW))
     (entry,) = the_edit(plan(late), AddRetiringKeys).keys
     assert (entry.why, entry.never_served, entry.removal) == (
         Reason.ORPHANED,
@@ -201,7 +201,7 @@ def test_a_key_of_another_nonce_target_or_installation_is_not_the_claims(
     if installation:
         marker = marked(nonce, installation=installation)
     found = listing(SERVED, issued(C, name=marker))
-    chosen = plan(snapshot(ROTATING, secret=seen(3, A), listing=found))
+    chosen = plan(snapshot(ROTATING, secret=observed_secret(3, A), listing=found))
     assert the_edit(chosen, AbandonAttempt).key is None
 
 
@@ -209,7 +209,7 @@ def test_a_key_of_another_nonce_target_or_installation_is_not_the_claims(
 def test_no_key_with_the_nonce_and_no_live_version_abandons_nothing(secret: object) -> None:
     observed = replace(snapshot(ROTATING, listing=listing(SERVED)), secret=secret)  # type: ignore[arg-type]
     chosen = plan(observed)
-    assert not the_change(chosen, RecoverClaim).fence
+    assert not the_action(chosen, RecoverClaim).fence
     assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
     assert after(observed, chosen).abandoned == (f"?{NONCE}",)
 
@@ -217,11 +217,11 @@ def test_no_key_with_the_nonce_and_no_live_version_abandons_nothing(secret: obje
 def test_the_last_twenty_abandoned_nonces_are_kept_and_each_once() -> None:
     old = tuple(f"{number:016x}" for number in range(20))
     book = ledger(claim=claim(nonce=old[5]), abandoned=old)
-    observed = snapshot(book, secret=seen(3, A), listing=listing(SERVED))
+    observed = snapshot(book, secret=observed_secret(3, A), listing=listing(SERVED))
     kept = after(observed, plan(observed)).abandoned
     assert kept == (*old[:5], *old[6:], old[5])
     book = ledger(claim=claim(), abandoned=old)
-    observed = snapshot(book, secret=seen(3, A), listing=listing(SERVED))
+    observed = snapshot(book, secret=observed_secret(3, A), listing=listing(SERVED))
     assert after(observed, plan(observed)).abandoned == (*old[1:], NONCE)
 
 
@@ -229,8 +229,8 @@ def test_the_last_twenty_abandoned_nonces_are_kept_and_each_once() -> None:
 def test_a_listing_is_not_doubted_where_no_value_could_be_asked_about_itself(
     value: object,
 ) -> None:
-    secret = DELETED if value is None else seen(3, value=value)
-    observed = snapshot(ROTATING, secret=secret, listing=listing(), lookups=looks(gone=(A,)))
+    secret = DELETED if value is None else observed_secret(3, value=value)
+    observed = snapshot(ROTATING, secret=secret, listing=listing(), lookups=key_lookups(gone=(A,)))
     chosen = plan(observed)
     assert isinstance(chosen.action, RecoverClaim)
 
@@ -239,7 +239,7 @@ def test_a_listing_with_the_key_whose_value_is_served_is_ours_whatever_the_ledge
     None
 ):
     found = listing(issued(B, name=marked("b2" * 8)))
-    chosen = plan(snapshot(ROTATING, secret=seen(4, B), listing=found))
+    chosen = plan(snapshot(ROTATING, secret=observed_secret(4, B), listing=found))
     assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
 
 
@@ -247,9 +247,9 @@ def test_a_listing_with_the_key_whose_value_is_served_is_ours_whatever_the_ledge
 
 
 def test_died_between_publish_and_promote_promotes() -> None:
-    observed = snapshot(ROTATING, secret=seen(4, B), listing=listing(NEW))
+    observed = snapshot(ROTATING, secret=observed_secret(4, B), listing=listing(NEW))
     chosen = plan(observed)
-    assert not the_change(chosen, RecoverClaim).fence
+    assert not the_action(chosen, RecoverClaim).fence
     book = after(observed, chosen)
     assert book.served is not None
     assert (book.served.hash, book.served.minted_by_us, book.claim) == (B, True, None)
@@ -262,7 +262,7 @@ def test_died_between_publish_and_promote_promotes() -> None:
 
 def test_a_promoted_key_whose_limits_nobody_told_is_remembered_without_terms() -> None:
     untold = replace(NEW, limits_known=False)
-    observed = snapshot(ROTATING, secret=seen(4, B), listing=listing(untold))
+    observed = snapshot(ROTATING, secret=observed_secret(4, B), listing=listing(untold))
     promoted = after(observed, plan(observed)).served
     assert promoted is not None
     assert promoted.terms is None
@@ -270,9 +270,9 @@ def test_a_promoted_key_whose_limits_nobody_told_is_remembered_without_terms() -
 
 def test_an_old_key_served_between_publish_and_recovery_gets_its_grace_afresh() -> None:
     book = ledger(claim=claim(), retiring=(retiring(C, since=NOW - 9 * DAY),))
-    observed = snapshot(book, secret=seen(6, B), listing=listing(NEW))
+    observed = snapshot(book, secret=observed_secret(6, B), listing=listing(NEW))
     promoted = after(observed, plan(observed))
-    again = snapshot(promoted, secret=seen(6, B))
+    again = snapshot(promoted, secret=observed_secret(6, B))
     assert plan(again).needs == (NeedSecretVersions((4, 5)),)
     again = replace(again, version_digests={4: B, 5: C})
     entry = after(again, plan(again)).find_retiring_key(C)
@@ -282,7 +282,7 @@ def test_an_old_key_served_between_publish_and_recovery_gets_its_grace_afresh() 
 
 def test_died_between_publish_and_promote_of_a_first_key_promotes() -> None:
     book = ledger(served=None, claim=claim(base_version=0, base_created_time=None))
-    observed = snapshot(book, secret=seen(1, B), listing=listing(NEW))
+    observed = snapshot(book, secret=observed_secret(1, B), listing=listing(NEW))
     after_it = after(observed, plan(observed))
     assert after_it.served is not None
     assert (after_it.served.hash, after_it.retiring) == (B, ())
@@ -293,7 +293,7 @@ def test_died_between_publish_and_promote_of_a_compromised_key_dooms_all_predece
         claim(reason=Reason.COMPROMISED), mark_compromised=edits.MarkCompromised()
     )
     book = emergency.apply(ledger(retiring=(retiring(C),)))
-    observed = snapshot(book, secret=seen(4, B), listing=listing(NEW))
+    observed = snapshot(book, secret=observed_secret(4, B), listing=listing(NEW))
     promoted = after(observed, plan(observed))
     assert {each.hash: each.why for each in promoted.retiring} == {
         A: Reason.COMPROMISED,
@@ -305,7 +305,7 @@ def test_a_key_whose_digest_is_not_its_hash_goes_by_the_pair_in_the_claim() -> N
     digest = h("the odd plaintext of B")
     book = ledger(claim=claim(key=B, value_sha256=digest))
     nameless = issued(B, name="renamed")
-    observed = snapshot(book, secret=seen(4, digest), listing=listing(nameless))
+    observed = snapshot(book, secret=observed_secret(4, digest), listing=listing(nameless))
     promoted = after(observed, plan(observed)).served
     assert promoted is not None
     assert (promoted.hash, promoted.value_sha256, promoted.minted_by_us) == (B, digest, True)
@@ -324,7 +324,7 @@ FULL = issued(
     creator_user_id="user-1",
 )
 FULL_TERMS = KeyTerms(50.0, "monthly", include_byok_in_limit=True, creator_user_id="user-1")
-RECREATED = seen(7, B, created_time=NOW - HOUR)
+RECREATED = observed_secret(7, B, created_time=NOW - HOUR)
 
 
 def test_all_that_is_known_of_a_key_is_remembered_when_it_is_served() -> None:
@@ -394,10 +394,10 @@ def lost(base: Snapshot, **changes: object) -> Snapshot:
 @pytest.mark.parametrize(
     "observed",
     [
-        lost(snapshot(ROTATING, secret=seen(3, A), listing=listing(SERVED))),
+        lost(snapshot(ROTATING, secret=observed_secret(3, A), listing=listing(SERVED))),
         lost(snapshot(ROTATING, secret=DELETED, listing=listing(SERVED))),
-        lost(snapshot(ROTATING, secret=seen(3, A), listing=listing(SERVED, NEW))),
-        lost(snapshot(ROTATING, secret=seen(4, A), listing=listing(SERVED, NEW))),
+        lost(snapshot(ROTATING, secret=observed_secret(3, A), listing=listing(SERVED, NEW))),
+        lost(snapshot(ROTATING, secret=observed_secret(4, A), listing=listing(SERVED, NEW))),
     ],
     ids=["not minted", "not minted, no version", "lost", "maybe served"],
 )
@@ -412,30 +412,30 @@ def test_a_lost_attempt_is_remembered_as_one_more_failure(observed: Snapshot) ->
 
 
 def test_a_key_that_was_made_and_never_served_is_found_by_the_next_listing() -> None:
-    observed = snapshot(ROTATING, secret=seen(3, A))
+    observed = snapshot(ROTATING, secret=observed_secret(3, A))
     chosen = plan(observed)
-    assert the_change(chosen, RecoverClaim).fence
+    assert the_action(chosen, RecoverClaim).fence
     book = after(observed, chosen)
     assert (book.claim, book.abandoned) == (None, (NONCE,))
-    listed = snapshot(book, secret=seen(3, A), listing=listing(SERVED, NEW))
+    listed = snapshot(book, secret=observed_secret(3, A), listing=listing(SERVED, NEW))
     assert the_edit(plan(listed), AddRetiringKeys).keys[0].why is Reason.NEVER_SERVED
 
 
 def test_it_is_found_also_if_its_target_has_left_the_configuration() -> None:
     book = ledger(abandoned=(NONCE,))
     gone = snapshot(
-        book, secret=seen(4, A), listing=listing(NEW), target=target(is_configured=False)
+        book, secret=observed_secret(4, A), listing=listing(NEW), target=target(is_configured=False)
     )
     assert [each.hash for each in the_edit(plan(gone), AddRetiringKeys).keys] == [B]
 
 
 def test_a_lost_key_is_disabled_and_deleted_without_a_grace() -> None:
     lost = retiring(why=Reason.NEVER_SERVED, since=NOW)
-    observed = snapshot(ledger(retiring=(lost,)), lookups=looks(issued(B, last_used_at=None)))
+    observed = snapshot(ledger(retiring=(lost,)), lookups=key_lookups(issued(B, last_used_at=None)))
     assert isinstance(plan(observed).action, DisableOldKey)
     gone = replace(lost, disabled_at=NOW, disable_claimed=True)
     observed = snapshot(
-        ledger(retiring=(gone,)), lookups=looks(issued(B, disabled=True, last_used_at=None))
+        ledger(retiring=(gone,)), lookups=key_lookups(issued(B, disabled=True, last_used_at=None))
     )
     assert isinstance(plan(observed).action, DeleteOldKey)
 
@@ -451,50 +451,50 @@ def hurried(book: Ledger = ROTATING, **changes: Any) -> Snapshot:
 
 
 def test_the_key_that_an_emergency_gave_up_is_found_later_and_goes() -> None:
-    observed = hurried(secret=seen(3, A))
+    observed = hurried(secret=observed_secret(3, A))
     book = after(observed, plan(observed))
-    listed = snapshot(book, secret=seen(3, A), listing=listing(SERVED, NEW))
+    listed = snapshot(book, secret=observed_secret(3, A), listing=listing(SERVED, NEW))
     assert after(listed, plan(listed)).find_retiring_key(B) == build_retiring_key(
         NEW, PATH, since=NOW, why=Reason.NEVER_SERVED
     )
 
 
 def test_an_emergency_does_not_give_up_a_key_that_is_served_by_now() -> None:
-    observed = hurried(secret=seen(4, B))
+    observed = hurried(secret=observed_secret(4, B))
     assert plan(observed).needs == (NeedKeyLookup(B),)
-    published = replace(observed, lookups=looks(NEW))
+    published = replace(observed, lookups=key_lookups(NEW))
     book = after(published, plan(published))
     assert book.served is not None
     assert (book.served.hash, book.served.claimed_at, book.claim) == (B, NOW - HOUR, None)
-    strange = replace(observed, lookups=looks(issued(B, name="by hand")))
+    strange = replace(observed, lookups=key_lookups(issued(B, name="by hand")))
     assert isinstance(the_edit(plan(strange), AbandonAttempt), AbandonAttempt)
 
 
 def test_an_emergency_finds_a_served_key_whose_digest_is_not_its_hash() -> None:
     book = ledger(claim=claim(key=B, value_sha256=C))
-    observed = hurried(book, secret=seen(4, C))
+    observed = hurried(book, secret=observed_secret(4, C))
     assert plan(observed).needs == (NeedKeyLookup(B),)
-    promoted = the_edit(plan(replace(observed, lookups=looks(NEW))), PromoteKey)
+    promoted = the_edit(plan(replace(observed, lookups=key_lookups(NEW))), PromoteKey)
     assert (promoted.served.hash, promoted.served.value_sha256) == (B, C)
 
 
 def test_an_emergency_without_a_live_version_has_nothing_to_fence() -> None:
     chosen = plan(hurried(secret=DELETED))
-    assert not the_change(chosen, RecoverClaim).fence
+    assert not the_action(chosen, RecoverClaim).fence
     assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
 
 
 @pytest.mark.parametrize("kind", [ClaimKind.DISABLE, ClaimKind.DELETE, ClaimKind.FENCE])
 def test_an_emergency_settles_any_other_claim_by_the_secret_and_a_look(kind: ClaimKind) -> None:
     book = ledger(claim=claim(kind), retiring=(retiring(),))
-    observed = hurried(book, secret=seen(3, A), lookups=looks(issued(B)))
+    observed = hurried(book, secret=observed_secret(3, A), lookups=key_lookups(issued(B)))
     assert isinstance(plan(observed).action, RecoverClaim)
 
 
 def test_an_emergency_waits_for_the_end_of_a_rollback() -> None:
     """Its late "enable" could revive the leaked key."""
     book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(),))
-    chosen = plan(hurried(book, secret=seen(3, A)))
+    chosen = plan(hurried(book, secret=observed_secret(3, A)))
     assert (chosen.reason, chosen.action) == (Reason.CLAIMED, None)
 
 
@@ -506,7 +506,7 @@ def test_a_claimed_rollback_reads_the_secret_first() -> None:
 
 
 def test_a_claimed_rollback_whose_key_is_served_is_promoted_and_the_schedule_restarts() -> None:
-    observed = claimed(ClaimKind.ROLLBACK, secret=seen(4, B))
+    observed = claimed(ClaimKind.ROLLBACK, secret=observed_secret(4, B))
     book = after(observed, plan(observed))
     assert book.served is not None
     assert (book.served.hash, book.served.due_from, book.claim) == (B, NOW, None)
@@ -519,9 +519,9 @@ def test_a_claimed_rollback_whose_key_is_not_served_is_fenced_and_its_key_gets_a
 ):
     old = retiring(since=NOW - 5 * DAY, disabled_at=NOW - DAY, disable_claimed=True)
     book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(old,))
-    observed = snapshot(book, secret=seen(3, A))
+    observed = snapshot(book, secret=observed_secret(3, A))
     chosen = plan(observed)
-    assert the_change(chosen, RecoverClaim).fence
+    assert the_action(chosen, RecoverClaim).fence
     settled = after(observed, chosen)
     (entry,) = settled.retiring
     assert compute_stage(entry, settled.policy, NOW + DAY - MINUTE).stage is RetirementStage.GRACE
@@ -532,14 +532,14 @@ def test_a_claimed_rollback_whose_key_is_not_served_is_fenced_and_its_key_gets_a
 
 def test_a_claimed_rollback_without_a_live_version_is_not_fenced() -> None:
     chosen = plan(claimed(ClaimKind.ROLLBACK, secret=DELETED))
-    assert not the_change(chosen, RecoverClaim).fence
+    assert not the_action(chosen, RecoverClaim).fence
     assert isinstance(the_edit(chosen, RestartGrace), RestartGrace)
 
 
 def test_a_claimed_rollback_of_a_key_that_no_entry_knows_is_dropped_behind_a_fence() -> None:
     book = ledger(claim=claim(ClaimKind.ROLLBACK))
-    chosen = plan(snapshot(book, secret=seen(3, A)))
-    assert the_change(chosen, RecoverClaim).fence
+    chosen = plan(snapshot(book, secret=observed_secret(3, A)))
+    assert the_action(chosen, RecoverClaim).fence
     assert isinstance(the_edit(chosen, ReleaseClaim), ReleaseClaim)
 
 
@@ -553,9 +553,11 @@ def test_a_claimed_removal_is_dropped_and_the_next_look_shows_what_was_done(
     kind: ClaimKind,
 ) -> None:
     served_again = ledger(claim=claim(kind, key=A), served=served(disable_claimed=True))
-    observed = snapshot(served_again, lookups=looks(issued(A, disabled=True)), secret=seen(3, A))
+    observed = snapshot(
+        served_again, lookups=key_lookups(issued(A, disabled=True)), secret=observed_secret(3, A)
+    )
     assert plan(observed).action == EnableServedKey(A)
-    off = claimed(kind, lookups=looks(issued(B, disabled=True)), secret=seen(3, A))
+    off = claimed(kind, lookups=key_lookups(issued(B, disabled=True)), secret=observed_secret(3, A))
     book = after(off, plan(off))
     assert book.claim is None
     noted = replace(off, observed_ledger=ObservedLedger(8, NOW, book))
@@ -566,19 +568,25 @@ def test_a_claimed_removal_is_dropped_and_the_next_look_shows_what_was_done(
 
 def test_who_settles_a_rollback_cannot_know_that_a_leak_was_meant() -> None:
     book = ledger(claim=claim(ClaimKind.ROLLBACK), retiring=(retiring(why=Reason.COMPROMISED),))
-    observed = snapshot(book, secret=seen(4, B))
+    observed = snapshot(book, secret=observed_secret(4, B))
     now_served = after(observed, plan(observed)).served
     assert now_served is not None
     assert (now_served.hash, now_served.compromised) == (B, True)
 
 
 def test_a_claimed_disable_that_is_found_undone_drops_the_claim() -> None:
-    observed = claimed(ClaimKind.DISABLE, secret=seen(3, A), lookups=looks(issued(B)))
+    observed = claimed(
+        ClaimKind.DISABLE, secret=observed_secret(3, A), lookups=key_lookups(issued(B))
+    )
     assert isinstance(the_edit(plan(observed), ReleaseClaim), ReleaseClaim)
 
 
 def test_a_claimed_delete_that_is_found_undone_drops_the_claim_though_the_key_is_disabled() -> None:
-    observed = claimed(ClaimKind.DELETE, secret=seen(3, A), lookups=looks(issued(B, disabled=True)))
+    observed = claimed(
+        ClaimKind.DELETE,
+        secret=observed_secret(3, A),
+        lookups=key_lookups(issued(B, disabled=True)),
+    )
     assert isinstance(the_edit(plan(observed), ReleaseClaim), ReleaseClaim)
 
 
@@ -586,17 +594,19 @@ def test_a_claimed_delete_that_is_found_undone_drops_the_claim_though_the_key_is
 def test_a_claimed_removal_of_an_absent_key_removes_the_entry_once_another_key_answers(
     kind: ClaimKind,
 ) -> None:
-    observed = claimed(kind, secret=seen(3, A), lookups=looks(gone=(B,)))
+    observed = claimed(kind, secret=observed_secret(3, A), lookups=key_lookups(gone=(B,)))
     chosen = plan(observed)
     dropped = after(observed, chosen)
     assert dropped.claim is None
-    again = snapshot(dropped, secret=seen(3, A), lookups=looks(issued(A), gone=(B,)))
+    again = snapshot(
+        dropped, secret=observed_secret(3, A), lookups=key_lookups(issued(A), gone=(B,))
+    )
     assert after(again, plan(again)).retiring == ()
 
 
 # Keys of ours that no ledger knows.
 
-CALM = snapshot(secret=seen(3, A))
+CALM = snapshot(secret=observed_secret(3, A))
 
 
 def late(key_hash: str = B, nonce: str = NONCE, **changes: object) -> object:
@@ -606,7 +616,7 @@ def late(key_hash: str = B, nonce: str = NONCE, **changes: object) -> object:
 
 def test_a_marked_key_with_an_abandoned_nonce_was_born_late_and_goes_without_a_grace() -> None:
     book = ledger(abandoned=(NONCE,))
-    observed = snapshot(book, secret=seen(3, A), listing=listing(NEW))
+    observed = snapshot(book, secret=observed_secret(3, A), listing=listing(NEW))
     chosen = plan(observed)
     assert isinstance(chosen.action, UpdateLedger)
     (entry,) = after(observed, chosen).retiring
@@ -620,7 +630,7 @@ def test_a_born_late_key_is_judged_only_after_a_read_of_the_secret() -> None:
 
 def test_a_born_late_key_that_is_served_leaves_the_abandoned_nonces() -> None:
     book = ledger(abandoned=(OTHER_NONCE, NONCE))
-    observed = snapshot(book, secret=seen(4, B), listing=listing(NEW, issued(A)))
+    observed = snapshot(book, secret=observed_secret(4, B), listing=listing(NEW, issued(A)))
     chosen = plan(observed)
     assert isinstance(the_edit(chosen, RecordSecretDrift), RecordSecretDrift)
     follows = after(observed, chosen)
@@ -633,7 +643,7 @@ def test_a_marked_key_in_no_ledger_is_fenced_and_retires_with_a_full_grace() -> 
     keys = listing(NEW, issued(C, name=marked(OTHER_NONCE)))
     observed = replace(with_ledger(CALM, first_seen=NOW - HOUR), listing=keys)
     chosen = plan(observed)
-    made = the_change(chosen, FenceSecret).claim
+    made = the_action(chosen, FenceSecret).claim
     assert made.kind is ClaimKind.FENCE
     assert (made.base_version, made.base_created_time) == (3, WRITTEN)
     book = after(observed, chosen)
@@ -690,7 +700,7 @@ def test_a_marked_key_that_another_target_serves_is_no_orphan() -> None:
 
 def test_a_key_in_the_ledger_is_no_orphan() -> None:
     book = ledger(retiring=(quarantined(),))
-    observed = snapshot(book, secret=seen(3, A), listing=listing(NEW, issued(A)))
+    observed = snapshot(book, secret=observed_secret(3, A), listing=listing(NEW, issued(A)))
     assert plan(observed).action is None
 
 
@@ -708,9 +718,9 @@ def test_an_orphan_is_taken_up_even_while_the_value_is_foreign() -> None:
     book = ledger(served=None, foreign=FOREIGN, first_seen=NOW - HOUR)
     observed = snapshot(
         book,
-        secret=seen(3, h("nobody's")),
+        secret=observed_secret(3, h("nobody's")),
         listing=listing(NEW),
-        lookups=looks(gone=(h("nobody's"),)),
+        lookups=key_lookups(gone=(h("nobody's"),)),
     )
     assert isinstance(plan(observed).action, FenceSecret)
 
@@ -729,11 +739,11 @@ def test_retiring_keys_of_a_target_let_go_are_finished_by_the_ledgers_durations(
     long_grace = replace(ledger().policy, grace=9 * DAY)
     let_go = target(is_configured=False, policy=policy(grace=HOUR))
     waiting = ledger(policy=long_grace, retiring=(retiring(),))
-    observed = snapshot(waiting, target=let_go, lookups=looks(issued(B)))
+    observed = snapshot(waiting, target=let_go, lookups=key_lookups(issued(B)))
     assert plan(observed).action is None
     finished = ledger(retiring=(retiring(),))
     observed = snapshot(finished, target=target(is_configured=False, policy=policy(grace=9 * DAY)))
-    observed = replace(observed, lookups=looks(issued(B)))
+    observed = replace(observed, lookups=key_lookups(issued(B)))
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
@@ -759,14 +769,14 @@ def test_a_new_path_or_field_starts_as_a_first_key_and_the_old_one_is_left_behin
     assert by_hash[B].secret == PATH
     moved = replace(observed, observed_ledger=ObservedLedger(8, NOW, book))
     assert plan(moved).needs == (NeedKeyLookup(A),), "its cap goes along"
-    nexts = plan(replace(moved, lookups=looks(issued(A))))
+    nexts = plan(replace(moved, lookups=key_lookups(issued(A))))
     assert nexts.reason is Reason.FIRST_KEY
     assert isinstance(nexts.action, RotateKey)
 
 
 def test_a_key_left_behind_is_reported_and_never_removed() -> None:
     left = retiring(why=Reason.LEFT_BEHIND, since=NOW - 900 * DAY, secret=OTHER_PATH)
-    observed = snapshot(ledger(retiring=(left,)), lookups=looks(issued(B)))
+    observed = snapshot(ledger(retiring=(left,)), lookups=key_lookups(issued(B)))
     chosen = plan(observed)
     assert chosen.action is None
     (found,) = chosen.findings
@@ -775,13 +785,13 @@ def test_a_key_left_behind_is_reported_and_never_removed() -> None:
 
 
 def test_a_look_in_a_listing_is_enough_to_settle_a_removal() -> None:
-    observed = claimed(ClaimKind.DISABLE, secret=seen(3, A), listing=listing(issued(B)))
+    observed = claimed(ClaimKind.DISABLE, secret=observed_secret(3, A), listing=listing(issued(B)))
     assert isinstance(the_edit(plan(observed), ReleaseClaim), ReleaseClaim)
     assert observed.find_lookup(B) == KeyLookupResult(issued(B))
 
 
 def test_a_recovered_promotion_takes_the_key_out_of_retiring() -> None:
     book = ledger(claim=claim(), retiring=(retiring(B, why=Reason.MAYBE_SERVED),))
-    observed = snapshot(book, secret=seen(4, B), listing=listing(NEW))
+    observed = snapshot(book, secret=observed_secret(4, B), listing=listing(NEW))
     promoted = the_edit(plan(observed), PromoteKey)
     assert [each.hash for each in promoted.apply(book).retiring] == [A]

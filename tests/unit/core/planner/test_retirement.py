@@ -64,16 +64,16 @@ from tests.unit.core.builders import (
     edit_of,
     h,
     issued,
+    key_lookups,
     ledger,
-    looks,
+    observed_secret,
     plan,
     policy,
     quarantined,
     retiring,
-    seen,
     snapshot,
     target,
-    the_change,
+    the_action,
     the_edit,
 )
 
@@ -92,13 +92,15 @@ def still_used(used: datetime | None = None) -> Finding:
 
 def old(*entries: RetiringKey, **changes: Any) -> Snapshot:
     """A target with retiring keys; B was looked at, and is quiet, unless told otherwise."""
-    base = snapshot(ledger(retiring=entries), lookups=looks(issued(B)))
+    base = snapshot(ledger(retiring=entries), lookups=key_lookups(issued(B)))
     return replace(base, **changes)
 
 
 def used(minutes: int = 1, key_hash: str = B, **changes: Any) -> dict[str, Any]:
     """A look at a key that was used some minutes ago."""
-    return {"lookups": looks(issued(key_hash, last_used_at=NOW - minutes * MINUTE, **changes))}
+    return {
+        "lookups": key_lookups(issued(key_hash, last_used_at=NOW - minutes * MINUTE, **changes))
+    }
 
 
 # Grace.
@@ -125,22 +127,22 @@ def test_several_predecessors_have_each_its_own_clock() -> None:
         quarantined(C),
         retiring(D, since=NOW - DAY),
     )
-    observed = old(*entries, lookups=looks(issued(D)))
+    observed = old(*entries, lookups=key_lookups(issued(D)))
     chosen = plan(observed)
-    assert the_change(chosen, DisableOldKey).claim.key == D
+    assert the_action(chosen, DisableOldKey).claim.key == D
     assert plan(old(*entries[:2])).wake_at == NOW + DAY + SECOND  # the earliest
 
 
 def test_one_plan_removes_at_most_one_key() -> None:
-    observed = old(retiring(B), retiring(C), lookups=looks(issued(B), issued(C)))
+    observed = old(retiring(B), retiring(C), lookups=key_lookups(issued(B), issued(C)))
     assert isinstance(plan(observed).action, DisableOldKey)
 
 
 def test_a_predecessor_that_waits_does_not_hold_up_the_next() -> None:
     blocked = retiring(B, since=NOW - 20 * DAY, looked_at=NOW - MINUTE, last_used_at=NOW - MINUTE)
-    observed = old(blocked, retiring(C), lookups=looks(issued(C)))
+    observed = old(blocked, retiring(C), lookups=key_lookups(issued(C)))
     chosen = plan(observed)
-    assert the_change(chosen, DisableOldKey).claim.key == C
+    assert the_action(chosen, DisableOldKey).claim.key == C
     assert still_used(NOW - MINUTE) in chosen.findings
 
 
@@ -158,7 +160,7 @@ def test_only_a_look_of_this_pass_counts_and_not_one_from_a_listing() -> None:
 
 def test_a_key_last_used_long_enough_ago_is_disabled_under_a_claim() -> None:
     chosen = plan(old(retiring()))
-    change = the_change(chosen, DisableOldKey)
+    change = the_action(chosen, DisableOldKey)
     claim = change.claim
     assert (claim.kind, claim.key, claim.base_version) == (ClaimKind.DISABLE, B, 3)
     assert (claim.timeout, change.secret) == (SETTINGS.claim_timeout, PATH)
@@ -185,7 +187,7 @@ def test_whoever_used_a_key_after_the_next_one_was_published_still_has_it(
     accepts = target(policy=policy(evidence=evidence))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - hours * HOUR, usage=1.0)
     entry = replace(entry, quiet_since=NOW - hours * HOUR)
-    found = looks(issued(B, last_used_at=NOW - hours * HOUR))
+    found = key_lookups(issued(B, last_used_at=NOW - hours * HOUR))
     chosen = plan(old(entry, target=accepts, lookups=found))
     assert isinstance(chosen.action, DisableOldKey) is quiet
 
@@ -207,7 +209,7 @@ def test_whoever_changed_keys_within_the_grace_blocks_nothing(evidence: DrainEvi
 
 
 def test_no_evidence_is_not_quiet() -> None:
-    chosen = plan(old(retiring(), lookups=looks(issued(B, last_used_at=None))))
+    chosen = plan(old(retiring(), lookups=key_lookups(issued(B, last_used_at=None))))
     assert the_edit(chosen, SetFields).key == B
 
 
@@ -218,13 +220,13 @@ def test_a_key_of_ours_that_was_never_used_is_quiet(minutes: int, ours: bool, qu
     """Else a service that was never put to use would keep its old keys for ever."""
     since = NOW - POLICY.grace - minutes * MINUTE
     entry = retiring(since=since, minted_by_us=ours)
-    found = looks(issued(B, last_used_at=None, never_used=True, usage=0.0))
+    found = key_lookups(issued(B, last_used_at=None, never_used=True, usage=0.0))
     assert isinstance(plan(old(entry, lookups=found)).action, DisableOldKey) is quiet
 
 
 def test_a_key_that_was_never_served_stays_if_it_does_not_have_our_name() -> None:
     entry = retiring(removal=RemovalMode.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
-    chosen = plan(old(entry, lookups=looks(issued(B, name="payroll"))))
+    chosen = plan(old(entry, lookups=key_lookups(issued(B, name="payroll"))))
     assert (chosen.action, [each.reason for each in chosen.findings]) == (None, [Reason.NOT_OURS])
 
 
@@ -236,7 +238,7 @@ def test_a_key_that_was_given_up_but_used_is_an_old_key_like_any_other(
     given_up = retiring(removal=RemovalMode.AT_ONCE, never_served=True, why=Reason.NEVER_SERVED)
     entry = replace(given_up, disabled_at=disabled_at)
     key = issued(B, last_used_at=NOW - HOUR, disabled=disabled_at is not None)
-    edit = the_edit(plan(old(entry, lookups=looks(key))), SetFields)
+    edit = the_edit(plan(old(entry, lookups=key_lookups(key))), SetFields)
     found = edit.apply(ledger(retiring=(entry,))).find_retiring_key(B)
     assert found is not None
     assert (found.why, found.removal) == (Reason.MAYBE_SERVED, RemovalMode.AFTER_GRACE)
@@ -250,7 +252,7 @@ def test_a_key_cannot_have_been_used_after_it_expired(minutes: int, quiet: bool)
     ended = NOW - minutes * MINUTE
     for used_at in (None, ended - SECOND):
         key = issued(B, last_used_at=used_at, expires_at=ended)
-        chosen = plan(old(retiring(), lookups=looks(key)))
+        chosen = plan(old(retiring(), lookups=key_lookups(key)))
         assert isinstance(chosen.action, DisableOldKey) is quiet
 
 
@@ -275,14 +277,14 @@ def test_the_next_look_comes_as_soon_if_this_machines_clock_is_ahead() -> None:
 
 
 def test_a_key_without_evidence_is_looked_at_no_more_often_than_half_of_quiet_for() -> None:
-    observed = old(retiring(), lookups=looks(issued(B, last_used_at=None)))
+    observed = old(retiring(), lookups=key_lookups(issued(B, last_used_at=None)))
     book = after(observed, plan(observed))
     assert plan(snapshot(book)).wake_at == NOW + 30 * MINUTE + SECOND
 
 
 def test_counters_that_do_not_move_prove_nothing() -> None:
     entry = retiring(looked_at=NOW - 5 * HOUR, usage=1.0, quiet_since=NOW - 5 * HOUR)
-    observed = old(entry, lookups=looks(issued(B, last_used_at=None, usage=1.0)))
+    observed = old(entry, lookups=key_lookups(issued(B, last_used_at=None, usage=1.0)))
     assert isinstance(plan(observed).action, UpdateLedger)
 
 
@@ -302,7 +304,7 @@ def test_counters_that_do_not_move_prove_it_where_the_policy_accepts_them(
 ) -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 5 * HOUR, quiet_since=quiet_since)
-    found = looks(issued(B, last_used_at=None, usage=usage))
+    found = key_lookups(issued(B, last_used_at=None, usage=usage))
     chosen = plan(old(entry, target=accepts, lookups=found))
     assert isinstance(chosen.action, DisableOldKey) is quiet
 
@@ -310,7 +312,9 @@ def test_counters_that_do_not_move_prove_it_where_the_policy_accepts_them(
 def test_a_counter_that_moved_starts_the_wait_afresh() -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(looked_at=NOW - HOUR, usage=1.0, quiet_since=NOW - HOUR)
-    observed = old(entry, target=accepts, lookups=looks(issued(B, last_used_at=None, usage=2.0)))
+    observed = old(
+        entry, target=accepts, lookups=key_lookups(issued(B, last_used_at=None, usage=2.0))
+    )
     read = replace(entry, usage=2.0, quiet_since=NOW, last_used_at=NOW - HOUR - 15 * MINUTE)
     assert the_edit(plan(observed), SetFields) == record_usage_reading(read, NOW)
 
@@ -319,7 +323,7 @@ def test_a_counter_that_moved_starts_the_wait_afresh() -> None:
 def test_unchanged_spending_alone_counts_only_after_the_grace(hours: int, quiet: bool) -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - DAY - hours * HOUR)
-    chosen = plan(old(entry, target=accepts, lookups=looks(issued(B, last_used_at=None))))
+    chosen = plan(old(entry, target=accepts, lookups=key_lookups(issued(B, last_used_at=None))))
     assert isinstance(chosen.action, DisableOldKey) is quiet
 
 
@@ -343,19 +347,21 @@ def test_a_drain_that_an_earlier_release_began_waits_for_two_equal_readings(stor
 
 
 def test_a_key_whose_spending_is_not_reported_is_blocked_at_the_deadline() -> None:
-    chosen = plan(old(retiring(since=NOW - 8 * DAY), lookups=looks(issued(B, usage=None))))
+    chosen = plan(old(retiring(since=NOW - 8 * DAY), lookups=key_lookups(issued(B, usage=None))))
     assert (type(chosen.action), chosen.reason) == (UpdateLedger, Reason.BLOCKED)
 
 
 def test_a_key_without_a_last_use_is_blocked_once_its_spending_has_stopped() -> None:
     entry = retiring(since=NOW - 8 * DAY, last_used_at=NOW - 7 * DAY - HOUR)
-    assert plan(old(entry, lookups=looks(issued(B, last_used_at=None)))).reason is Reason.BLOCKED
+    assert (
+        plan(old(entry, lookups=key_lookups(issued(B, last_used_at=None)))).reason is Reason.BLOCKED
+    )
 
 
 def test_a_counter_stands_still_since_the_later_of_two_clocks() -> None:
     accepts = target(policy=policy(evidence=DrainEvidence.USAGE))
     entry = retiring(since=NOW - 3 * DAY, looked_at=NOW - 26 * HOUR, usage=1.0)
-    look = looks(issued(B, last_used_at=None, usage=2.0))
+    look = key_lookups(issued(B, last_used_at=None, usage=2.0))
     for vault_now, since in ((NOW + 4 * MINUTE, NOW + 4 * MINUTE), (NOW - 4 * MINUTE, NOW)):
         observed = old(entry, target=accepts, lookups=look, vault_now=vault_now)
         assert the_edit(plan(observed), SetFields).values["quiet_since"] == since
@@ -439,14 +445,14 @@ def test_blackouts_gate_the_disable_and_windows_do_not_gate_the_delete() -> None
     black = target(policy=policy(blackouts=(Blackout(NOW.date(), NOW.date()),)))
     assert plan(old(retiring(), target=black)).action is None
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY)
-    observed = old(over, target=black, lookups=looks(issued(B, disabled=True)))
+    observed = old(over, target=black, lookups=key_lookups(issued(B, disabled=True)))
     assert isinstance(plan(observed).action, DeleteOldKey)
 
 
 @pytest.mark.parametrize("why", [Reason.NEVER_SERVED, Reason.RETIRED, Reason.COMPROMISED])
 def test_what_goes_at_once_passes_windows(why: Reason) -> None:
     closed = target(policy=policy(windows=(RotationWindow(frozenset({6}), 0, 60),)))
-    unused = looks(issued(B, last_used_at=None))
+    unused = key_lookups(issued(B, last_used_at=None))
     assert isinstance(
         plan(old(retiring(why=why), target=closed, lookups=unused)).action, DisableOldKey
     )
@@ -477,7 +483,8 @@ def test_nothing_is_disabled_or_deleted_while_something_stops_it(
     if stage == "delete":
         entry = replace(entry, disabled_at=NOW - 8 * DAY)
     observed = snapshot(
-        ledger(retiring=(entry,), **book), lookups=looks(issued(B, disabled=stage == "delete"))
+        ledger(retiring=(entry,), **book),
+        lookups=key_lookups(issued(B, disabled=stage == "delete")),
     )
     chosen = plan(replace(observed, **world))
     assert (chosen.action, chosen.needs) == (None, ())
@@ -491,7 +498,7 @@ def test_only_who_serves_a_leaked_key_keeps_it_on(
     book: dict[str, Any], world: dict[str, Any], reason: Reason
 ) -> None:
     observed = snapshot(
-        ledger(retiring=(retiring(why=Reason.COMPROMISED),), **book), lookups=looks(issued(B))
+        ledger(retiring=(retiring(why=Reason.COMPROMISED),), **book), lookups=key_lookups(issued(B))
     )
     served_elsewhere = reason is Reason.STILL_SERVED
     assert (
@@ -518,7 +525,7 @@ def test_what_stops_a_removal_is_said_with_its_particulars() -> None:
 def test_nothing_is_disabled_while_there_is_no_live_version() -> None:
     """Here even the first key waits, for the target is held."""
     book = ledger(served=None, hold=HELD, retiring=(retiring(why=Reason.RETIRED),))
-    chosen = plan(snapshot(book, secret=DELETED, lookups=looks(issued(B))))
+    chosen = plan(snapshot(book, secret=DELETED, lookups=key_lookups(issued(B))))
     assert chosen.action is None
     assert Reason.NO_LIVE_VERSION in {each.reason for each in chosen.findings}
 
@@ -532,21 +539,21 @@ def test_a_hold_stops_disable_and_delete_but_not_what_an_operator_retired() -> N
     for entry in (retiring(), quarantined(disabled_at=NOW - 9 * DAY)):
         held = ledger(retiring=(entry,), hold=HELD)
         key = issued(B, disabled=entry.disabled_at is not None)
-        assert plan(snapshot(held, lookups=looks(key))).action is None
+        assert plan(snapshot(held, lookups=key_lookups(key))).action is None
     lost = ledger(retiring=(retiring(why=Reason.NEVER_SERVED),), hold=HELD)
-    assert plan(snapshot(lost, lookups=looks(issued(B)))).action is None
+    assert plan(snapshot(lost, lookups=key_lookups(issued(B)))).action is None
     asked = ledger(retiring=(retiring(why=Reason.RETIRED),), hold=HELD, failure=FAILURE)
-    assert isinstance(plan(snapshot(asked, lookups=looks(issued(B)))).action, DisableOldKey)
+    assert isinstance(plan(snapshot(asked, lookups=key_lookups(issued(B)))).action, DisableOldKey)
 
 
 def test_a_failure_backs_off_the_removal_of_old_keys_too() -> None:
     failed = ledger(retiring=(retiring(),), failure=FAILURE)
-    chosen = plan(snapshot(failed, lookups=looks(issued(B))))
+    chosen = plan(snapshot(failed, lookups=key_lookups(issued(B))))
     assert (chosen.action, chosen.wake_at) == (None, FAILURE.next_try)
 
 
 def test_a_key_that_is_served_as_well_as_retiring_is_left_alone() -> None:
-    observed = snapshot(ledger(retiring=(retiring(A), retiring(B))), lookups=looks(issued(A)))
+    observed = snapshot(ledger(retiring=(retiring(A), retiring(B))), lookups=key_lookups(issued(A)))
     assert plan(observed).needs == (NeedKeyLookup(B),)
 
 
@@ -554,18 +561,18 @@ def test_a_key_that_is_served_as_well_as_retiring_is_left_alone() -> None:
 
 
 def test_a_key_that_somebody_disabled_already_starts_its_quarantine_when_that_is_seen() -> None:
-    observed = old(retiring(), lookups=looks(issued(B, disabled=True)))
+    observed = old(retiring(), lookups=key_lookups(issued(B, disabled=True)))
     assert the_edit(plan(observed), RecordKeyDisabled) == RecordKeyDisabled(B, NOW)
 
 
 def test_quarantine_counts_from_the_actual_disable() -> None:
     entry = quarantined(since=NOW - 90 * DAY, disabled_at=NOW - 3 * DAY + SECOND)
-    observed = old(entry, lookups=looks(issued(B, disabled=True)))
+    observed = old(entry, lookups=key_lookups(issued(B, disabled=True)))
     chosen = plan(observed)
     assert (chosen.action, chosen.wake_at) == (None, NOW + 2 * SECOND)
     over = replace(entry, disabled_at=NOW - 3 * DAY)
-    chosen = plan(old(over, lookups=looks(issued(B, disabled=True))))
-    change = the_change(chosen, DeleteOldKey)
+    chosen = plan(old(over, lookups=key_lookups(issued(B, disabled=True))))
+    change = the_action(chosen, DeleteOldKey)
     assert (change.claim.kind, change.claim.key) == (ClaimKind.DELETE, B)
     assert change.secret == PATH
     assert chosen.reason is Reason.QUARANTINE_OVER
@@ -581,7 +588,7 @@ def test_a_key_that_a_person_enabled_again_in_quarantine_is_reported_not_deleted
     chosen = plan(observed)
     assert the_edit(chosen, SetFields) == mark_manually_enabled(B)
     book = after(observed, chosen)
-    again = plan(snapshot(book, lookups=looks(issued(B))), NOW + 900 * DAY)
+    again = plan(snapshot(book, lookups=key_lookups(issued(B))), NOW + 900 * DAY)
     assert again.action is None
     assert Finding(Reason.ENABLED_BY_HAND, RETIRE, B) in again.findings
 
@@ -589,7 +596,7 @@ def test_a_key_that_a_person_enabled_again_in_quarantine_is_reported_not_deleted
 def test_a_key_enabled_by_hand_can_be_retired_by_hand() -> None:
     back = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 3 * DAY, enabled_by_hand=True)
     book = ForceRetireKeys(frozenset({B})).apply(ledger(retiring=(back, quarantined(C))))
-    assert isinstance(plan(snapshot(book, lookups=looks(issued(B)))).action, DisableOldKey)
+    assert isinstance(plan(snapshot(book, lookups=key_lookups(issued(B)))).action, DisableOldKey)
     untouched = book.find_retiring_key(C)
     assert untouched == quarantined(C)
 
@@ -604,29 +611,29 @@ def test_a_key_retired_by_hand_in_its_quarantine_stays_in_it() -> None:
 
 
 def test_a_key_that_is_gone_is_believed_so_while_another_known_key_answers() -> None:
-    observed = old(retiring(), lookups=looks(issued(A), gone=(B,)))
+    observed = old(retiring(), lookups=key_lookups(issued(A), gone=(B,)))
     assert the_edit(plan(observed), RecordKeyDeleted).key == B
 
 
 def test_another_known_key_is_asked_for_first_the_served_one() -> None:
-    assert plan(old(retiring(), lookups=looks(gone=(B,)))).needs == (NeedKeyLookup(A),)
+    assert plan(old(retiring(), lookups=key_lookups(gone=(B,)))).needs == (NeedKeyLookup(A),)
 
 
 def test_where_no_known_key_answers_nothing_is_believed() -> None:
     entries = (retiring(B, terms=TERMS), retiring(C, terms=TERMS))
     book = ledger(served=None, retiring=entries)
-    observed = snapshot(book, secret=DELETED, lookups=looks(gone=(A, B, C)))
+    observed = snapshot(book, secret=DELETED, lookups=key_lookups(gone=(A, B, C)))
     chosen = plan(observed)
     assert chosen.reason is Reason.FIRST_KEY  # additions first; and nothing was removed
     held = replace(observed.ledger, hold=HELD)
-    gone = plan(snapshot(held, lookups=looks(gone=(A, B, C))))
+    gone = plan(snapshot(held, lookups=key_lookups(gone=(A, B, C))))
     assert not isinstance(edit_of(gone.action), RecordKeyDeleted)
 
 
 def gone_alone(**changes: Any) -> Plan:
     """B is gone, and nothing is served; its target is let go, so no first key comes."""
     book = ledger(served=None, retiring=(retiring(),))
-    base = snapshot(book, target=target(is_configured=False), lookups=looks(gone=(B,)))
+    base = snapshot(book, target=target(is_configured=False), lookups=key_lookups(gone=(B,)))
     return plan(replace(base, **changes))
 
 
@@ -636,7 +643,7 @@ def test_a_key_of_another_target_answers_for_the_account() -> None:
 
 def test_another_key_that_is_gone_too_answers_for_nothing() -> None:
     book = ledger(served=None, retiring=(retiring(B), retiring(C)))
-    observed = snapshot(book, target=target(is_configured=False), lookups=looks(gone=(B, C)))
+    observed = snapshot(book, target=target(is_configured=False), lookups=key_lookups(gone=(B, C)))
     chosen = plan(observed)
     assert chosen.action is None
     assert {each.reason for each in chosen.findings} == {Reason.WRONG_ACCOUNT}
@@ -655,12 +662,12 @@ def test_up_to_three_other_keys_are_asked_for_the_served_one_first(others: int) 
     book = ledger(retiring=(retiring(B), *(retiring(each, since=NOW) for each in names)))
     base = snapshot(book, target=target(is_configured=False))
     asked: list[str] = []
-    while needs := plan(replace(base, lookups=looks(gone=(B, *asked)))).needs:
+    while needs := plan(replace(base, lookups=key_lookups(gone=(B, *asked)))).needs:
         (need,) = needs
         assert isinstance(need, NeedKeyLookup)
         asked.append(need.key)
     assert asked == [A, *names][:3]
-    chosen = plan(replace(base, lookups=looks(gone=(B, *asked))))
+    chosen = plan(replace(base, lookups=key_lookups(gone=(B, *asked))))
     assert chosen.findings[1:] == (Finding(Reason.WRONG_ACCOUNT, "", B),)
 
 
@@ -669,7 +676,7 @@ def test_up_to_three_other_keys_are_asked_for_the_served_one_first(others: int) 
 
 def test_retiring_entries_of_an_old_path_are_finished_against_that_path() -> None:
     observed = old(retiring(secret=OTHER_PATH))
-    change = the_change(plan(observed), DisableOldKey)
+    change = the_action(plan(observed), DisableOldKey)
     assert (change.claim.key, change.secret) == (B, OTHER_PATH)
 
 
@@ -793,8 +800,8 @@ def test_a_key_that_is_served_again_by_a_target_that_is_gone_is_left_there() -> 
     observed = snapshot(
         book,
         target=target(is_configured=False),
-        lookups=looks(issued(B, disabled=True)),
-        secret=seen(digest=entry.value_sha256),
+        lookups=key_lookups(issued(B, disabled=True)),
+        secret=observed_secret(digest=entry.value_sha256),
     )
     assert edit_of(plan(observed).action) == MarkLeftBehind(B)
 
@@ -803,7 +810,7 @@ def test_a_look_that_was_made_for_another_reason_is_noted_only_if_it_is_time_for
     """Else a target whose customer has left asks for the key and notes it again, for ever."""
     held = {B: (UnmanagedRef(SecretRef("secret/other", "KEY")),)}
     book = ledger(served=None, retiring=(LOOKED,), paused=Deactivation(Reason.ENDED, NOW - DAY))
-    known = looks(issued(B, last_used_at=NOW))
+    known = key_lookups(issued(B, last_used_at=NOW))
     seen = snapshot(
         book, target=target(access=AccessState.ENDED), lookups=known, unmanaged_refs=held
     )

@@ -41,15 +41,15 @@ from tests.unit.core.builders import (
     D,
     claim,
     issued,
+    key_lookups,
     ledger,
-    looks,
+    observed_secret,
     plan,
     quarantined,
     retiring,
-    seen,
     served,
     snapshot,
-    the_change,
+    the_action,
     the_edit,
 )
 
@@ -62,7 +62,7 @@ def wanted(*entries: RetiringKey, book: dict[str, Any] | None = None, **changes:
     entries = entries or (retiring(),)
     base: dict[str, Any] = {
         "request": BACK_TO_B,
-        "lookups": looks(issued(B)),
+        "lookups": key_lookups(issued(B)),
         "version_digests": {2: B, 1: None},
     }
     return snapshot(ledger(retiring=entries, **(book or {})), **{**base, **changes})
@@ -159,7 +159,7 @@ def test_it_is_served_again_from_the_version_that_holds_it_under_a_claim_that_na
     chosen = plan(wanted())
     assert chosen.reason is Reason.ROLLED_BACK
     assert chosen.urgent
-    change = the_change(chosen, RollBackKey)
+    change = the_action(chosen, RollBackKey)
     assert (change.version, change.enable) == (2, False)
     assert (change.claim.kind, change.claim.key) == (ClaimKind.ROLLBACK, B)
     assert (change.claim.reason, change.claim.base_version) == (Reason.ROLLED_BACK, 3)
@@ -167,13 +167,13 @@ def test_it_is_served_again_from_the_version_that_holds_it_under_a_claim_that_na
 
 
 def test_a_disabled_key_is_enabled_under_the_claim() -> None:
-    chosen = plan(wanted(quarantined(), lookups=looks(issued(B, disabled=True))))
-    assert the_change(chosen, RollBackKey).enable
+    chosen = plan(wanted(quarantined(), lookups=key_lookups(issued(B, disabled=True))))
+    assert the_action(chosen, RollBackKey).enable
 
 
 def test_a_key_that_somebody_else_disabled_is_served_only_if_a_person_names_it() -> None:
     off = retiring(disabled_at=NOW - HOUR)
-    found = {"lookups": looks(issued(B, disabled=True))}
+    found = {"lookups": key_lookups(issued(B, disabled=True))}
     finding = refused(
         plan(
             wanted(
@@ -185,7 +185,7 @@ def test_a_key_that_somebody_else_disabled_is_served_only_if_a_person_names_it()
     )
     assert finding.reason is Reason.OLD_KEY_REFUSED
     assert f"`rotator rollback billing {B[:12]}`" in finding.detail
-    assert the_change(plan(wanted(off, **found)), RollBackKey).enable
+    assert the_action(plan(wanted(off, **found)), RollBackKey).enable
 
 
 def test_the_key_is_looked_at_before_any_version_is_read() -> None:
@@ -194,15 +194,15 @@ def test_the_key_is_looked_at_before_any_version_is_read() -> None:
 
 
 def test_the_newest_version_that_holds_the_value_is_taken() -> None:
-    secret = seen(9)
+    secret = observed_secret(9)
     book = {"served": served(secret_version=9, secret_created_time=secret.created_time)}
     versions = {8: A, 7: None, 6: B, 5: B}
     chosen = plan(wanted(secret=secret, version_digests=versions, book=book))
-    assert the_change(chosen, RollBackKey).version == 6
+    assert the_action(chosen, RollBackKey).version == 6
 
 
 def test_versions_are_read_in_small_steps_and_not_without_end() -> None:
-    secret = seen(500)
+    secret = observed_secret(500)
     book = {"served": served(secret_version=500, secret_created_time=secret.created_time)}
     base = wanted(secret=secret, version_digests={}, book=book)
     read: dict[int, str | None] = {}
@@ -223,13 +223,13 @@ def test_versions_are_read_in_small_steps_and_not_without_end() -> None:
 
 def test_an_odd_key_is_found_by_its_plaintext_s_digest() -> None:
     entry = retiring(value_sha256=D)
-    assert the_change(plan(wanted(entry, version_digests={2: D, 1: B})), RollBackKey).version == 2
+    assert the_action(plan(wanted(entry, version_digests={2: D, 1: B})), RollBackKey).version == 2
 
 
 def test_where_the_field_was_emptied_an_older_key_can_fill_it() -> None:
     entry = retiring(why=Reason.WITHDRAWN)
     assert plan(wanted(entry, book={"served": None})).needs == (NeedSecretValue(),)
-    emptied = replace(seen(3), value=ABSENT)
+    emptied = replace(observed_secret(3), value=ABSENT)
     chosen = plan(wanted(entry, book={"served": None}, secret=emptied))
     assert isinstance(chosen.action, RollBackKey)
 
@@ -249,7 +249,7 @@ def test_where_it_is_served_already_nothing_is_left_to_do() -> None:
     there = snapshot(
         ledger(served=served(B), retiring=(retiring(A),)),
         request=BACK_TO_B,
-        lookups=looks(issued(B)),
+        lookups=key_lookups(issued(B)),
     )
     chosen = plan(there)
     assert (chosen.reason, chosen.action, chosen.findings) == (Reason.ROLLED_BACK, None, ())
@@ -262,7 +262,7 @@ def test_without_a_key_everything_is_settled_and_nothing_else_is_done() -> None:
 
 
 def test_what_another_hand_did_is_followed_first() -> None:
-    assert plan(wanted(secret=seen(4))).needs == (NeedSecretValue(),)
+    assert plan(wanted(secret=observed_secret(4))).needs == (NeedSecretValue(),)
 
 
 # What refuses it.
@@ -309,7 +309,7 @@ def test_a_value_that_is_gone_from_all_versions_is_refused() -> None:
 
 @pytest.mark.parametrize(
     "gone",
-    [looks(gone=(B,)), looks(issued(B, expires_at=NOW))],
+    [key_lookups(gone=(B,)), key_lookups(issued(B, expires_at=NOW))],
     ids=["deleted", "expired"],
 )
 def test_a_key_that_no_longer_works_at_openrouter_is_refused(gone: dict[str, Any]) -> None:
@@ -318,7 +318,7 @@ def test_a_key_that_no_longer_works_at_openrouter_is_refused(gone: dict[str, Any
 
 
 def test_a_key_that_expires_by_the_later_clock_is_refused() -> None:
-    late = wanted(lookups=looks(issued(B, expires_at=NOW + MINUTE)), vault_now=NOW + MINUTE)
+    late = wanted(lookups=key_lookups(issued(B, expires_at=NOW + MINUTE)), vault_now=NOW + MINUTE)
     assert refused(plan(late)).reason is Reason.OLD_KEY_GONE
 
 
@@ -372,7 +372,7 @@ ROTATE = "`rotator rotate billing` makes a new one."
         (wanted(served_by_peers={B: frozenset({"payroll", "crm"})}),
          Finding(Reason.SERVED_TWICE, "It is used by crm, payroll.", B)),
         (wanted(quarantined(delete_claimed=True)), Finding(Reason.DELETE_CLAIMED, ROTATE, B)),
-        (wanted(lookups=looks(gone=(B,))), Finding(Reason.OLD_KEY_GONE, ROTATE, B)),
+        (wanted(lookups=key_lookups(gone=(B,))), Finding(Reason.OLD_KEY_GONE, ROTATE, B)),
         (wanted(version_digests={2: C, 1: None}), Finding(Reason.VALUE_GONE, ROTATE, B)),
     ],
     ids=["no version", "not retiring", "path", "twice", "delete claimed", "gone", "value gone"],
@@ -419,8 +419,8 @@ def test_the_schedule_starts_afresh_and_the_newer_key_gets_a_full_grace() -> Non
 def test_one_that_was_interrupted_leaves_its_key_retiring_with_nothing_of_the_past() -> None:
     was = quarantined(enabled_by_hand=True, quiet_since=NOW - DAY)
     book = ledger(retiring=(was,), claim=claim(ClaimKind.ROLLBACK))
-    chosen = plan(snapshot(book, secret=seen(3, A)))
-    assert the_change(chosen, RecoverClaim).fence
+    chosen = plan(snapshot(book, secret=observed_secret(3, A)))
+    assert the_action(chosen, RecoverClaim).fence
     edit = the_edit(chosen, RestartGrace)
     entry = replace(edit, failure=FAILURE).apply(book).find_retiring_key(B)
     assert entry is not None
@@ -432,5 +432,5 @@ def test_one_that_was_interrupted_leaves_its_key_retiring_with_nothing_of_the_pa
 
 
 def test_its_claim_is_based_on_the_version_that_was_observed() -> None:
-    change = the_change(plan(wanted(vault_now=NOW + timedelta(seconds=1))), RollBackKey)
-    assert change.claim.base_created_time == seen().created_time
+    change = the_action(plan(wanted(vault_now=NOW + timedelta(seconds=1))), RollBackKey)
+    assert change.claim.base_created_time == observed_secret().created_time

@@ -42,18 +42,18 @@ from tests.unit.core.builders import (
     B,
     after,
     issued,
+    key_lookups,
     ledger,
-    looks,
     marked,
+    observed_secret,
     plan,
     policy,
     quarantined,
     retiring,
-    seen,
     served,
     snapshot,
     target,
-    the_change,
+    the_action,
 )
 
 DUE = ledger(served=served(due_from=NOW - 30 * DAY))
@@ -62,7 +62,7 @@ DUE = ledger(served=served(due_from=NOW - 30 * DAY))
 
 def due(**changes: Any) -> Snapshot:
     """A target that is due, and whose key was looked at."""
-    return replace(snapshot(DUE, lookups=looks(issued(A))), **changes)
+    return replace(snapshot(DUE, lookups=key_lookups(issued(A))), **changes)
 
 
 # When.
@@ -71,7 +71,7 @@ def due(**changes: Any) -> Snapshot:
 def test_a_key_that_reached_its_age_is_replaced_additions_first() -> None:
     chosen = plan(due())
     assert (chosen.reason, chosen.urgent) == (Reason.EVERY, False)
-    claim = the_change(chosen, RotateKey).claim
+    claim = the_action(chosen, RotateKey).claim
     assert (claim.kind, claim.nonce) == (ClaimKind.ROTATE, DRAWN_NONCE)
     assert (claim.base_version, claim.base_created_time) == (3, WRITTEN)
     assert claim.timeout == SETTINGS.claim_timeout
@@ -100,7 +100,7 @@ def test_targets_first_seen_overdue_are_spread_over_adopt_over() -> None:
     assert chosen.wake_at is not None
     assert NOW < chosen.wake_at < NOW + 7 * DAY
     later = NOW + 7 * DAY
-    observed = snapshot(adopted, vault_now=later, lookups=looks(issued(A)))
+    observed = snapshot(adopted, vault_now=later, lookups=key_lookups(issued(A)))
     assert plan(observed, later).reason is Reason.ADOPTED
 
 
@@ -108,19 +108,19 @@ def test_a_key_that_was_rotated_here_is_no_adopted_one_whatever_the_clock_said_a
     # The clock was a day ahead when the target was first seen, or a day behind ever since.
     made = NOW - 30 * DAY
     own = served(due_from=made, claimed_at=made)
-    observed = snapshot(ledger(served=own, first_seen=NOW + DAY), lookups=looks(issued(A)))
+    observed = snapshot(ledger(served=own, first_seen=NOW + DAY), lookups=key_lookups(issued(A)))
     assert plan(observed).reason is Reason.EVERY
 
 
 def test_a_key_expires_by_vaults_clock_where_this_machines_is_behind() -> None:
     book = ledger(served=served(expires_at=NOW + 8 * DAY))
-    observed = snapshot(book, lookups=looks(issued(A)))
+    observed = snapshot(book, lookups=key_lookups(issued(A)))
     assert plan(observed, NOW - 2 * DAY).reason is Reason.EXPIRING
 
 
 def test_a_local_clock_that_leapt_ahead_makes_no_key_expire() -> None:
     book = ledger(served=served(expires_at=NOW + 9 * DAY))
-    observed = snapshot(book, lookups=looks(issued(A)))
+    observed = snapshot(book, lookups=key_lookups(issued(A)))
     chosen = plan(observed, NOW + 2 * DAY)
     assert (chosen.reason, chosen.action) == (Reason.NOT_DUE, None)
     assert chosen.wake_at == NOW + 3 * DAY + timedelta(seconds=1)
@@ -131,7 +131,7 @@ def test_an_expiring_key_overrides_windows_and_blackouts() -> None:
     closed = policy(blackouts=(today,), windows=(RotationWindow(frozenset({6}), 0, 60),))
     ends = NOW + 8 * DAY - timedelta(seconds=1)
     book = ledger(served=served(expires_at=ends))
-    observed = snapshot(book, target=target(policy=closed), lookups=looks(issued(A)))
+    observed = snapshot(book, target=target(policy=closed), lookups=key_lookups(issued(A)))
     chosen = plan(observed)
     assert chosen.reason is Reason.EXPIRING
     assert chosen.action
@@ -150,7 +150,7 @@ def test_an_expiry_far_off_changes_nothing() -> None:
 
 def test_an_expiry_counts_where_the_schedule_is_later() -> None:
     book = ledger(served=served(expires_at=NOW + 8 * DAY))
-    observed = snapshot(book, lookups=looks(issued(A)))
+    observed = snapshot(book, lookups=key_lookups(issued(A)))
     assert plan(observed).reason is Reason.EXPIRING
 
 
@@ -160,7 +160,7 @@ def test_an_expiry_is_the_reason_once_its_time_has_come_however_long_the_key_was
         (8 * DAY - HOUR, Reason.EXPIRING, True),
     ):
         due_now = served(due_from=NOW - 60 * DAY, expires_at=NOW + left)
-        chosen = plan(snapshot(ledger(served=due_now), lookups=looks(issued(A))))
+        chosen = plan(snapshot(ledger(served=due_now), lookups=key_lookups(issued(A))))
         assert (chosen.reason, chosen.urgent) == (reason, urgent)
 
 
@@ -191,7 +191,7 @@ def test_a_first_key_is_made_at_once_whatever_the_windows_say(secret: Any) -> No
     observed = snapshot(ledger(served=None), target=target(policy=closed), secret=secret)
     chosen = plan(observed)
     assert chosen.reason is Reason.FIRST_KEY
-    assert the_change(chosen, RotateKey).claim.base_version == secret.version
+    assert the_action(chosen, RotateKey).claim.base_version == secret.version
 
 
 def test_a_target_let_go_is_not_rotated() -> None:
@@ -202,7 +202,7 @@ def test_a_target_let_go_is_not_rotated() -> None:
 
 
 def test_a_demand_rotates_whatever_the_schedule() -> None:
-    chosen = plan(snapshot(request=OperatorRequest(), lookups=looks(issued(A))))
+    chosen = plan(snapshot(request=OperatorRequest(), lookups=key_lookups(issued(A))))
     assert chosen.reason is Reason.REQUESTED
     assert isinstance(chosen.action, RotateKey)
 
@@ -218,14 +218,14 @@ def test_a_demand_is_fulfilled_once(before: RequestBaseline) -> None:
 def test_a_demand_is_fulfilled_by_no_key_that_was_there_or_under_way(
     before: RequestBaseline,
 ) -> None:
-    observed = snapshot(request=OperatorRequest(baseline=before), lookups=looks(issued(A)))
+    observed = snapshot(request=OperatorRequest(baseline=before), lookups=key_lookups(issued(A)))
     assert plan(observed, NOW - 400 * DAY).reason is Reason.REQUESTED, "nor by what a clock says"
 
 
 def test_a_demand_replaces_an_adopted_key_whose_claim_nobody_knows() -> None:
     book = ledger(served=served(claimed_at=None))
     observed = snapshot(
-        book, request=OperatorRequest(baseline=RequestBaseline(B)), lookups=looks(issued(A))
+        book, request=OperatorRequest(baseline=RequestBaseline(B)), lookups=key_lookups(issued(A))
     )
     assert plan(observed).reason is Reason.REQUESTED
 
@@ -238,11 +238,14 @@ def test_compromised_skips_windows_blackouts_and_hold_and_dooms_all_predecessors
     book = ledger(hold=HELD, failure=FAILURE, retiring=(retiring(B),))
     demand = OperatorRequest(names_target=False, compromised=True)
     observed = snapshot(
-        book, target=target(policy=closed), request=demand, lookups=looks(issued(A), issued(B))
+        book,
+        target=target(policy=closed),
+        request=demand,
+        lookups=key_lookups(issued(A), issued(B)),
     )
     chosen = plan(observed)
     assert (chosen.reason, chosen.urgent) == (Reason.COMPROMISED, True)
-    assert the_change(chosen, RotateKey).claim.reason is Reason.COMPROMISED
+    assert the_action(chosen, RotateKey).claim.reason is Reason.COMPROMISED
 
 
 @pytest.mark.parametrize(
@@ -257,8 +260,8 @@ def test_compromised_skips_windows_blackouts_and_hold_and_dooms_all_predecessors
 def test_others_go_on_soon_if_an_emergency_is_cut_off(
     demand: OperatorRequest, failure: Any, timeout: Any
 ) -> None:
-    chosen = plan(snapshot(ledger(failure=failure), request=demand, lookups=looks(issued(A))))
-    assert the_change(chosen, RotateKey).claim.timeout == timeout
+    chosen = plan(snapshot(ledger(failure=failure), request=demand, lookups=key_lookups(issued(A))))
+    assert the_action(chosen, RotateKey).claim.timeout == timeout
 
 
 def test_none_is_disabled_before_the_new_key_is_served_then_all_at_once() -> None:
@@ -268,7 +271,9 @@ def test_none_is_disabled_before_the_new_key_is_served_then_all_at_once() -> Non
     )
     book = ledger(served=served("f" * 64), retiring=doomed, hold=HELD, failure=FAILURE)
     closed = policy(windows=(RotationWindow(frozenset({6}), 0, 60),))
-    observed = snapshot(book, target=target(policy=closed), lookups=looks(issued(A), issued(B)))
+    observed = snapshot(
+        book, target=target(policy=closed), lookups=key_lookups(issued(A), issued(B))
+    )
     chosen = plan(observed)
     assert isinstance(chosen.action, DisableOldKey)
     assert chosen.urgent
@@ -290,7 +295,9 @@ def test_a_hold_stops_scheduled_rotation_and_max_age_too() -> None:
 @pytest.mark.parametrize(("named", "passes"), [(True, True), (False, False)])
 def test_only_a_rotate_that_names_it_passes_a_hold(named: bool, passes: bool) -> None:
     held = snapshot(
-        ledger(hold=HELD), request=OperatorRequest(names_target=named), lookups=looks(issued(A))
+        ledger(hold=HELD),
+        request=OperatorRequest(names_target=named),
+        lookups=key_lookups(issued(A)),
     )
     assert bool(plan(held).action) == passes
 
@@ -508,20 +515,22 @@ def test_a_first_key_takes_what_the_configuration_says_alone() -> None:
 
 
 def test_no_key_is_made_where_the_limit_cannot_be_told_and_a_person_is_told() -> None:
-    chosen = plan(due(lookups=looks(issued(A, limits_known=False))))
+    chosen = plan(due(lookups=key_lookups(issued(A, limits_known=False))))
     assert (chosen.reason, chosen.action) == (Reason.LIMIT_UNKNOWN, None)
     assert chosen.findings == (Finding(Reason.LIMIT_UNKNOWN),)
 
 
 def test_the_claim_names_the_workspace_in_which_the_key_will_be_found() -> None:
-    chosen = plan(due(lookups=looks(issued(A, workspace_id="work-1"))))
-    change = the_change(chosen, RotateKey)
+    chosen = plan(due(lookups=key_lookups(issued(A, workspace_id="work-1"))))
+    change = the_action(chosen, RotateKey)
     assert (change.claim.workspace, change.new_key.workspace_id) == ("work-1", "work-1")
 
 
 def test_a_moved_target_is_published_at_its_new_path() -> None:
     moved = ledger(secret=OTHER_PATH, served=None)
-    observed = snapshot(moved, target=target(secret=OTHER_PATH), secret=seen(0, live=False))
+    observed = snapshot(
+        moved, target=target(secret=OTHER_PATH), secret=observed_secret(0, live=False)
+    )
     assert isinstance(plan(observed).action, RotateKey)
 
 

@@ -23,13 +23,13 @@ from tests.unit.core.builders import (
     B,
     claim,
     issued,
+    key_lookups,
     ledger,
     listing,
-    looks,
     marked,
+    observed_secret,
     plan,
     retiring,
-    seen,
     served,
     snapshot,
     target,
@@ -41,16 +41,16 @@ SECOND = timedelta(seconds=1)
 
 def test_a_version_has_moved_by_number_by_time_or_by_what_it_holds() -> None:
     assert not snapshot().has_version_changed()
-    assert not snapshot(secret=seen(3, A)).has_version_changed()
-    assert snapshot(secret=seen(4)).has_version_changed()
-    assert snapshot(secret=seen(3, created_time=NOW)).has_version_changed()
-    assert snapshot(secret=seen(3, B)).has_version_changed()
+    assert not snapshot(secret=observed_secret(3, A)).has_version_changed()
+    assert snapshot(secret=observed_secret(4)).has_version_changed()
+    assert snapshot(secret=observed_secret(3, created_time=NOW)).has_version_changed()
+    assert snapshot(secret=observed_secret(3, B)).has_version_changed()
 
 
 def test_a_foreign_value_has_moved_by_number_or_time() -> None:
     book = ledger(served=None, foreign=FOREIGN)
     assert not snapshot(book).has_version_changed()
-    assert snapshot(book, secret=seen(4)).has_version_changed()
+    assert snapshot(book, secret=observed_secret(4)).has_version_changed()
 
 
 def test_where_nothing_is_remembered_any_live_version_is_news() -> None:
@@ -67,7 +67,7 @@ def test_waits_begin_by_the_later_clock_and_end_by_the_earlier() -> None:
 
 
 def test_a_look_of_this_pass_weighs_more_than_a_listing() -> None:
-    observed = snapshot(lookups=looks(gone=(A,)), listing=listing(issued(A), issued(B)))
+    observed = snapshot(lookups=key_lookups(gone=(A,)), listing=listing(issued(A), issued(B)))
     gone, listed = observed.find_lookup(A), observed.find_lookup(B)
     assert gone is not None
     assert gone.key is None

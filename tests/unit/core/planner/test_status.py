@@ -29,8 +29,8 @@ from tests.unit.core.builders import (
     A,
     claim,
     issued,
+    key_lookups,
     ledger,
-    looks,
     plan,
     policy,
     quarantined,
@@ -181,11 +181,13 @@ def test_a_change_in_progress_is_shown_with_its_end() -> None:
             "Applications have no key yet.",
         ),
         (
-            snapshot(ledger(served=served(compromised=True)), lookups=looks(issued())),
+            snapshot(ledger(served=served(compromised=True)), lookups=key_lookups(issued())),
             "The served key is compromised and may still work: `rotator leaked` stops it now.",
         ),
         (
-            snapshot(ledger(served=served(compromised=True)), lookups=looks(issued(disabled=True))),
+            snapshot(
+                ledger(served=served(compromised=True)), lookups=key_lookups(issued(disabled=True))
+            ),
             "The served key is compromised, so it is replaced and not enabled.",
         ),
         (
@@ -193,24 +195,24 @@ def test_a_change_in_progress_is_shown_with_its_end() -> None:
             f"The served key expired at {format_timestamp(NOW)}, so OpenRouter refuses applications.",
         ),
         (
-            snapshot(ledger(), lookups=looks(gone=(A,))),
+            snapshot(ledger(), lookups=key_lookups(gone=(A,))),
             "The served key does not work, so OpenRouter refuses applications.",
         ),
         (
-            snapshot(ledger(), lookups=looks(issued(disabled=True))),
+            snapshot(ledger(), lookups=key_lookups(issued(disabled=True))),
             "The served key does not work, so OpenRouter refuses applications.",
         ),
-        (snapshot(ledger(), lookups=looks(issued())), "The served key keeps working."),
+        (snapshot(ledger(), lookups=key_lookups(issued())), "The served key keeps working."),
         (
             snapshot(ledger(failure=replace(FAILURE, reason=Reason.OUTAGE))),
             "The served key stays, but OpenRouter did not accept it either.",
         ),
         (
-            snapshot(ledger(paused=SUSPENDED), lookups=looks(issued())),
+            snapshot(ledger(paused=SUSPENDED), lookups=key_lookups(issued())),
             "A key that must be off still works. rotator keeps trying to disable it.",
         ),
         (
-            snapshot(ledger(paused=SUSPENDED), lookups=looks(issued(disabled=True))),
+            snapshot(ledger(paused=SUSPENDED), lookups=key_lookups(issued(disabled=True))),
             "All keys of the target are off, as they should be.",
         ),
         (

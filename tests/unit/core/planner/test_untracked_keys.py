@@ -24,14 +24,14 @@ from tests.unit.core.builders import (
     C,
     after,
     issued,
+    key_lookups,
     ledger,
     listing,
-    looks,
     marked,
+    observed_secret,
     plan,
     quarantined,
     retiring,
-    seen,
     served,
     snapshot,
     target,
@@ -44,7 +44,7 @@ NOTED = ledger(unexplained=(C,))
 
 
 def observed(book: Ledger | None = None, **changes: object) -> Snapshot:
-    base = snapshot(book, secret=seen(3, A), listing=FOUND)
+    base = snapshot(book, secret=observed_secret(3, A), listing=FOUND)
     return replace(base, **changes)  # type: ignore[arg-type]
 
 
@@ -95,19 +95,19 @@ def test_an_answer_for_many_targets_costs_no_listing_for_each() -> None:
 
 
 def test_old_keys_stay_but_those_that_a_person_retired() -> None:
-    off = looks(issued(B, disabled=True))
+    off = key_lookups(issued(B, disabled=True))
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 9 * DAY)
-    for entry, asked in ((retiring(), looks(issued(B))), (over, off)):
+    for entry, asked in ((retiring(), key_lookups(issued(B))), (over, off)):
         assert plan(snapshot(ledger(retiring=(entry,)), lookups=asked)).action is not None
         book = replace(NOTED, retiring=(entry,))
         assert plan(snapshot(book, lookups=asked)).action is None
     retired = replace(NOTED, retiring=(retiring(why=Reason.RETIRED),))
-    assert isinstance(plan(snapshot(retired, lookups=looks(issued(B)))).action, DisableOldKey)
+    assert isinstance(plan(snapshot(retired, lookups=key_lookups(issued(B)))).action, DisableOldKey)
 
 
 def test_old_keys_also_stay_if_no_key_of_the_target_may_work() -> None:
     over = quarantined(since=NOW - 9 * DAY, disabled_at=NOW - 9 * DAY)
-    off = looks(issued(A, disabled=True), issued(B, disabled=True))
+    off = key_lookups(issued(A, disabled=True), issued(B, disabled=True))
     ended = target(access=AccessState.ENDED)
     paused = Deactivation(Reason.ENDED, NOW - HOUR)
     book = replace(NOTED, served=served(disable_claimed=True), retiring=(over,), paused=paused)
@@ -133,11 +133,13 @@ def test_once_the_copy_has_a_key_in_its_own_name_it_needs_none_of_ours_that_are_
 
 
 def test_status_and_plan_report_it_before_a_daemon_has_seen_it() -> None:
-    (found,) = plan(observed(secret=seen(), may_read_values=False)).findings
+    (found,) = plan(observed(secret=observed_secret(), may_read_values=False)).findings
     assert (found.reason, found.key) == (Reason.UNEXPLAINED_KEY, C)
 
 
 def test_status_and_plan_take_no_key_for_strange_that_a_daemon_makes_right_now() -> None:
     new = issued(C, name=marked("c3" * 8), created_at=NOW - timedelta(minutes=1))
     keys = listing(issued(A), new)
-    assert plan(observed(secret=seen(), listing=keys, may_read_values=False)).findings == ()
+    assert (
+        plan(observed(secret=observed_secret(), listing=keys, may_read_values=False)).findings == ()
+    )

@@ -48,9 +48,9 @@ from tests.unit.core.builders import (
     ledger,
     listing,
     marked,
+    observed_secret,
     quarantined,
     retiring,
-    seen,
     served,
     snapshot,
     target,
@@ -85,23 +85,25 @@ STATES: tuple[Row, ...] = (
 OVER = KeySettings(limit=1.0, limit_reset="monthly", over_limit=OverLimitAction.DISABLE)
 
 
-def _leaves(told: Snapshot) -> Snapshot:
+def _unconfigured(told: Snapshot) -> Snapshot:
     return replace(told, target=replace(told.target, is_configured=False))
 
 
-def _put(told: Snapshot, key: str) -> Snapshot:
-    return replace(told, secret=seen(4, key), version_digests={3: A})
+def _with_key_in_secret(told: Snapshot, key: str) -> Snapshot:
+    return replace(told, secret=observed_secret(4, key), version_digests={3: A})
 
 
-def _heard(told: Snapshot, key: str, why: Reason) -> Snapshot:
+def _with_peer_entry(told: Snapshot, key: str, why: Reason) -> Snapshot:
     word = PeerEntry(target(name="search"), retiring(key, why, since=NOW), told.ledger.policy)
     return replace(told, peer_entries={key: (word,)})
 
 
-def _dies(told: Snapshot, key: str) -> Snapshot:
+def _with_interrupted_disable(told: Snapshot, key: str) -> Snapshot:
     book = replace(told.ledger, claim=claim(ClaimKind.DISABLE, key=key))
     return replace(
-        told, observed_ledger=replace(told.observed_ledger, ledger=book), secret=seen(3, A)
+        told,
+        observed_ledger=replace(told.observed_ledger, ledger=book),
+        secret=observed_secret(3, A),
     )
 
 
@@ -115,34 +117,36 @@ EVENTS: dict[str, Callable[[Snapshot, str], Snapshot]] = {
     "rollback": lambda told, key: replace(
         told, request=OperatorRequest(rollback=RollbackSelection(key)), version_digests={2: key}
     ),
-    "put into the field": _put,
-    "disable cut off": _dies,
-    "leaves the file": lambda told, _: _leaves(told),
-    "leaked from another target": lambda told, key: _heard(told, key, Reason.COMPROMISED),
-    "left by another target just now": lambda told, key: _heard(told, key, Reason.SUPERSEDED),
+    "put into the field": _with_key_in_secret,
+    "disable cut off": _with_interrupted_disable,
+    "leaves the file": lambda told, _: _unconfigured(told),
+    "leaked from another target": lambda told, key: _with_peer_entry(told, key, Reason.COMPROMISED),
+    "left by another target just now": lambda told, key: _with_peer_entry(
+        told, key, Reason.SUPERSEDED
+    ),
 }
 
-STOPS: dict[str, Callable[[Snapshot], Snapshot]] = {
+BLOCKERS: dict[str, Callable[[Snapshot], Snapshot]] = {
     "another target serves it": lambda told: replace(
         told, served_by_peers={A: frozenset({"x"}), B: frozenset({"x"})}
     ),
     "another target is unread": lambda told: replace(told, unreadable_peers=("x",)),
-    "foreign value": lambda told: _with(told, foreign=FOREIGN, served=None),
+    "foreign value": lambda told: _with_ledger(told, foreign=FOREIGN, served=None),
     "secret deleted, backing off": lambda told: replace(
-        _with(told, served=None, failure=FAILURE), secret=DELETED
+        _with_ledger(told, served=None, failure=FAILURE), secret=DELETED
     ),
     "clocks disagree": lambda told: replace(told, vault_now=NOW - HOUR),
-    "unexplained key": lambda told: _with(told, unexplained=(C,)),
-    "hold": lambda told: _with(told, hold=HELD),
-    "backing off": lambda told: _with(told, failure=FAILURE),
+    "unexplained key": lambda told: _with_ledger(told, unexplained=(C,)),
+    "hold": lambda told: _with_ledger(told, hold=HELD),
+    "backing off": lambda told: _with_ledger(told, failure=FAILURE),
     "claim of another": lambda told: replace(
-        _with(told, claim=claim(ClaimKind.FENCE)), observed_ledger=replace(
-            _with(told, claim=claim(ClaimKind.FENCE)).observed_ledger, created_time=NOW)
+        _with_ledger(told, claim=claim(ClaimKind.FENCE)), observed_ledger=replace(
+            _with_ledger(told, claim=claim(ClaimKind.FENCE)).observed_ledger, created_time=NOW)
     ),
 }  # fmt: skip
 
 
-SAID: dict[str, Callable[[Snapshot, str], Snapshot]] = {
+CONDITIONS: dict[str, Callable[[Snapshot, str], Snapshot]] = {
     "nothing": EVENTS["nothing"],
     "it leaked from another target": EVENTS["leaked from another target"],
     "its target is suspended": EVENTS["suspended"],
@@ -157,13 +161,13 @@ SAID: dict[str, Callable[[Snapshot, str], Snapshot]] = {
 }
 
 
-def wishes() -> str:
+def render_desired_states() -> str:
     """Return what a key in each state should be, by what is said of it."""
-    lines = [" | ".join(("| the key", *SAID)) + " |", "|---" * (len(SAID) + 1) + "|"]
+    lines = [" | ".join(("| the key", *CONDITIONS)) + " |", "|---" * (len(CONDITIONS) + 1) + "|"]
     for state in STATES:
         cells = [state[0]]
-        for say in SAID.values():
-            told = say(world(state)[0], state[1])
+        for say in CONDITIONS.values():
+            told = say(build_scenario(state)[0], state[1])
             key = next(each for each in told.ledger.list_tracked_keys() if each.hash == state[1])
             wished = compute_desired_state(told, key)
             hours = (wished.until - NOW) // HOUR if wished.until is not None else 0
@@ -173,13 +177,13 @@ def wishes() -> str:
     return "\n".join(lines) + "\n"
 
 
-def _with(told: Snapshot, **changes: Any) -> Snapshot:
+def _with_ledger(told: Snapshot, **changes: Any) -> Snapshot:
     return replace(
         told, observed_ledger=replace(told.observed_ledger, ledger=replace(told.ledger, **changes))
     )
 
 
-def world(state: Row) -> tuple[Snapshot, dict[str, Any]]:
+def build_scenario(state: Row) -> tuple[Snapshot, dict[str, Any]]:
     """Return a target with a key in a state, and what OpenRouter says of its keys."""
     _, key, book, about = state
     keys = {A: issued(A), B: issued(B), C: issued(C)}
@@ -194,13 +198,13 @@ def world(state: Row) -> tuple[Snapshot, dict[str, Any]]:
     return snapshot(known, listing=listing(*shown), target=target(access=access)), keys
 
 
-def outcome(told: Snapshot, keys: dict[str, Any], key: str) -> str:
+def plan_outcome(told: Snapshot, keys: dict[str, Any], key: str) -> str:
     """Plan until the key is switched, or nothing more is to do, as the engine would."""
     steps: list[str] = []
     for _ in range(30):
         chosen = plan_target(told)
         if chosen.needs:
-            told = _satisfied(told, keys, chosen.needs)
+            told = _satisfy_needs(told, keys, chosen.needs)
             continue
         change = chosen.action
         if isinstance(change, UpdateLedger) and change.edit.audit_name != "look":
@@ -221,7 +225,7 @@ def outcome(told: Snapshot, keys: dict[str, Any], key: str) -> str:
             new = served(C, claimed_at=NOW, published_at=NOW, due_from=NOW)
             for edit in (change.mark_compromised, edits.PromoteKey(new)):
                 told = preview_ledger_update(told, UpdateLedger(edit)) if edit is not None else told
-            told = replace(told, secret=seen(3, C))
+            told = replace(told, secret=observed_secret(3, C))
             continue
         match change:
             case None | UpdateLedger():
@@ -236,7 +240,7 @@ def outcome(told: Snapshot, keys: dict[str, Any], key: str) -> str:
     return "no end"
 
 
-def _satisfied(
+def _satisfy_needs(
     told: Snapshot, keys: dict[str, Any], needs: tuple[ObservationNeed, ...]
 ) -> Snapshot:
     for need in needs:
@@ -260,12 +264,12 @@ def _satisfied(
 
 def main() -> None:
     """Print all tables."""
-    print(wishes())
+    print(render_desired_states())
     for title, events in (("EVENTS", EVENTS), ("STOPS", None)):
         print(title)
         for state in STATES:
-            for name in events or STOPS:
-                told, keys = world(state)
+            for name in events or BLOCKERS:
+                told, keys = build_scenario(state)
                 if events:
                     told = EVENTS[name](told, state[1])
                 else:  # with a listing, some of them would end by themselves
@@ -273,8 +277,8 @@ def main() -> None:
                         each.hash: KeyLookupResult(keys[each.hash])
                         for each in told.ledger.list_tracked_keys()
                     }
-                    told = STOPS[name](replace(told, listing=None, lookups=looks))
-                print(f"{state[0]:38}{name:30}{outcome(told, keys, state[1])}")
+                    told = BLOCKERS[name](replace(told, listing=None, lookups=looks))
+                print(f"{state[0]:38}{name:30}{plan_outcome(told, keys, state[1])}")
 
 
 if __name__ == "__main__":

@@ -25,16 +25,18 @@ from tests.unit.core.builders import (
     B,
     C,
     issued,
+    key_lookups,
     ledger,
-    looks,
     retiring,
     served,
     snapshot,
     target,
 )
-from tests.unit.core.rules.desired_states import wishes
+from tests.unit.core.rules.desired_states import render_desired_states
 
-OFF = snapshot(ledger(served=served(disable_claimed=True)), lookups=looks(issued(A, disabled=True)))
+OFF = snapshot(
+    ledger(served=served(disable_claimed=True)), lookups=key_lookups(issued(A, disabled=True))
+)
 
 
 def heard(told: Snapshot, key: ServedKey | RetiringKey) -> Snapshot:
@@ -74,7 +76,7 @@ def test_whoever_calls_a_key_leaked_is_believed(told: Snapshot, leaked: set[str]
 
 def test_the_table_says_what_a_key_should_be() -> None:
     page = Path(__file__).with_name("desired_states.md").read_text(encoding="utf-8")
-    assert page.endswith(f"\n\n{wishes()}"), (
+    assert page.endswith(f"\n\n{render_desired_states()}"), (
         "python -m tests.unit.core.rules.desired_states prints it"
     )
 
@@ -97,7 +99,7 @@ def test_rotator_enables_what_it_disabled_unless_it_leaked_or_its_target_is_off(
 def test_an_old_key_goes_after_the_last_grace_of_all_ledgers_that_know_it() -> None:
     old = snapshot(
         ledger(retiring=(retiring(B, since=NOW - 9 * DAY),)),
-        lookups=looks(issued(B, last_used_at=NOW - 8 * DAY)),
+        lookups=key_lookups(issued(B, last_used_at=NOW - 8 * DAY)),
     )
     assert isinstance(plan_target(old).action, DisableOldKey)
     assert plan_target(heard(old, retiring(B, since=NOW - HOUR))).action is None

@@ -30,16 +30,16 @@ from tests.unit.core.builders import (
     B,
     C,
     issued,
+    key_lookups,
     ledger,
     listing,
-    looks,
     plan,
     quarantined,
     retiring,
     served,
     snapshot,
     target,
-    the_change,
+    the_action,
     the_edit,
 )
 
@@ -203,8 +203,8 @@ def test_a_key_that_the_listing_lacks_is_asked_for_before_a_limit_changes() -> N
     chosen = plan_limits(observed)
     assert chosen is not None
     assert chosen.needs == (NeedKeyLookup(B),)
-    assert plan_limits(replace(observed, lookups=looks(key(B, 8.0, 8.0)))) is None
-    gone = plan_limits(replace(observed, lookups=looks(gone=(B,))))
+    assert plan_limits(replace(observed, lookups=key_lookups(key(B, 8.0, 8.0)))) is None
+    gone = plan_limits(replace(observed, lookups=key_lookups(gone=(B,))))
     assert gone is not None
     assert gone.action == SetKeyLimit(A, KeyLimit(20.0, "monthly", include_byok=False))
 
@@ -239,7 +239,7 @@ def test_a_new_key_gets_the_limit_or_nothing(
 ) -> None:
     old = key(A, spent, 20.0, limit_reset=settings.limit_reset)
     observed = snapshot(
-        ledger(whole_life=True), target=target(key=settings), lookups=looks(old), listing=None
+        ledger(whole_life=True), target=target(key=settings), lookups=key_lookups(old), listing=None
     )
     new = build_new_key_spec(observed, old)
     assert new is not None
@@ -259,7 +259,7 @@ def test_of_a_limit_for_life_a_new_key_gets_no_more_than_the_old_one_had_if_more
     old: IssuedKey, book: Ledger
 ) -> None:
     old = replace(old, limit_reset=None, limit_remaining=3.0)
-    observed = snapshot(book, target=target(key=FOR_LIFE), lookups=looks(old))
+    observed = snapshot(book, target=target(key=FOR_LIFE), lookups=key_lookups(old))
     new = build_new_key_spec(observed, old)
     assert new is not None
     assert new.limit == 3.0
@@ -308,12 +308,12 @@ def test_a_key_goes_off_if_the_target_wants_that_and_only_by_a_listing() -> None
     observed = seen(key(A, 20.0), book=ledger(), settings=OFF)
     off = the_edit(planned(observed), edits.SetDeactivation).deactivation
     assert off == Deactivation(Reason.OVER_LIMIT, NOW)
-    change = the_change(
+    change = the_action(
         planned(replace(observed, observed_ledger=snapshot(SPENT).observed_ledger)), DeactivateKey
     )
     assert change.claim.key == A
     for other in (
-        replace(observed, listing=None, lookups=looks(key(A, 20.0))),
+        replace(observed, listing=None, lookups=key_lookups(key(A, 20.0))),
         seen(key(A, 20.0), book=ledger(), settings=MONTHLY),
         seen(key(A, 19.9), book=ledger(), settings=OFF),
     ):
@@ -323,7 +323,7 @@ def test_a_key_goes_off_if_the_target_wants_that_and_only_by_a_listing() -> None
 def test_an_old_key_in_its_grace_period_is_stopped_and_not_disabled() -> None:
     book = replace(SPENT, retiring=(retiring(B, since=NOW - MINUTE),))
     observed = seen(key(A, 12.0, disabled=True), key(B, 8.0), book=book, settings=OFF)
-    change = the_change(planned(observed), SetKeyLimit)
+    change = the_action(planned(observed), SetKeyLimit)
     assert (change.key, change.limit.amount) == (B, 8.0)
 
 
@@ -347,7 +347,7 @@ def test_it_is_on_again_as_soon_as_the_target_may_spend(
 
 def test_until_then_it_stays_off_whatever_a_listing_lacks() -> None:
     observed = seen(key(A, 12.0, disabled=True), book=SPENT, settings=OFF)
-    asked = looks(key(A, 20.0, disabled=True))
+    asked = key_lookups(key(A, 20.0, disabled=True))
     for seen_now in (None, listing()):
         chosen = planned(replace(observed, listing=seen_now, lookups=asked))
         assert (chosen.reason, chosen.action) == (Reason.OVER_LIMIT, None)
@@ -383,7 +383,9 @@ def test_its_successor_has_the_whole_limit_unless_its_own_was_for_life(
     settings: KeySettings, old: IssuedKey, limit: float
 ) -> None:
     book = ledger(served=served(limit_kept=True))
-    new = build_new_key_spec(snapshot(book, target=target(key=settings), lookups=looks(old)), old)
+    new = build_new_key_spec(
+        snapshot(book, target=target(key=settings), lookups=key_lookups(old)), old
+    )
     assert new is not None
     assert new.limit == limit
 

@@ -28,7 +28,7 @@ from rotator.engine.operations.rotate import rotate_key
 from rotator.errors import TransientError
 from rotator.ports import SecretMetadata
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
-from tests.integration.adapters.audit.samples import notice
+from tests.integration.adapters.audit.samples import attention_event
 from tests.support.fakes.faults import Kind, nth
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets
 from tests.unit.engine.harness import PATH, POLICY, Lab, operation, target
@@ -213,7 +213,7 @@ def after_a_full_disk(lab: Lab, path: Path) -> WaitBudget:
         tell=lambda _: None,
         patience=patience,
     )
-    trail.append(notice())
+    trail.append(attention_event())
     lab.process.context = replace(lab.context, wait_budget=patience)
     return patience
 
