@@ -58,7 +58,7 @@ _IMPACTS = {
         "cannot warn you before the key expires. Track its expiry yourself."
     ),
     SelftestCheck.ERROR_FORMAT: (
-        "rotator cannot tell OpenRouter's errors from a proxy's, so it never takes a key for "
+        "rotator cannot tell OpenRouter's errors from a proxy's, so it never treats a key as "
         "deleted or rejected, and retries instead. Check whether a proxy rewrites error responses."
     ),
     SelftestCheck.CREATE_KEY: (
@@ -104,7 +104,7 @@ _IMPACTS = {
     ),
     SelftestCheck.KEY_CREATOR: (
         "A target whose key has such a creator fails to rotate, or its new key loses the policies "
-        "of that member. If the creator is rejected, set `inherit_creator = false` in the target's "
+        "of that user. If the creator is rejected, set `inherit_creator = false` in the target's "
         "`key`. If the creator is not shown, let the management key see creators."
     ),
     SelftestCheck.LISTING_ORDER: (
@@ -132,7 +132,7 @@ _IMPACTS = {
         "deleted in the console. Run `rotator check` if an application gets a 401."
     ),
     SelftestCheck.OTHER_WORKSPACE_KEY: (
-        "rotator takes a key that was moved to another workspace for deleted, and forgets it while "
+        "rotator treats a key that was moved to another workspace as deleted, and forgets it while "
         "it still works. Do not move managed keys, or use a management key for the whole account."
     ),
     SelftestCheck.LAST_USED_AT: (

@@ -204,7 +204,9 @@ class Group:
         """Return the error for a relative limit such as ``+10``, with the amount to use."""
         key = self.resolve_key_settings(customer)
         if key.limit is None or key.limit == inf:
-            return "there is no limit now: write the whole of a new one, without a sign"
+            return (
+                "there is no limit now: write the new limit as an absolute amount, without a sign"
+            )
         new_limit, direction = (
             round(max(0.0, key.limit + change), 2),
             "more" if change > 0 else "less",

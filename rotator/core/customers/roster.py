@@ -30,7 +30,7 @@ ROSTER_SCHEMA_VERSION = 1
 
 _RESETS_STORED_AS_PERIOD = (NEVER_RESETS, INHERIT_RESET)
 LIST_FULL_MESSAGE = (
-    "Vault takes no more in one secret: name another secret in the group's `members`, and put new "
+    "the customer list is full: add another secret to the group's `members`, and put new "
     "customers there"
 )
 _STOP_RESERVE_BYTES = 32 * 1024
@@ -275,7 +275,7 @@ def decode_roster(document: Mapping[str, Any], version: int = 0) -> Roster:
             else None,
         )
     if roster is None or document.get("schema") != ROSTER_SCHEMA_VERSION:
-        raise ValueError("it is damaged, or a newer rotator wrote it: upgrade this one")
+        raise ValueError("the roster is damaged, or a newer rotator wrote it: upgrade this rotator")
     return roster
 
 

@@ -18,7 +18,7 @@ SCHEDULABLE_SETTINGS = ("state", "plan", "limit")
 
 _SCHEDULE_STEP = re.compile(r"(\S+) until (\d{4}-\d\d-\d\d) then (\S.*)")
 _AMOUNT = re.compile(r"\d+(\.\d+)?")
-_SYNTAX_ERROR_MESSAGE = 'a setting with a day must be as in "pro until 2027-02-01 then free"'
+_SYNTAX_ERROR_MESSAGE = 'a scheduled setting must have the form "pro until 2027-02-01 then free"'
 
 
 def is_schedule(name: str, value: Any) -> bool:
@@ -44,9 +44,9 @@ def parse_schedule(name: str, value: str) -> Iterator[tuple[datetime, Any]]:
         try:
             ends_at = utc_midnight(date.fromisoformat(step[2]))
         except ValueError:
-            raise InvalidSettingError(f"{step[2]} is no day") from None
+            raise InvalidSettingError(f"{step[2]} is not a valid date") from None
         if ends_at <= starts_at:
-            raise InvalidSettingError("each day must come after the one before")
+            raise InvalidSettingError("each date must be later than the previous one")
         starts_at, value = ends_at, step[3]
     yield starts_at, _parse_value(name, value)
 

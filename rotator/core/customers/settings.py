@@ -126,7 +126,9 @@ def parse_settings(value: Any) -> Mapping[str, Any]:
         except (ValueError, RecursionError):
             value = None
     if not isinstance(value, dict):
-        raise InvalidSettingError('must be settings, such as {"state": "active", "limit": 20}')
+        raise InvalidSettingError(
+            'must be a JSON object of settings, such as {"state": "active", "limit": 20}'
+        )
     return value
 
 
@@ -152,7 +154,7 @@ def reject_misspelled_settings(settings: Mapping[str, Any]) -> None:
             )
             if is_costly or intended == _match_setting_name(name):
                 raise InvalidSettingError(
-                    f'a setting has a wrong name (did you mean "{intended}"?)'
+                    f'a setting has an unknown name (did you mean "{intended}"?)'
                 )
 
 
@@ -201,8 +203,8 @@ def validate_customer_id(name: str) -> None:
     """Raise `InvalidSettingError`, with the rules for ids, if a name is not a valid customer id."""
     if not is_valid_customer_id(name):
         raise InvalidSettingError(
-            "the id must have 1 to 128 of a-z, A-Z, 0-9 and . _ @ + -, and begin with a letter or a digit; "
-            "a customer's number is best"
+            "the id must have 1 to 128 characters from a-z, A-Z, 0-9 and . _ @ + -, and begin with a letter "
+            "or a digit; a customer number works best"
         )
 
 

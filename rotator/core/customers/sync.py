@@ -41,17 +41,18 @@ from rotator.core.customers.settings import (
     reject_misspelled_settings,
     validate_customer_id,
 )
+from rotator.core.formatting import format_exact_money
 from rotator.core.keys.model import MAX_LIMIT_USD
 from rotator.core.ledger.model import SpendingReading
 from rotator.core.target import NEVER_RESETS, AccessState
 
 _DAY = timedelta(days=1)
-REMAINING_LIMIT_ERROR_PREFIX = "what is left to spend of the"
+REMAINING_LIMIT_ERROR_PREFIX = "the unspent part of the"
 """The start of the error for a lifetime limit whose remainder exceeds `max_limit`.
 
 The customer store matches it to fetch the customer's spending, which may make the limit valid.
 """
-RAISE_MAX_LIMIT_HINT = "to allow more, raise that in rotator's configuration"
+RAISE_MAX_LIMIT_HINT = "to allow more, raise max_limit in rotator's configuration"
 _MIN_USABLE_LIMIT_USD = 1.0
 """A lower limit is spent after a few requests, so it stops a customer like a suspension."""
 
@@ -346,8 +347,12 @@ def _apply_limit_increase(
     if increase is not None:
         _validate_limit(group, increase.limit)
         if increase.limit <= regular_limit:
-            current = "no limit" if regular_limit == inf else f"a limit of ${regular_limit:g}"
-            raise InvalidSettingError(f"has {current} anyway, so that would be no raise")
+            current = (
+                "no limit"
+                if regular_limit == inf
+                else f"a limit of {format_exact_money(regular_limit)}"
+            )
+            raise InvalidSettingError(f"already has {current}, so that would not be an increase")
     return replace(customer, limit_increase=increase)
 
 
@@ -363,13 +368,13 @@ def _validate_limit(
     """
     if group.max_limit is not None and limit - (spent or 0.0) > group.max_limit:
         prefix = "" if spent is None else f"{REMAINING_LIMIT_ERROR_PREFIX} "
-        cap = f"the group's max_limit, {group.max_limit:g} US dollars"
-        advice = "while that is set, nobody is unlimited" if limit == inf else RAISE_MAX_LIMIT_HINT
+        cap = f"the group's max_limit of {format_exact_money(group.max_limit)}"
+        advice = (
+            "no customer can be unlimited while it is set" if limit == inf else RAISE_MAX_LIMIT_HINT
+        )
         raise InvalidSettingError(f"{prefix}limit must not be more than {cap}; {advice}")
     if MAX_LIMIT_USD < limit < inf and limit != accepted:
-        raise InvalidSettingError(
-            'limit must be below 1,000,000 US dollars, "unlimited" or "default"'
-        )
+        raise InvalidSettingError('limit must be below $1,000,000, "unlimited" or "default"')
 
 
 def _assign_plan(group: Group, customer: Customer, plan: str | None) -> Customer:

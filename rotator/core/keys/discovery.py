@@ -117,10 +117,10 @@ def propose_targets(
     for location in ours:
         notes, key = warnings[location], keys[location.key_hash]
         if use_counts[key.hash] > 1:
-            advice = f"`rotator rotate {names[location]}` gives it its own"
-            notes = (*notes, f"its key is in several places: {advice}")
+            advice = f"`rotator rotate {names[location]}` gives it a separate key"
+            notes = (*notes, f"its key is shared with other targets: {advice}")
         if _is_unlimited(key):
-            notes = (*notes, "its key has no spending limit; `key` sets one")
+            notes = (*notes, "its key has no spending limit; set one with `key`")
         targets.append(
             ProposedTarget(
                 names[location], location.secret, location.field, notes, _is_unlimited(key), key=key
@@ -151,7 +151,7 @@ def propose_targets(
 
 def propose_empty_target(secret: str, field: str) -> ProposedTarget:
     """Propose a target for a field that has no key yet, so that rotator creates the first one."""
-    note = "rotator makes its first key, without a spending limit; `key` sets one"
+    note = "rotator creates its first key without a spending limit; set one with `key`"
     return ProposedTarget(
         _slugify(secret.split("/")[-1:]), secret, field, (note,), is_unlimited=True
     )
@@ -226,11 +226,11 @@ def _describe_key_warnings(
 ) -> Iterable[str]:
     """Yield warnings if a target's key is disabled or expires, or Vault will delete its secret."""
     if key.disabled:
-        yield f"its key is disabled, so applications are refused: `rotator rotate {name}` replaces it"
+        yield f"its key is disabled, so requests are rejected: `rotator rotate {name}` replaces it"
     if key.expires_at is not None and key.expires_at <= now:
-        yield f"its key has expired, so applications are refused: `rotator rotate {name}` replaces it"
+        yield f"its key has expired, so requests are rejected: `rotator rotate {name}` replaces it"
     elif key.expires_at is not None:
-        yield f"its key ends on {_format_date(key.expires_at)}, and new ones will end, too"
+        yield f"its key expires on {_format_date(key.expires_at)}, and its replacements will expire too"
     if location.deletion_time is not None:
         yield f"Vault deletes this version on {_format_date(location.deletion_time)} (delete_version_after)"
 
@@ -241,14 +241,14 @@ def _describe_key_counts(
     """Yield how many of the account's keys were found, and how many of those have no limit."""
     count = len({location.key_hash for location in locations})
     if not count:
-        yield "No secret has a key of your account yet."
+        yield "No secret contains a key of your account yet."
         return
-    yield f"{count:,} of the {len(keys):,} keys of your account {_is_or_are(count)} in Vault."
+    yield f"{count:,} of the {len(keys):,} keys of your account {_is_or_are(count)} in the secrets that were searched."
     unlimited = {
         location.key_hash for location in locations if _is_unlimited(keys[location.key_hash])
     }
     if unlimited:
-        yield f"{len(unlimited):,} of them {_has_or_have(len(unlimited))} no spending limit; `key` in the configuration sets one."
+        yield f"{len(unlimited):,} of them {_has_or_have(len(unlimited))} no spending limit; set one with `key` in the configuration."
 
 
 def _describe_shared_keys(
@@ -260,9 +260,9 @@ def _describe_shared_keys(
         targets_by_key.setdefault(location.key_hash, []).append(names[location])
     shared = [targets for targets in targets_by_key.values() if len(targets) > 1]
     for targets in shared[:3]:
-        yield f"{format_names(targets)} have the same key: `rotator rotate {targets[-1]}` gives {targets[-1]} its own."
+        yield f"{format_names(targets)} have the same key: `rotator rotate {targets[-1]}` gives {targets[-1]} a separate key."
     if shared[3:]:
-        yield f"{len(shared) - 3:,} more keys are in several places; the configuration says which."
+        yield f"{len(shared) - 3:,} more keys are shared between targets; see the notes in the configuration."
 
 
 def _describe_keys_not_found(
@@ -273,8 +273,8 @@ def _describe_keys_not_found(
     valid_keys = [key for key in keys.values() if find_invalid_reason(key, now) is None]
     if count := sum(key.hash not in found_hashes for key in valid_keys):
         yield (
-            f"{count:,} working {'key is' if count == 1 else 'keys are'} in no current version that was "
-            "read: `rotator keys` shows when each was last used."
+            f"{count:,} active {'key was' if count == 1 else 'keys were'} not found by the search: "
+            "`rotator keys` shows when each key was last used."
         )
 
 
@@ -289,13 +289,13 @@ def _describe_keys_of_other_owners(
             {marker.instance for location in others if (marker := markers[location])}
         )
         yield (
-            f"{_format_locations(others)} {_has_or_have(len(others))} a key of another rotator (instance "
-            f"{format_names(instances)}), which goes on replacing it: no target."
+            f"{_format_locations(others)} {_has_or_have(len(others))} a key that another rotator installation "
+            f"manages (instance {format_names(instances)}), so no target was added."
         )
     if customers:
         yield (
-            f"{_format_locations(customers)} {_has_or_have(len(customers))} the key of a customer: no target, "
-            "as a [[group]] is for them."
+            f"{_format_locations(customers)} {_has_or_have(len(customers))} the key of a customer. No target was added, "
+            "because customers belong in a [[group]]."
         )
 
 
@@ -309,8 +309,8 @@ def _describe_unmanageable_fields(
     ]
     if several:
         yield (
-            f"{format_names(several)} {_has_or_have(len(several))} several keys: no target. Give each a field of its own: these "
-            "copies stop working when their keys are replaced elsewhere."
+            f"{format_names(several)} {_has_or_have(len(several))} several keys, so no target was added. "
+            "Move each key to a field of its own: these copies stop working when the keys are rotated."
         )
     if unknown:
         yield (

@@ -87,9 +87,9 @@ def reconcile_installation(
     if stored.instance is None:
         return replace(stored, instance=config.instance)
     raise OperatorActionRequiredError(
-        f'{config.state_path} in Vault belongs to the instance "{stored.instance}", but the configuration says '
-        f'"{config.instance}". If this Vault is a copy, such as for staging, add '
-        f'`copy_of = "{stored.instance}"` to the table [vault]. If you only renamed the instance, type '
+        f'The state at {config.state_path} belongs to the instance "{stored.instance}", but the configuration says '
+        f'"{config.instance}". If this state is a copy, such as for staging, add '
+        f'`copy_of = "{stored.instance}"` to the [vault] table. If you only renamed the instance, run '
         "`rotator adopt --all`"
     )
 
@@ -115,9 +115,9 @@ def create_installation(
     """
     if count := sum(count_valid_keys_by_installation(keys, config.instance, now).values()):
         raise OperatorActionRequiredError(
-            f"Vault has nothing at {config.state_path}, but the account has {count} working "
-            f'key{"s" if count > 1 else ""} of the instance "{config.instance}". If what was there is '
-            "lost or moved, type `rotator adopt --all`. If this is another installation, give it an "
+            f"No state was found at {config.state_path}, but the account has {count} working "
+            f'key{"s" if count > 1 else ""} of the instance "{config.instance}". If the state was '
+            "lost or moved, run `rotator adopt --all`. If this is another installation, give it an "
             "`instance` of its own"
         )
     return Installation(new_id, config.instance)
@@ -145,8 +145,8 @@ def recover_installation_from_keys(
     if len(ids) > 1:
         raise OperatorActionRequiredError(
             f'{len(ids)} installations have keys of the instance "{config.instance}", and rotator cannot '
-            "tell which of them this one was: give it an `instance` of its own. `rotator keys` shows "
-            "what is left of the others"
+            "tell which of them this is: give this installation an `instance` of its own. "
+            "`rotator keys` shows the remaining keys of the others"
         )
     recovered_id = next(iter(ids), new_id)
     marker_ids = {marker.installation for key in keys if (marker := parse_marker(key.name))}

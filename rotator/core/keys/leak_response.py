@@ -69,7 +69,7 @@ class ReplaceStrategy:
 
     @property
     def description(self) -> str:
-        return f"First {self.target} and all others that use it get a new key, then the leaked one is disabled."
+        return f"First {self.target} and all other targets that use it get a new key, then the leaked key is disabled."
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,11 +97,11 @@ class DisableStrategy:
 
     @property
     def description(self) -> str:
-        impact = "applications that use it will be refused"
+        impact = "applications that use it will be rejected"
         if not self.has_configuration:
-            return f"It will be deleted, and {impact} until they get another."
+            return f"It will be deleted, and {impact} until they get a new key."
         if self.targets_at_risk:
-            condition = f"if {format_names(self.targets_at_risk)} cannot get another key at once"
+            condition = f"if {format_names(self.targets_at_risk)} cannot get a new key immediately"
             return f"It will be disabled, and deleted {condition}: {impact} until then."
         return f"It will be disabled, and {impact}."
 
@@ -115,8 +115,8 @@ class OtherInstallationStrategy:
     @property
     def description(self) -> str:
         return (
-            f"Type `rotator leaked` where that installation runs: it gives {self.target} a new key "
-            "first."
+            f"Run `rotator leaked` where that installation runs, so that {self.target} gets a new "
+            "key first."
         )
 
     @property
@@ -153,20 +153,20 @@ def choose_stop_strategy(leak: LeakAssessment) -> StopStrategy:
     """Return the strategy that stops a leaked key with the least disruption to applications."""
     role, target = leak.owner.role, leak.owner.target or ""
     if leak.management_key_source is not None:
-        replace_advice = f"Create a new management key at {MANAGEMENT_KEYS_URL}, and put it where {leak.management_key_source} says."
+        replace_advice = f"Create a new management key at {MANAGEMENT_KEYS_URL}, and store it in the location that {leak.management_key_source} specifies."
         return ManualStrategy(
-            f"{replace_advice} Then delete the old one: only the console can."
+            f"{replace_advice} Then delete the old key in the console, because rotator cannot."
             if leak.works
             else replace_advice
         )
     if leak.is_management_key:
         return ManualStrategy(
-            f"Only OpenRouter's console can stop it: delete it at {MANAGEMENT_KEYS_URL}."
+            f"rotator cannot revoke a management key: delete it at {MANAGEMENT_KEYS_URL}."
         )
     if leak.is_in_another_account:
         target_advice = f" {target} uses it: see `rotator status {target}`." if target else ""
         return ManualStrategy(
-            f"Stop it at {CONSOLE_KEYS_URL}, or type `rotator leaked` with a management key that sees it.{target_advice}"
+            f"Revoke it at {CONSOLE_KEYS_URL}, or run `rotator leaked` with a management key that has access to it.{target_advice}"
         )
     # Replace a served key even if it is already invalid, because applications need a new one.
     if role is KeyRole.SERVED:
@@ -193,11 +193,11 @@ def format_missing_key_advice(
         targets: the targets' names.
         in_other_configuration: whether the targets belong to another configuration.
     """
-    warning = f"{format_names(targets)} may have no working key now. rotator gives out new ones as soon as it can"
+    warning = f"{format_names(targets)} may have no working key now. rotator publishes new keys as soon as it can"
     if len(targets) > 1:
-        return f"{warning}: `rotator check` says who is refused."
+        return f"{warning}: run `rotator check` to see which targets are affected."
     where = ", with its configuration," if in_other_configuration else ""
-    return f"{warning}: `rotator rotate {targets[0]}`{where} does it at once."
+    return f"{warning}: run `rotator rotate {targets[0]}`{where} to do that now."
 
 
 def format_forced_stop_advice(hashes: tuple[str, ...]) -> str:
@@ -208,14 +208,14 @@ def format_forced_stop_advice(hashes: tuple[str, ...]) -> str:
         else "`rotator leaked` and paste the key"
     )
     return (
-        f"To stop it anyway, run {command}: that deletes the key for good, and applications are rejected until they get a new one. "
+        f"To stop it anyway, run {command}: that deletes the key permanently, and applications are rejected until they get a new one. "
         f"If OpenRouter's API is unavailable, delete the key at {CONSOLE_KEYS_URL}."
     )
 
 
 PEER_SCAN_INCOMPLETE_WARNING = (
-    "if another configuration has the same `vault.state`, it may use the key, too: type `rotator check` there "
-    "(rotator sees that itself if it has the rights that `rotator vault-policy` prints last)"
+    "if another configuration has the same `vault.state`, it may use the key, too: run `rotator check` there "
+    "(rotator checks this itself if it has the permissions at the end of `rotator vault-policy`)"
 )
 
 
@@ -227,12 +227,12 @@ def format_unmanaged_refs_advice(fields: Mapping[SecretRef, str]) -> str:
     """
     names = " ".join(dict.fromkeys(fields.values()))
     command = f"`rotator rotate {names} --compromised`, with its configuration,"
-    return f"{format_names([*map(str, fields)])} may still have an old key, which is refused now: {command} replaces it"
+    return f"{format_names([*map(str, fields)])} may still have an old key, which is now rejected: run {command} to replace it"
 
 
 def describe_leak(leak: LeakAssessment) -> str:
     """Describe whether a leaked key still works, and who owns it."""
-    validity = "The key works." if leak.works else "OpenRouter refuses the key already."
+    validity = "The key works." if leak.works else "OpenRouter already rejects the key."
     return f"{validity} {_describe_owner(leak)}"
 
 
@@ -242,16 +242,16 @@ def _describe_owner(leak: LeakAssessment) -> str:
     if leak.management_key_source is not None:
         return f"It is rotator's own management key, from {leak.management_key_source}."
     if leak.is_management_key:
-        return "It is a management key: everybody who has it can create, change and delete keys."
+        return "It is a management key: anyone who has it can create, change and delete keys."
     if leak.is_in_another_account:
-        return "It belongs to a workspace or an account that your management key does not see."
+        return "It belongs to a workspace or an account that your management key cannot access."
     if role is KeyRole.SERVED:
         return f"{owner} uses it."
     if role is KeyRole.OLD:
         return f"It is an old key of {owner}."
     if not leak.is_listed:
         if not target:
-            return "The account has no such key: it was deleted, or there never was one."
+            return "The account has no such key: it was deleted, or never existed."
         deleted_at = leak.owner.deleted_at
         deletion = (
             f"rotator deleted it on {deleted_at:%Y-%m-%d}"
@@ -262,11 +262,11 @@ def _describe_owner(leak: LeakAssessment) -> str:
     if leak.unconfigured_target:
         return f"{leak.unconfigured_target}, which is not in this configuration, may use it."
     if role is KeyRole.OF_ANOTHER:
-        return f"Another installation of rotator made it, for {owner}."
+        return f"Another installation of rotator created it for {owner}."
     if leak.has_unreadable_owner:
-        return f"rotator made it for {owner}, which may use it: its secret cannot be read now."
+        return f"rotator created it for {owner}, which may use it: its secret cannot be read now."
     if role is KeyRole.LEFT_BEHIND:
-        return f"rotator made it for {owner}, which does not use it any more."
+        return f"rotator created it for {owner}, which does not use it any more."
     name_sentence = f"Its name at OpenRouter is {quote_untrusted(leak.name)}."
     if leak.unreadable_targets:
         return f"{name_sentence} {format_names(leak.unreadable_targets)} could not be read, and may use it."

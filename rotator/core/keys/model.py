@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import Annotated
 
+from rotator.core.formatting import format_limit
 from rotator.core.reasons import Reason
 from rotator.core.stored import Stored
 from rotator.core.target import LimitReset
@@ -283,12 +284,14 @@ def describe_spec_mismatch(spec: NewKeySpec, key: IssuedKey) -> str:
     amount with many decimals. A higher limit does not, because it would allow more spending than
     intended.
     """
+    differences: list[str] = []
     comparisons: list[tuple[str, object, object]] = []
     if key.limits_known:
         limit = spec.limit if _is_rounded_down(spec.limit, key.limit) else key.limit
-        comparisons.append(
-            ("limit", f"{spec.limit} {spec.limit_reset}", f"{limit} {key.limit_reset}")
-        )
+        requested_limit = _format_optional_limit(spec.limit, spec.limit_reset)
+        actual_limit = _format_optional_limit(limit, key.limit_reset)
+        if (spec.limit, spec.limit_reset) != (limit, key.limit_reset):
+            differences.append(f"requested limit {requested_limit}, got {actual_limit}")
         comparisons.append(
             ("include_byok_in_limit", spec.include_byok_in_limit, key.include_byok_in_limit)
         )
@@ -298,11 +301,18 @@ def describe_spec_mismatch(spec: NewKeySpec, key: IssuedKey) -> str:
         comparisons.append(("workspace_id", spec.workspace_id, key.workspace_id))
     if key.creator_user_id is not None and spec.creator_user_id is not None:
         comparisons.append(("creator_user_id", spec.creator_user_id, key.creator_user_id))
-    return "; ".join(
-        f"asked for {name} {requested}, got {actual}"
+    differences += [
+        f"requested {name} {requested}, got {actual}"
         for name, requested, actual in comparisons
         if requested != actual
-    )
+    ]
+    return "; ".join(differences)
+
+
+def _format_optional_limit(amount: float | None, reset: LimitReset | None) -> str:
+    if amount is not None:
+        return format_limit(amount, reset)
+    return f"unlimited ({reset} reset)" if reset else "unlimited"
 
 
 def _is_rounded_down(requested: float | None, actual: float | None) -> bool:

@@ -108,7 +108,7 @@ def decode_ledger(document: Mapping[str, Any], *, lenient: bool = False) -> Ledg
     """
     content, schema = dict(document), document.get("schema")
     if type(schema) is not int or schema < 1:
-        raise LedgerDecodeError("no known schema")
+        raise LedgerDecodeError("ledger.schema is missing or invalid")
     if schema > SCHEMA_VERSION and not lenient:
         raise LedgerDecodeError(f"schema {schema} is newer than {SCHEMA_VERSION}", newer=True)
     del content["schema"]
@@ -118,7 +118,7 @@ def decode_ledger(document: Mapping[str, Any], *, lenient: bool = False) -> Ledg
     claim = ledger.claim
     if claim is not None and getattr(claim, _REQUIRED_CLAIM_FIELD[claim.kind]) is None:
         raise LedgerDecodeError(
-            f"ledger.claim.{_REQUIRED_CLAIM_FIELD[claim.kind]} is missing in a {claim.kind}"
+            f"ledger.claim.{_REQUIRED_CLAIM_FIELD[claim.kind]} is missing in a {claim.kind} claim"
         )
     return _mark_limits_kept(ledger) if schema == 1 else ledger
 
@@ -273,12 +273,12 @@ def _build_enum_decoder(
 
     def decoder(value: Any) -> Any:
         if not isinstance(value, str) or not value.isidentifier():
-            raise LedgerDecodeError(f"{location} is not a word")
+            raise LedgerDecodeError(f"{location} is not a valid enum value")
         if value in members:
             return members[value]
         if lenient and enum_type in _LENIENT_ENUM_FALLBACKS:
             return _LENIENT_ENUM_FALLBACKS[enum_type]
-        raise LedgerDecodeError(f"{location} has an unknown word", newer=True)
+        raise LedgerDecodeError(f"{location} has an unknown value", newer=True)
 
     return decoder
 
@@ -308,7 +308,9 @@ def _build_dataclass_decoder(dataclass_type: Any, location: str, *, lenient: boo
             raise _build_shape_error(location)
         unknown = value.keys() - decoders.keys()
         if unknown and not lenient:
-            raise LedgerDecodeError(f"{location} adds: {_format_field_names(unknown)}", newer=True)
+            raise LedgerDecodeError(
+                f"{location} has unknown fields: {_format_field_names(unknown)}", newer=True
+            )
         if missing := required - value.keys():
             raise LedgerDecodeError(f"{location} lacks: {_format_field_names(missing)}")
         known = ((name, item) for name, item in value.items() if name not in unknown)
@@ -343,7 +345,7 @@ def _format_field_names(names: Iterable[object]) -> str:
 
 def _build_shape_error(location: str) -> LedgerDecodeError:
     """Return the error for a value that is not the expected JSON object or array."""
-    return LedgerDecodeError(f"{location} is not what it should be")
+    return LedgerDecodeError(f"{location} has the wrong JSON type")
 
 
 def _build_scalar_decoder(scalar_type: type, location: str) -> Decoder:
@@ -356,7 +358,7 @@ def _build_scalar_decoder(scalar_type: type, location: str) -> Decoder:
         except (ValueError, OverflowError):
             scalar = None
         if scalar is None:
-            raise LedgerDecodeError(f"{location} is not a {scalar_type.__name__}")
+            raise LedgerDecodeError(f"{location} is not a valid {scalar_type.__name__}")
         return scalar
 
     return decoder

@@ -44,7 +44,7 @@ def parse_duration(text: str) -> timedelta:
         raise ValueError(f"a duration is {DURATION_SYNTAX}")
     ranks = [_UNIT_ORDER.index(part.group(2)) for part in parts]
     if any(left >= right for left, right in pairwise(ranks)):
-        raise ValueError("each unit may stand once, the larger before the smaller, as in 1h30m")
+        raise ValueError("each unit may appear only once, the largest first, as in 1h30m")
     total = sum(Decimal(part.group(1)) * _MICROSECONDS_PER_UNIT[part.group(2)] for part in parts)
     if total != int(total):
         raise ValueError("a duration is a whole number of microseconds")

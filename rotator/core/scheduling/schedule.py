@@ -184,7 +184,7 @@ def find_next_cron_time(policy: RotationPolicy, after: datetime) -> datetime:
     """
     for cron_time in _iter_cron_times(policy.cron or "", policy.timezone, after):
         return cron_time
-    raise ValueError(f"cron {policy.cron!r} never comes")
+    raise ValueError(f"cron {policy.cron!r} never matches")
 
 
 def sample_cron_times(policy: RotationPolicy) -> tuple[datetime, ...]:
@@ -294,5 +294,5 @@ def _sample_cron_expression(expression: str, zone: ZoneInfo) -> tuple[datetime, 
             break
         sample.append(cron_time)
     if len(sample) < 2:
-        raise ValueError(f"cron {expression!r} does not come twice in fifty years")
+        raise ValueError(f"cron {expression!r} does not match twice in fifty years")
     return tuple(sample)

@@ -59,7 +59,7 @@ def find_next_opening(policy: RotationPolicy, at: datetime) -> datetime:
         at = skip_blackouts(policy, start)
         if at == start:
             return at
-    raise ValueError("windows and blackouts leave no opening within five years")
+    raise ValueError("windows and blackouts allow no rotation within five years")
 
 
 def is_window_open(policy: RotationPolicy, at: datetime) -> bool:
@@ -132,7 +132,7 @@ def _find_next_window_time(policy: RotationPolicy, at: datetime) -> datetime:
         openings = [max(at, start) for start, end in intervals if at < end]
         if openings:
             return min(openings)
-    raise ValueError("windows leave no opening within two weeks")
+    raise ValueError("no window opens within two weeks")
 
 
 def _compute_max_window_gap(policy: RotationPolicy) -> timedelta:
@@ -157,4 +157,4 @@ def _find_last_window_end(policy: RotationPolicy, midnight: datetime) -> datetim
         ends = [min(midnight, end) for _, end in intervals]  # a window may run past midnight
         if ends:
             return max(ends)
-    raise ValueError("windows leave no opening within two weeks")
+    raise ValueError("no window opens within two weeks")

@@ -67,6 +67,6 @@ def find_spend_anomalies(
         baseline = max((amount / days for amount, days in periods if days), default=inf)
         if today >= _MIN_ANOMALY_USD and today > _ANOMALY_FACTOR * baseline:
             anomalies[name] = (
-                f"has spent {format_money(today)} today, and about {format_money(baseline)} a day before"
+                f"has spent {format_money(today)} today, compared with a usual {format_money(baseline)} a day"
             )
     return anomalies

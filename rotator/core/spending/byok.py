@@ -7,7 +7,7 @@ period.
 
 from __future__ import annotations
 
-from rotator.core.formatting import format_money, format_timestamp
+from rotator.core.formatting import format_exact_money, format_money, format_timestamp
 from rotator.core.ledger import edits
 from rotator.core.ledger.model import LimitWarning
 from rotator.core.model.actions import Finding, Plan, UpdateLedger
@@ -58,7 +58,7 @@ def build_byok_alerts(snapshot: Snapshot) -> dict[str, str]:
 
 def _build_finding(warning: LimitWarning) -> Finding:
     detail = (
-        f"With BYOK, it has spent {format_money(warning.spent)} of {format_money(warning.limit)}. To enforce the "
+        f"With BYOK, it has spent {format_money(warning.spent)} of {format_exact_money(warning.limit)}. To enforce the "
         "limit on both, configure `limit` together with `include_byok_in_limit = true`."
     )
     return Finding(Reason.BYOK_OVER_LIMIT, detail)

@@ -75,6 +75,8 @@ class CreditBalance:
             self.runs_out_at is not None
             and self.runs_out_at - self.observed_at < _LOW_CREDIT_HORIZON
         ):
-            text = "The account's credit ends within a week at the present pace: buy credits"
+            text = (
+                "The account's credits will run out within a week at the current rate: buy credits"
+            )
             return {"ends": text}
         return {}

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from math import inf
 
-from rotator.core.formatting import format_money, format_until_reset
+from rotator.core.formatting import format_exact_money, format_money, format_until_reset
 from rotator.core.keys.model import (
     find_invalid_reason,
     get_limit_period_end,
@@ -110,7 +110,7 @@ def describe_exhausted_limit(snapshot: Snapshot) -> str:
     if budget is None or not budget.is_exhausted():
         return ""
     until = format_until_reset(get_limit_period_end(budget.limit.reset, now))
-    return f"has spent {format_money(budget.total_spent)} of {format_money(budget.limit_amount)}: refused {until}"
+    return f"has spent {format_money(budget.total_spent)} of {format_exact_money(budget.limit_amount)}: requests are rejected {until}"
 
 
 def get_current_period_start(snapshot: Snapshot, reset: LimitReset | None) -> datetime | None:
@@ -236,5 +236,5 @@ def _build_limit_reached_finding(
     snapshot: Snapshot, limit: float, reset: LimitReset | None, source: str
 ) -> Finding:
     resets_at = get_limit_period_end(reset, snapshot.earliest_now) if limit else None
-    detail = f"{format_money(limit)} limit reached. Requests are rejected {format_until_reset(resets_at)}.{source}"
+    detail = f"{format_exact_money(limit)} limit reached. Requests are rejected {format_until_reset(resets_at)}.{source}"
     return Finding(Reason.LIMIT_SPENT, detail)

@@ -126,11 +126,11 @@ def test_each_key_in_vault_becomes_a_target_and_nothing_is_changed(newcomer: New
         ("header", "secret/apps/header#AUTH"),
     ]
     told = " ".join(result.stdout.split())
-    assert "3 of the 6 keys of your account are in Vault." in told
+    assert "3 of the 6 keys of your account are in the secrets that were searched." in told
     assert "2 of them have no spending limit;" in told
     assert "billing, chat-copy have the same key: `rotator rotate chat-copy` gives" in told
-    assert "1 working key is in no current version" in told
-    assert "secret/apps/both, field CONFIG has several keys: no target." in told
+    assert "1 active key was not found by the search" in told
+    assert "secret/apps/both, field CONFIG has several keys, so no target was added." in told
     assert "sk-or-" not in result.output + newcomer.file.read_text()
     assert f'management_key = {{ env = "{MANAGEMENT_KEY_ENV_VAR}" }}' in newcomer.file.read_text()
     assert [each.name for each in newcomer.folder.iterdir()] == ["config.toml"]
@@ -238,7 +238,10 @@ def test_keys_of_another_rotator_get_no_target(newcomer: Newcomer) -> None:
     newcomer.sandbox.vault.write("apps/billing", {"KEY": newcomer.make_key()})
     result = newcomer.call()
     assert [each.name for each in load(newcomer.file).targets] == ["billing"]
-    assert "secret/apps/search, field KEY has a key of another rotator" in result.stdout
+    assert (
+        "secret/apps/search, field KEY has a key that another rotator installation manages"
+        in result.stdout
+    )
 
 
 def test_an_installation_that_is_there_goes_on(newcomer: Newcomer) -> None:

@@ -102,7 +102,7 @@ def test_of_an_old_key_only_that_one_is_disabled(stand: Stand) -> None:
     assert stand.value() == values[2]
     again = leaked(stand, values[1])
     assert again.returncode == 0, again.stderr
-    assert "OpenRouter refuses the key already. It is an old key of billing-api." in again.stdout
+    assert "OpenRouter already rejects the key. It is an old key of billing-api." in again.stdout
 
 
 def test_a_key_that_several_targets_serve_is_replaced_in_each(stand: Stand) -> None:
@@ -276,7 +276,7 @@ def test_without_the_right_to_see_other_ledgers_it_says_what_to_type_there(
     root, stand.environment["STAND_VAULT_TOKEN"] = stand.sandbox.vault_token, stand.least_token()
     ran = leaked(stand, found, "--yes")
     assert not works(stand, found), "an emergency waits for nobody"
-    assert "type `rotator check` there" in ran.stderr
+    assert "run `rotator check` there" in ran.stderr
     assert "`rotator vault-policy`" in ran.stderr
     stand.environment["STAND_VAULT_TOKEN"] = root
     stand.write(("search",))
@@ -376,8 +376,8 @@ def test_a_key_of_another_installation_stays_and_it_says_what_to_type_there(stan
     found = stand.make_key(str(KeyMarker("prod", "f" * 16, "billing-api", "1" * 16)))
     ran = leaked(stand, found, "--yes")
     assert ran.returncode == 3
-    assert "Another installation of rotator made it, for billing-api." in ran.stdout
-    assert "Type `rotator leaked` where that installation runs" in ran.stderr
+    assert "Another installation of rotator created it for billing-api." in ran.stdout
+    assert "Run `rotator leaked` where that installation runs" in ran.stderr
     assert works(stand, found)
 
 
@@ -405,7 +405,7 @@ def test_a_key_of_another_account_is_for_that_account(stand: Stand) -> None:
     )
     ran = leaked(stand, found, "--yes")
     assert ran.returncode == 3, ran.stderr
-    assert "a workspace or an account that your management key does not see." in ran.stdout
+    assert "a workspace or an account that your management key cannot access." in ran.stdout
 
 
 @pytest.mark.parametrize("arranged", ["429", "500"])

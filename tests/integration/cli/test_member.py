@@ -58,7 +58,7 @@ def test_the_help_of_an_import_names_every_column(stand: Stand) -> None:
         (["suspend", "other"], "`rotator member add other`"),
         (["set", "acme"], "--limit or --policy"),
         (["set", "acme", "--limit", "20/year"], "20/month"),
-        (["set", "acme", "--limit", "1000000"], "limit must be below 1,000,000 US dollars"),
+        (["set", "acme", "--limit", "1000000"], "limit must be below $1,000,000"),
         (["set", "acme", "--policy", "unknown"], "nothing was changed"),
         (["add", "a/b"], "the id must have"),
         (["list", "--group", "unknown"], "configured groups: customers"),
@@ -128,7 +128,7 @@ def test_a_limit_below_what_is_spent_says_until_when_calls_are_refused(stand: St
     for period, until in (("month", "until [0-9]+ [A-Z][a-z]+"), ("never", "until you raise")):
         lowered = stand.call("member", "set", "acme", "--limit", f"10/{period}")
         assert lowered.exit_code == 0
-        assert re.search(f"has spent \\$15 of \\$10: refused {until}", lowered.stdout)
+        assert re.search(f"has spent \\$15 of \\$10: requests are rejected {until}", lowered.stdout)
         assert re.search(f" nothing {until}", stand.call("member", "list").stdout)
     raised = stand.call("member", "set", "acme", "--limit", "16")
     assert "refused" not in raised.stdout
@@ -141,7 +141,7 @@ def test_a_customer_who_is_off_over_the_limit_is_on_again_with_a_higher_one(stan
     stand.call("member", "add", "acme")
     spend(stand, "acme", 15.0)
     lowered = stand.call("member", "set", "acme", "--limit", "10")
-    assert "has spent $15 of $10: refused until" in lowered.stdout
+    assert "has spent $15 of $10: requests are rejected until" in lowered.stdout
     stand.call("run", "--once")
     assert (key_of(stand, "acme") or {})["disabled"]
     assert stand.call("member", "set", "acme", "--limit", "30").exit_code == 0
@@ -273,7 +273,7 @@ def test_more_than_vault_takes_are_refused_before_anything_is_written(stand: Sta
     result = stand.call("member", "import", str(file))
     assert result.exit_code == 2
     told = " ".join(result.output.split())
-    assert "customers.csv: secret/customers: Vault takes no more in one secret" in told
+    assert "customers.csv: secret/customers: the customer list is full" in told
     assert "customers/c1" not in stand.audit.read_text()
 
 
@@ -374,14 +374,14 @@ def test_a_mistake_in_the_path_of_the_customers_is_found(stand: Stand) -> None:
     [
         (
             ["--limit", "500/day"],
-            "more than the group's max_limit allows: at most $16.12/day; to allow more, raise that in",
+            "more than the group's max_limit allows: at most $16.12/day; to allow more, raise max_limit in",
         ),
         (
             ["--limit", "501"],
-            "limit must not be more than the group's max_limit, 500 US dollars; to allow more, raise that in",
+            "limit must not be more than the group's max_limit of $500; to allow more, raise max_limit in",
         ),
-        (["--limit", "unlimited"], "while that is set, nobody is unlimited"),
-        (["--limit", "900/never"], "what is left to spend of the limit must not be more"),
+        (["--limit", "unlimited"], "no customer can be unlimited while it is set"),
+        (["--limit", "900/never"], "the unspent part of the limit must not be more"),
     ],
 )
 def test_nobody_is_given_more_than_max_limit(stand: Stand, words: list[str], told: str) -> None:

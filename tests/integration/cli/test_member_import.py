@@ -108,7 +108,7 @@ def test_the_preview_says_who_is_cut_off_and_who_is_not_in_the_list(stand: Stand
         assert result.exit_code == 0, result.output
         changed, summary = result.stdout.splitlines()[:4], result.stdout.splitlines()[4:8]
         assert changed[1].startswith(
-            "c1: limit $20/month -> $10/month; has spent $15 of $10: refused until "
+            "c1: limit $20/month -> $10/month; has spent $15 of $10: requests are rejected until "
         )
         assert [changed[0], *changed[2:]] == [
             "c0: state active -> ended",

@@ -90,7 +90,7 @@ def test_a_raise_says_what_follows(stand: Stand) -> None:
     [
         (["--limit", "70"], "assign a plan, or use --until for a temporary limit increase"),
         (["--plan", "gold"], "plan must be one of free, pro"),
-        (["--limit", "40", "--until", "friday"], "has a limit of $50 anyway"),
+        (["--limit", "40", "--until", "friday"], "already has a limit of $50"),
         (["--limit", "70/day", "--until", "friday"], "or a --limit without a period"),
         (["--limit", "-5", "--until", "friday"], "the limit is $50/month now: write 45"),
         (["--limit", "nan", "--until", "friday"], "must be a limit such as 20, 20/day"),

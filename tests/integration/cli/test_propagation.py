@@ -120,9 +120,9 @@ def test_leaked_does_not_call_the_hash_of_a_key_rejected_that_was_just_disabled(
     key = stand.served()
     stand.call("rotate", "billing-api", "--compromised")
     result = leaked([key])
-    assert (result.exit_code, "refuses the key already" in result.output) == (0, False)
+    assert (result.exit_code, "already rejects the key" in result.output) == (0, False)
     assert not stand.sandbox.account.works(key)
-    assert "refuses the key already" in leaked([key]).output
+    assert "already rejects the key" in leaked([key]).output
 
 
 def test_rotate_compromised_assumes_a_delay_if_the_response_to_the_disable_is_lost(stand, leaked):

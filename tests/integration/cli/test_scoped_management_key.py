@@ -28,8 +28,8 @@ def test_it_stops_each_leaked_key_that_it_sees_and_says_who_stops_the_others(
     assert ran.returncode == 3
     assert not works(stand, own)
     assert works(stand, stand.value())
-    assert "a workspace or an account that your management key does not see" in ran.stdout
-    assert "with a management key that sees it" in ran.stderr
+    assert "a workspace or an account that your management key cannot access" in ran.stdout
+    assert "with a management key that has access to it" in ran.stderr
     told = leaked(stand, hashed(elsewhere), "--yes")
     assert "belongs to another workspace or account" in told.stderr
     stand.sandbox.account.only_workspace = None

@@ -111,7 +111,7 @@ def test_an_emergency_says_what_to_type_for_an_application_of_another_file(
     told = (
         f"`rotator {typed}`, with its configuration,"
         if sees_others
-        else "type `rotator check` there"
+        else "run `rotator check` there"
     )
     assert told in " ".join(done.stderr.split())
     stand.write(["reports"])

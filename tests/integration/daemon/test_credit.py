@@ -76,7 +76,7 @@ def test_a_program_that_runs_away_is_told_from_a_busy_one(
 ) -> None:
     at, spent = datetime(2026, 12, day, 4, tzinfo=UTC), SpendCounters(5000.0, today, week, month)
     before = last_month and PeriodUsage(at, at, {"billing": SpendAmount(last_month)})
-    told = {"billing": "has spent $300 today, and about $4 a day before"}
+    told = {"billing": "has spent $300 today, compared with a usual $4 a day"}
     for bought, own_provider in ((spent, NOTHING), (NOTHING, spent)):
         books = UsageSnapshot(at, {"billing": SpendingReading(at, bought, own_provider)})
         assert find_spend_anomalies(books, before or None) == (told if runs_away else {})
@@ -140,7 +140,7 @@ def test_status_names_a_runaway_program_without_a_message(
     nothing = PeriodUsage(now, now, {}, SpendAmount()).to_json()
     stand.sandbox.vault.write(f"rotator/spend/{month}", nothing)
     stand.sandbox.account.spend(stand.served(), 870.0)
-    told = "billing-api has spent $870 today, and about $0 a day before. It has no `limit`"
+    told = "billing-api has spent $870 today, compared with a usual $0 a day. It has no `limit`"
     assert told in stand.call("status").output
     stand.call("run", "--once")
     assert told.partition(" ")[2] in stand.call("history", "billing-api").output

@@ -60,7 +60,7 @@ def test_facts_of_the_shop_cost_nobody_a_key_and_say_nothing() -> None:
 def test_what_was_meant_as_a_setting_is_refused(name: str, value: Any, meant: str) -> None:
     """Otherwise the customer might spend without the limit, or after the end."""
     found = after({"beta": {**FACTS, name: value}}, group=NO_LIMIT)
-    assert found.errors == {"beta": f'a setting has a wrong name (did you mean "{meant}"?)'}
+    assert found.errors == {"beta": f'a setting has an unknown name (did you mean "{meant}"?)'}
     assert not found.roster.customers
     kept = after({"beta": {"limit": 7}}, {"beta": {name: value}}, group=NO_LIMIT)
     assert (kept.roster.customers["beta"].limit, list(kept.errors)) == (7, ["beta"])

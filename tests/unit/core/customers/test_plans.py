@@ -206,7 +206,7 @@ def test_a_raise_never_lowers_a_limit() -> None:
     found = raised(100, NOW + DAY)
     dearer = replace(SOLD, plans={"pro": replace(PRO, limit=200.0)})
     assert limits(sync_roster(dearer, found.roster, {}, NOW), dearer) == {"acme": (200, "monthly")}
-    assert "has a limit of $50 anyway" in raised(50, NOW + DAY).errors["acme"]
+    assert "already has a limit of $50" in raised(50, NOW + DAY).errors["acme"]
 
 
 def test_a_raise_that_the_plan_has_overtaken_is_not_shown() -> None:
@@ -217,7 +217,7 @@ def test_a_raise_that_the_plan_has_overtaken_is_not_shown() -> None:
 
 
 def test_nobody_is_raised_above_max_limit() -> None:
-    assert "max_limit, 500" in raised(501, NOW + DAY).errors["acme"]
+    assert "max_limit of $500" in raised(501, NOW + DAY).errors["acme"]
     before = raised(400, NOW + DAY).roster
     careful = replace(SOLD, max_limit=80.0)
     assert limits(sync_roster(careful, before, {}, NOW), careful) == {"acme": (80, "monthly")}
@@ -225,7 +225,7 @@ def test_nobody_is_raised_above_max_limit() -> None:
 
 def test_openrouter_takes_no_higher_raise() -> None:
     free = replace(SOLD, max_limit=None)
-    assert "below 1,000,000" in raised(1e6, NOW + DAY, group=free).errors["acme"]
+    assert "below $1,000,000" in raised(1e6, NOW + DAY, group=free).errors["acme"]
     assert limits(raised(inf, NOW + DAY, group=free), free) == {"acme": (inf, "monthly")}
 
 

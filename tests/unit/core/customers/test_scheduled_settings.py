@@ -130,10 +130,10 @@ def test_credit_that_counts_from_a_day_on_is_written_with_the_plan() -> None:
 @pytest.mark.parametrize(
     ("value", "told"),
     [
-        ("pro until 2027-02-01", "must be as in"),
-        ("pro until friday then free", "must be as in"),
-        ("pro until 2027-02-31 then free", "2027-02-31 is no day"),
-        ("pro until 2027-02-02 then free until 2027-02-01 then pro", "must come after"),
+        ("pro until 2027-02-01", "must have the form"),
+        ("pro until friday then free", "must have the form"),
+        ("pro until 2027-02-31 then free", "2027-02-31 is not a valid date"),
+        ("pro until 2027-02-02 then free until 2027-02-01 then pro", "must be later than"),
         ("pro until 2027-02-01 then gold", "plan must be one of free, pro"),
     ],
 )

@@ -104,7 +104,7 @@ def test_only_unlimited_lifts_a_limit() -> None:
     free = replace(GROUP, max_limit=None)
     found = targets(after({"acme": {"limit": "unlimited"}}, group=free), free)
     assert found["customers/acme"].key.limit == inf
-    assert "max_limit, 500" in after({"acme": {"limit": "unlimited"}}).errors["acme"]
+    assert "max_limit of $500" in after({"acme": {"limit": "unlimited"}}).errors["acme"]
 
 
 @pytest.mark.parametrize(
@@ -166,9 +166,7 @@ def test_a_lowered_max_limit_holds_for_settings_that_were_accepted_before() -> N
 def test_a_limit_that_openrouter_does_not_take_is_a_mistake_unless_it_was_accepted_before() -> None:
     free = replace(GROUP, max_limit=None)
     found = after({"acme": {"limit": 1_000_000}}, group=free)
-    assert found.errors == {
-        "acme": 'limit must be below 1,000,000 US dollars, "unlimited" or "default"'
-    }
+    assert found.errors == {"acme": 'limit must be below $1,000,000, "unlimited" or "default"'}
     since = NOW.isoformat()
     stored = {
         "acme": {"state": "suspended", "since": since, "limit": 5e6},
@@ -229,7 +227,7 @@ def test_of_a_limit_for_life_counts_what_is_left_to_spend() -> None:
     spent = {"acme": SpendingReading(NOW, SpendCounters(total=1000.0), SpendCounters())}
     bought = {"acme": {"limit": 1200, "limit_reset": "never"}}
     before = after({"acme": {"limit": 400, "limit_reset": "never"}}).roster
-    assert "max_limit, 500" in sync_roster(GROUP, before, bought, NOW).errors["acme"]
+    assert "max_limit of $500" in sync_roster(GROUP, before, bought, NOW).errors["acme"]
     found = sync_roster(GROUP, before, bought, NOW, spent=spent)
     assert targets(found)["customers/acme"].key.limit == 1200
     again = sync_roster(GROUP, found.roster, bought, NOW)

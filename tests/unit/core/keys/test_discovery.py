@@ -79,7 +79,10 @@ def test_the_keys_of_an_installation_keep_the_names_of_its_ledgers() -> None:
     found = propose_targets(places, keys(mine, other, customer), OURS, NOW)
     assert [(each.name, each.secret) for each in found.targets] == [("billing", "secret/0")]
     told = " ".join(found.notes)
-    assert "secret/1, field KEY has a key of another rotator (instance x)" in told
+    assert (
+        "secret/1, field KEY has a key that another rotator installation manages (instance x)"
+        in told
+    )
     assert "secret/2, field KEY has the key of a customer" in told
 
 
@@ -102,11 +105,11 @@ def test_it_says_what_is_special_about_a_key() -> None:
         NOW,
     )
     assert found.notes == (
-        "4 of the 4 keys of your account are in Vault.",
-        "1 of them has no spending limit; `key` in the configuration sets one.",
-        "a: its key is disabled, so applications are refused: `rotator rotate a` replaces it.",
-        "b: its key has expired, so applications are refused: `rotator rotate b` replaces it.",
-        "c: its key ends on 1 January 2027, and new ones will end, too.",
+        "4 of the 4 keys of your account are in the secrets that were searched.",
+        "1 of them has no spending limit; set one with `key` in the configuration.",
+        "a: its key is disabled, so requests are rejected: `rotator rotate a` replaces it.",
+        "b: its key has expired, so requests are rejected: `rotator rotate b` replaces it.",
+        "c: its key expires on 1 January 2027, and its replacements will expire too.",
         "d: Vault deletes this version on 23 December 2026 (delete_version_after).",
     )
     assert [each.is_unlimited for each in found.targets] == [False, False, True, False]

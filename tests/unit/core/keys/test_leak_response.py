@@ -102,7 +102,7 @@ def test_the_gentlest_way_depends_on_who_needs_the_key(
                 is_management_key=True,
                 management_key_source="file k",
             ),
-            "put it where file k says. Then delete the old one",
+            "store it in the location that file k specifies. Then delete the old key",
         ),
         (LeakAssessment(works=True, is_listed=False, owner=SERVED), "see `rotator status chat`"),
     ],

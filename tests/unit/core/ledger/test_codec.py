@@ -128,37 +128,37 @@ def changed(path: str, value: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("path", "value", "place"),
     [
-        ("first_seen", "yesterday", "ledger.first_seen is not a datetime"),
-        ("first_seen", "2026-03-02T12:00:00", "ledger.first_seen is not a datetime"),
-        ("first_seen", 7, "ledger.first_seen is not a datetime"),
-        ("first_seen", None, "ledger.first_seen is not a datetime"),
-        ("audit_heads", 7, "ledger.audit_heads is not what it should be"),
-        ("secret", "secret/apps/billing", "ledger.secret is not what it should be"),
-        ("secret", None, "ledger.secret is not what it should be"),
-        ("secret.path", ["secret"], "ledger.secret.path is not a str"),
-        ("policy.grace", "1d", "ledger.policy.grace is not a timedelta"),
-        ("policy.grace", True, "ledger.policy.grace is not a timedelta"),
-        ("policy.grace", 1e30, "ledger.policy.grace is not a timedelta"),
-        ("policy.grace", float("nan"), "ledger.policy.grace is not a timedelta"),
-        ("policy.then", ["keep"], "ledger.policy.then is not a word"),
-        ("policy.then", {}, "ledger.policy.then is not a word"),
-        ("policy.then", "", "ledger.policy.then is not a word"),
-        ("policy.then", "keep it!", "ledger.policy.then is not a word"),
-        ("served.minted_by_us", 1, "ledger.served.minted_by_us is not a bool"),
-        ("served.secret_version", True, "ledger.served.secret_version is not a int"),
-        ("served.secret_version", 3.0, "ledger.served.secret_version is not a int"),
-        ("served.terms.limit", "50", "ledger.served.terms.limit is not a float"),
-        ("served.terms.limit_reset", ["daily"], "limit_reset is not a word"),
-        ("retiring", {}, "ledger.retiring is not what it should be"),
-        ("retiring", None, "ledger.retiring is not what it should be"),
-        ("retiring.0", None, "ledger.retiring[] is not what it should be"),
-        ("retiring.0.why", 7, "ledger.retiring[].why is not a word"),
-        ("claim.kind", None, "ledger.claim.kind is not a word"),
-        ("retiring.0.usage", False, "ledger.retiring[].usage is not a float"),
-        ("abandoned", "a1", "ledger.abandoned is not what it should be"),
-        ("abandoned.0", 7, "ledger.abandoned[] is not a str"),
-        ("failure.count", "3", "ledger.failure.count is not a int"),
-        ("failure", [], "ledger.failure is not what it should be"),
+        ("first_seen", "yesterday", "ledger.first_seen is not a valid datetime"),
+        ("first_seen", "2026-03-02T12:00:00", "ledger.first_seen is not a valid datetime"),
+        ("first_seen", 7, "ledger.first_seen is not a valid datetime"),
+        ("first_seen", None, "ledger.first_seen is not a valid datetime"),
+        ("audit_heads", 7, "ledger.audit_heads has the wrong JSON type"),
+        ("secret", "secret/apps/billing", "ledger.secret has the wrong JSON type"),
+        ("secret", None, "ledger.secret has the wrong JSON type"),
+        ("secret.path", ["secret"], "ledger.secret.path is not a valid str"),
+        ("policy.grace", "1d", "ledger.policy.grace is not a valid timedelta"),
+        ("policy.grace", True, "ledger.policy.grace is not a valid timedelta"),
+        ("policy.grace", 1e30, "ledger.policy.grace is not a valid timedelta"),
+        ("policy.grace", float("nan"), "ledger.policy.grace is not a valid timedelta"),
+        ("policy.then", ["keep"], "ledger.policy.then is not a valid enum value"),
+        ("policy.then", {}, "ledger.policy.then is not a valid enum value"),
+        ("policy.then", "", "ledger.policy.then is not a valid enum value"),
+        ("policy.then", "keep it!", "ledger.policy.then is not a valid enum value"),
+        ("served.minted_by_us", 1, "ledger.served.minted_by_us is not a valid bool"),
+        ("served.secret_version", True, "ledger.served.secret_version is not a valid int"),
+        ("served.secret_version", 3.0, "ledger.served.secret_version is not a valid int"),
+        ("served.terms.limit", "50", "ledger.served.terms.limit is not a valid float"),
+        ("served.terms.limit_reset", ["daily"], "limit_reset is not a valid enum value"),
+        ("retiring", {}, "ledger.retiring has the wrong JSON type"),
+        ("retiring", None, "ledger.retiring has the wrong JSON type"),
+        ("retiring.0", None, "ledger.retiring[] has the wrong JSON type"),
+        ("retiring.0.why", 7, "ledger.retiring[].why is not a valid enum value"),
+        ("claim.kind", None, "ledger.claim.kind is not a valid enum value"),
+        ("retiring.0.usage", False, "ledger.retiring[].usage is not a valid float"),
+        ("abandoned", "a1", "ledger.abandoned has the wrong JSON type"),
+        ("abandoned.0", 7, "ledger.abandoned[] is not a valid str"),
+        ("failure.count", "3", "ledger.failure.count is not a valid int"),
+        ("failure", [], "ledger.failure has the wrong JSON type"),
     ],
 )
 def test_a_wrong_type_is_refused_with_its_place(path: str, value: Any, place: str) -> None:
@@ -170,7 +170,7 @@ def test_a_wrong_type_is_refused_with_its_place(path: str, value: Any, place: st
 
 @pytest.mark.parametrize("path", ["extra", "served.extra", "retiring.0.extra", "claim.extra"])
 def test_an_unknown_field_is_of_a_newer_version(path: str) -> None:
-    with pytest.raises(LedgerDecodeError, match="adds: extra") as raised:
+    with pytest.raises(LedgerDecodeError, match="has unknown fields: extra") as raised:
         decode_ledger(changed(path, None))
     assert raised.value.is_newer_format
 
@@ -189,7 +189,7 @@ def test_an_unknown_field_is_of_a_newer_version(path: str) -> None:
     ],
 )
 def test_an_unknown_word_is_of_a_newer_version(path: str) -> None:
-    with pytest.raises(LedgerDecodeError, match="has an unknown word") as raised:
+    with pytest.raises(LedgerDecodeError, match="has an unknown value") as raised:
         decode_ledger(changed(path, "brand_new"))
     assert raised.value.is_newer_format
     assert path.rpartition(".")[2] in str(raised.value)
@@ -271,7 +271,7 @@ def test_a_schema_that_never_was_is_unreadable_not_newer(schema: Any) -> None:
 
 @pytest.mark.parametrize("document", [{}, {"key": "value"}])
 def test_a_document_of_something_else_is_unreadable(document: dict[str, Any]) -> None:
-    with pytest.raises(LedgerDecodeError, match="no known schema"):
+    with pytest.raises(LedgerDecodeError, match="schema is missing or invalid"):
         decode_ledger(document)
 
 
@@ -336,10 +336,10 @@ def test_the_least_and_the_most_of_each_kind_are_read(path: str, value: Any) -> 
 def test_a_refusal_names_what_is_too_much_and_too_little_and_stops_at_two_hundred() -> None:
     with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger({**encode_ledger(FULL), "b": 1, "a": 1})
-    assert str(raised.value) == "ledger adds: a, b"
+    assert str(raised.value) == "ledger has unknown fields: a, b"
     with pytest.raises(LedgerDecodeError) as raised:
         decode_ledger({**encode_ledger(FULL), "x" * 5000: 1})
-    assert str(raised.value) == "ledger adds: " + "x" * 200
+    assert str(raised.value) == "ledger has unknown fields: " + "x" * 200
 
 
 # Ledgers of the previous version.

@@ -588,22 +588,22 @@ def test_a_limit_may_be_up_to_a_cent_less_than_was_asked_for(got: float, as_orde
 @pytest.mark.parametrize(
     ("changes", "said"),
     [
-        ({"limit": 454.55}, "asked for limit 454.542594979 daily, got 454.55 daily"),
-        ({"limit": 454.53}, "asked for limit 454.542594979 daily, got 454.53 daily"),
-        ({"limit": None}, "asked for limit 454.542594979 daily, got None daily"),
+        ({"limit": 454.55}, "requested limit $454.542594979/day, got $454.55/day"),
+        ({"limit": 454.53}, "requested limit $454.542594979/day, got $454.53/day"),
+        ({"limit": None}, "requested limit $454.542594979/day, got unlimited (daily reset)"),
         (
             {"limit_reset": None},
-            "asked for limit 454.542594979 daily, got 454.542594979 None",
+            "requested limit $454.542594979/day, got $454.542594979 lifetime",
         ),
-        ({"include_byok_in_limit": False}, "asked for include_byok_in_limit True, got False"),
+        ({"include_byok_in_limit": False}, "requested include_byok_in_limit True, got False"),
         (
             {"expires_at": NOW + 59 * DAY},
-            f"asked for expires_at {NOW + 60 * DAY}, got {NOW + 59 * DAY}",
+            f"requested expires_at {NOW + 60 * DAY}, got {NOW + 59 * DAY}",
         ),
-        ({"workspace_id": "work-2"}, "asked for workspace_id work-1, got work-2"),
+        ({"workspace_id": "work-2"}, "requested workspace_id work-1, got work-2"),
         (
             {"workspace_id": "work-2", "creator_user_id": "user-2"},
-            "asked for workspace_id work-1, got work-2; asked for creator_user_id user-1, got user-2",
+            "requested workspace_id work-1, got work-2; requested creator_user_id user-1, got user-2",
         ),
     ],
 )
@@ -619,10 +619,10 @@ def test_what_was_not_ordered_may_be_anything_but_a_cap_or_an_end() -> None:
         describe_spec_mismatch(plain, issued(A, workspace_id="work-1", creator_user_id="user-1"))
         == ""
     )
-    assert "got 5.0 None" in describe_spec_mismatch(
+    assert "got $5 lifetime" in describe_spec_mismatch(
         plain, issued(A, limit=5.0, limit_remaining=5.0)
     )
-    assert "asked for expires_at None" in describe_spec_mismatch(plain, issued(A, expires_at=NOW))
+    assert "requested expires_at None" in describe_spec_mismatch(plain, issued(A, expires_at=NOW))
 
 
 def test_what_the_answer_leaves_out_is_taken_as_it_was_ordered() -> None:

@@ -272,7 +272,7 @@ def test_a_key_made_at_a_cron_time_is_not_due_at_once_without_a_least_age() -> N
     ("expression", "error"),
     [
         ("0 0 30 2 *", "Bad day-of-month in cron '0 0 30 2 *'"),
-        ("0 0 */31 * mon#2", "cron '0 0 */31 * mon#2' never comes"),  # a first day of the month
+        ("0 0 */31 * mon#2", "cron '0 0 */31 * mon#2' never matches"),  # a first day of the month
         ("61 * * * *", "Bad minute in cron '61 * * * *'"),
         ("0 3 * *", "a cron expression has five fields: minute hour day month weekday"),
         ("@daily", "a cron expression has five fields: minute hour day month weekday"),
@@ -285,7 +285,7 @@ def test_an_impossible_cron_expression_is_an_error_that_names_it(
     with pytest.raises(ValueError) as raised:
         find_next_cron_time(cron(expression), MADE)
     assert str(raised.value) == error
-    twice = f"cron '{expression}' does not come twice in fifty years"
+    twice = f"cron '{expression}' does not match twice in fifty years"
     for ask in (sample_cron_times, get_rotation_period, compute_max_rotation_interval):
         with pytest.raises(ValueError) as raised:
             ask(cron(expression))

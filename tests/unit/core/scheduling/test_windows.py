@@ -145,7 +145,7 @@ def test_a_leap_day_is_a_day_like_others() -> None:
 
 def test_a_calendar_without_an_opening_is_an_error() -> None:
     never = policy(blackouts=(Blackout(date(2026, 1, 1), date(2036, 1, 1)),))
-    with pytest.raises(ValueError, match="no opening within five years"):
+    with pytest.raises(ValueError, match="no rotation within five years"):
         find_next_opening(never, datetime(2026, 6, 1, tzinfo=UTC))
 
 
@@ -157,7 +157,7 @@ def test_an_opening_at_the_very_end_of_the_five_years_is_found_and_a_later_one_i
         find_next_opening(policy(zone=ZoneInfo("UTC"), blackouts=(blocked,)), at)
         == at + SEARCH_HORIZON
     )
-    with pytest.raises(ValueError, match="no opening within five years"):
+    with pytest.raises(ValueError, match="no rotation within five years"):
         find_next_opening(policy(zone=ZoneInfo("UTC"), blackouts=(Blackout(at.date(), end),)), at)
 
 
@@ -168,7 +168,7 @@ def test_windows_that_no_day_has_are_an_error(days: frozenset[int]) -> None:
         lambda: find_next_opening(closed, datetime(2026, 6, 1, tzinfo=UTC)),
         lambda: compute_max_closed_duration(closed),
     ):
-        with pytest.raises(ValueError, match=r"^windows leave no opening within two weeks$"):
+        with pytest.raises(ValueError, match=r"^no window opens within two weeks$"):
             ask()
 
 

@@ -202,7 +202,7 @@ def test_a_key_that_is_not_as_it_was_ordered_is_given_up_before_anybody_gets_it(
     assert book is not None
     assert book.failure is not None
     assert book.failure.reason is Reason.NOT_AS_ORDERED
-    assert book.failure.detail == "asked for limit 50.0 daily, got 5000.0 daily"
+    assert book.failure.detail == "requested limit $50/day, got $5,000/day"
     (entry,) = book.retiring
     assert (entry.hash, entry.why) == ("f" * 64, Reason.NEVER_SERVED)
     assert entry.value_sha256 == plaintext(2).sha256()
@@ -402,9 +402,9 @@ def test_what_the_answer_to_the_create_leaves_out_is_remembered_as_it_was_asked_
 @pytest.mark.parametrize(
     ("otherwise", "told"),
     [
-        ({"limit": 50.004}, "asked for limit 50.0 daily, got 50.004 daily"),
-        ({"workspace_id": "w2"}, "asked for workspace_id w1, got w2"),
-        ({"include_byok_in_limit": True}, "asked for include_byok_in_limit False, got True"),
+        ({"limit": 50.004}, "requested limit $50/day, got $50.004/day"),
+        ({"workspace_id": "w2"}, "requested workspace_id w1, got w2"),
+        ({"include_byok_in_limit": True}, "requested include_byok_in_limit False, got True"),
     ],
 )
 def test_a_key_that_is_never_as_ordered_costs_one_key_for_each_growing_wait(

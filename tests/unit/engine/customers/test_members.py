@@ -169,7 +169,7 @@ def test_customers_for_whom_there_is_no_room_hold_up_no_others(
     found = by_name(groups)
     assert known < len(found) < asked
     assert sum(each.access is AccessState.SUSPENDED for each in found.values()) == 900
-    assert any("name another secret in the group's `members`" in note for note in groups.warnings())
+    assert any("add another secret to the group's `members`" in note for note in groups.warnings())
 
 
 @pytest.mark.parametrize(
@@ -186,7 +186,7 @@ def test_more_customers_than_vault_takes_are_refused_before_anything_is_changed(
     groups.sync(context)
     settings = {f"new-{number}": {"limit": 5, "policy": "standard"} for number in range(new)}
     with pytest.raises(
-        CustomerValidationError, match="name another secret in the group's `members`"
+        CustomerValidationError, match="add another secret to the group's `members`"
     ):
         groups.preview_changes(context, shop, settings)
     larger = replace(shop, members=("secret/shop", "secret/more"))

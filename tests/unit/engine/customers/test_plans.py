@@ -114,7 +114,7 @@ def test_raises_for_which_the_roster_has_no_room_are_refused() -> None:
     groups.sync(context)
     chosen = [each.partition("/")[2] for each in by_name(groups)][:800]
     given = LimitIncrease(100.0, context.clock.now() + DAY)
-    with pytest.raises(CustomerValidationError, match="Vault takes no more in one secret"):
+    with pytest.raises(CustomerValidationError, match="the customer list is full"):
         groups.write_settings(
             context,
             SHOP,

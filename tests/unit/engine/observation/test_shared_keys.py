@@ -155,7 +155,7 @@ def test_a_leaked_key_goes_whoever_holds_it_outside_of_the_configuration() -> No
     outcome = rotate_key(operation(lab.context, lab.targets[0]), OperatorRequest(compromised=True))
     assert outcome.verdict is ResultCode.ROTATED, outcome
     assert not lab.account.accepts(key)
-    assert f"{SEARCH}#{FIELD} may still have an old key, which is refused now" in outcome.detail
+    assert f"{SEARCH}#{FIELD} may still have an old key, which is now rejected" in outcome.detail
     assert "`rotator rotate search --compromised`" in outcome.detail
 
 

@@ -122,7 +122,7 @@ def test_a_key_with_another_limit_than_was_asked_for_is_never_served() -> None:
     report = lab.run()
     assert report.failure is not None
     assert report.failure.reason is Reason.NOT_AS_ORDERED
-    assert "asked for limit 50.0 daily, got 5000.0 daily" in report.failure.detail
+    assert "requested limit $50/day, got $5,000/day" in report.failure.detail
     assert lab.served_hash() == first
     assert set(lab.account.keys) == {first}
     lab.account.make = make  # type: ignore[assignment, method-assign]
