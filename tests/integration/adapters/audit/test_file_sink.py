@@ -499,11 +499,11 @@ WRITER = textwrap.dedent("""
     import sys
     from rotator.adapters.audit import FileAuditTrail
     from rotator.adapters.clock import SystemClock
-    from tests.integration.adapters.audit.samples import notice
+    from tests.integration.adapters.audit.samples import attention_event
     trail = FileAuditTrail(sys.argv[1], instance="prod", clock=SystemClock())
     print("ready", flush=True)
     while True:
-        print(trail.append(notice("x" * 900)), flush=True)
+        print(trail.append(attention_event("x" * 900)), flush=True)
 """)
 
 

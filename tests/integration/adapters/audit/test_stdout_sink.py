@@ -132,9 +132,9 @@ def test_standard_output_carries_the_trail_and_nothing_is_left_in_its_buffer() -
     code = (
         "import sys; from rotator.adapters.audit import StreamAuditTrail\n"
         "from rotator.adapters.clock import SystemClock\n"
-        "from tests.integration.adapters.audit.samples import notice\n"
+        "from tests.integration.adapters.audit.samples import attention_event\n"
         "trail = StreamAuditTrail(sys.stdout.buffer, instance='prod', clock=SystemClock())\n"
-        "trail.append(notice()); trail.append(notice()); import os; os._exit(0)"
+        "trail.append(attention_event()); trail.append(attention_event()); import os; os._exit(0)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
     report = verify_contents(done.stdout, recording=True)
@@ -145,9 +145,9 @@ def test_the_lines_of_processes_that_share_a_pipe_never_mix() -> None:
     code = (
         "import sys; from rotator.adapters.audit import StreamAuditTrail\n"
         "from rotator.adapters.clock import SystemClock\n"
-        "from tests.integration.adapters.audit.samples import notice\n"
+        "from tests.integration.adapters.audit.samples import attention_event\n"
         "trail = StreamAuditTrail(sys.stdout.buffer, instance='prod', clock=SystemClock())\n"
-        "for size in range(400): trail.append(notice('x' * size * 11))"
+        "for size in range(400): trail.append(attention_event('x' * size * 11))"
     )
     reader, writer = os.pipe()
     at_once = [subprocess.Popen([sys.executable, "-c", code], stdout=writer) for _ in range(4)]
