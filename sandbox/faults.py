@@ -85,7 +85,7 @@ class _Rule:
         """Return whether the fault should affect this request. The hit is not counted here."""
         fault = self.fault
         return (
-            self.on
+            self.enabled
             and (fault.count is None or self.hits < fault.count)
             and fault.api in {"*", api}
             and fault.method in {"*", method}
