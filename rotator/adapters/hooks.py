@@ -37,9 +37,9 @@ _MAX_STDERR_BYTES = 64 * 1024
 """How much of the end of a command's standard error is kept. Its last line explains a failure."""
 
 _NOTIFICATION_TEMPLATES = {
-    HookEvent.PUBLISHED: "{target} has a new key\nIt is in {secret}. A program that reads its key only at its start must be "
-    "restarted while the old one works.",
-    HookEvent.BEFORE_DISABLE: "the old key of {target} is about to be disabled\nRestart what may still have it.",
+    HookEvent.PUBLISHED: "{target} has a new key\nThe key is in {secret}. Restart applications that read their key only at "
+    "startup, before the old key is disabled.",
+    HookEvent.BEFORE_DISABLE: "the old key of {target} is about to be disabled\nRestart any application that may still use it.",
 }
 
 _INHERITED_ENV_VARS = ("PATH", "HOME", "LANG", "DBUS_SESSION_BUS_ADDRESS", "XDG_RUNTIME_DIR")
@@ -54,9 +54,9 @@ def describe_missing_program(program: str) -> str:
     if which(program) is not None:
         return ""
     if "/" in program:
-        not_executable = "this account may not run it: `chmod +x`"
+        not_executable = "not executable by this user: run `chmod +x` on it"
         return not_executable if os.access(program, os.F_OK) else "there is no such program"
-    return "not in the PATH of this process: write its full path"
+    return "not in the PATH of this process: use its full path"
 
 
 class _HookConnection(HTTPConnection):
@@ -129,7 +129,7 @@ class Hook:
             ) as process:
                 stderr = self._wait_and_read_stderr(process)
         except subprocess.TimeoutExpired:
-            raise TransientError("hook", name, f"not done after {self.timeout:.0f} s") from None
+            raise TransientError("hook", name, f"timed out after {self.timeout:.0f} s") from None
         except OSError as error:
             detail = describe_missing_program(name) or error.strerror or type(error).__name__
             raise TransientError("hook", name, detail) from None

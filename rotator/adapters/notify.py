@@ -26,7 +26,7 @@ from rotator.network.sanitize import sanitize_message
 from rotator.network.tls import create_tls_context
 from rotator.secret import MASK, Secret
 
-APPRISE_INSTALL_HINT = "install it beside rotator: pip install apprise"
+APPRISE_INSTALL_HINT = "install it in rotator's environment: pip install apprise"
 
 _MAX_PAGER_BODY_CHARS = 1024
 """Services with a body limit up to this size get a truncated text instead of several parts.
@@ -35,7 +35,9 @@ A pager such as PagerDuty would otherwise page the operator once for each part.
 """
 
 _INVALID_URL_MESSAGE = "is not an apprise URL (https://github.com/caronc/apprise/wiki)"
-_FALLBACK_MESSAGE = "This receiver refused the whole message: `rotator status` shows what is new."
+_FALLBACK_MESSAGE = (
+    "This destination rejected the full notification. Run `rotator status` for details."
+)
 """Replaces a notification that is rejected for its content, so that later ones are not blocked."""
 
 
@@ -100,8 +102,8 @@ def _build_http_adapter_class() -> Any:
                 )
                 raise
             if not response.ok and not delivery.is_probe:
-                advice = "; correct its URL in `notify.to`" if response.status_code < 500 else ""
-                delivery.causes.append(f"{hostname} answers {response.status_code}{advice}")
+                advice = "; check its URL in `notify.to`" if response.status_code < 500 else ""
+                delivery.causes.append(f"{hostname} returned HTTP {response.status_code}{advice}")
             return response
 
     return Adapter
@@ -224,7 +226,7 @@ class Notifier:
             destination, problems = _load_destination(url)
             if destination is None:
                 failures.append(
-                    ": ".join((f"receiver {number} {_INVALID_URL_MESSAGE}", *problems[:1]))
+                    ": ".join((f"destination {number} {_INVALID_URL_MESSAGE}", *problems[:1]))
                 )
                 continue
             with _delivery_scope(url) as causes:
@@ -233,11 +235,11 @@ class Notifier:
                     for body in ((text, _FALLBACK_MESSAGE) if is_last_attempt else (text,))
                 )
             if not delivered:
-                failure = f"receiver {number} did not take the message"
+                failure = f"destination {number} did not accept the notification"
                 failures.append(": ".join((failure, *(problems + causes)[:1])))
         if failures and len(failures) == number:
             raise TransientError(
-                "notify", "send", f"{', '.join(failures)}\n`rotator notify test` tries again"
+                "notify", "send", f"{', '.join(failures)}\nrun `rotator notify test` to try again"
             )
         return ", ".join(failures)
 
@@ -252,7 +254,7 @@ class Notifier:
         for number, url in enumerate(self._read_urls(), 1):
             destination, problems = _load_destination(url)
             if destination is None:
-                yield ": ".join((f"receiver {number} {_INVALID_URL_MESSAGE}", *problems[:1]))
+                yield ": ".join((f"destination {number} {_INVALID_URL_MESSAGE}", *problems[:1]))
             elif all(
                 hasattr(sys.modules[type(service).__module__], "requests")
                 for service in destination
@@ -261,7 +263,7 @@ class Notifier:
                 with _delivery_scope(url, probe=True) as causes:
                     destination.notify(body="-", body_format="text")
                 if causes:
-                    yield f"receiver {number} cannot be reached: {causes[0]}"
+                    yield f"destination {number} cannot be reached: {causes[0]}"
 
     def _read_urls(self) -> tuple[Secret, ...]:
         """Check that apprise is installed, and return the destinations' URLs."""
@@ -274,4 +276,4 @@ class Notifier:
         try:
             return tuple(self._read_destinations())
         except ConfigurationError as error:
-            raise RejectedError("notify", "read the receivers", str(error)) from None
+            raise RejectedError("notify", "read the destinations", str(error)) from None

@@ -33,20 +33,20 @@ def describe_network_error(
         endpoint: the host or URL to name in the message.
         config_table: the configuration table with `proxy` and `ca_cert` for this endpoint, or "".
     """
-    message = f"{endpoint}: the connection ended without a whole HTTP answer"
-    advice = "correct that address, or this machine's network"
+    message = f"{endpoint}: the connection closed without a complete HTTP response"
+    advice = "check the address and this machine's network"
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, ssl.SSLCertVerificationError):
-            message = (
-                f"{endpoint}: the server's certificate is not accepted: {cause.verify_message}"
-            )
-            advice = "renew it, or correct that address"
+            message = f"{endpoint}: certificate verification failed: {cause.verify_message}"
+            advice = "renew the server's certificate, or check the address"
             if cause.verify_code in _UNTRUSTED_CA_CODES:
-                advice = "install its authority, such as your company's, on this machine (ca-certificates)"
+                advice = "add the issuing CA to this machine's trust store (ca-certificates)"
                 advice += f", or set {config_table}.ca_cert" if config_table else ""
             elif cause.verify_code in _HOSTNAME_MISMATCH_CODES and config_table == "vault":
-                advice = "correct that address, or set vault.tls_server_name to the name in the certificate"
+                advice = (
+                    "check the address, or set vault.tls_server_name to the name in the certificate"
+                )
         elif isinstance(cause, ResolutionTimeoutError):
             message = f"{endpoint}: DNS lookup timed out after {timeout_seconds:.3g} s"
             advice = "check that this machine can reach its DNS servers"
@@ -58,19 +58,19 @@ def describe_network_error(
             message = f"{endpoint}: {os.strerror(cause.errno).lower()}"
             is_loopback = re.search(r"(^|/)(127\.|localhost\b|\[::1])", endpoint)
             if is_loopback and isinstance(cause, ConnectionRefusedError):
-                advice = "correct that address, or start the service there; in a container, it is the container itself"
+                advice = "check the address, or start the service; in a container, localhost is the container itself"
         elif proxy_status := _parse_proxy_status(cause):
-            message = f"{endpoint}: the proxy answers {proxy_status}"
+            message = f"{endpoint}: the proxy returned HTTP {proxy_status}"
             if proxy_status == "407":
-                message += ", so it wants a user name and a password, or other ones"
-                advice = "put the proxy's URL with both into "
+                message += " (proxy credentials are missing or wrong)"
+                advice = "put the proxy's URL with user name and password into "
                 advice += (
                     f'a file, and set {config_table}.proxy = {{ file = "/PATH" }}'
                     if config_table
                     else "HTTPS_PROXY"
                 )
         elif "Timeout" in type(cause).__name__:  # each library has its own
-            message = f"{endpoint} did not answer within {timeout_seconds:.3g} s"
+            message = f"{endpoint} did not respond within {timeout_seconds:.3g} s"
         cause = cause.__cause__ or cause.__context__
     return f"{message}\n{advice}"
 

@@ -30,8 +30,10 @@ def format_origin(url: str | None) -> str:
     try:
         parts = urlsplit(url or "")
     except ValueError:
-        return "another place"
+        return "an unknown address"
     host = parts.netloc.rpartition("@")[2]
     return (
-        sanitize_message(f"{parts.scheme}://{host}") if parts.scheme and host else "another place"
+        sanitize_message(f"{parts.scheme}://{host}")
+        if parts.scheme and host
+        else "an unknown address"
     )

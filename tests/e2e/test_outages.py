@@ -83,13 +83,13 @@ OUTAGES = {
     ),
     "Vault hangs up": Outage("vault", _hung_up, r"vault: .*connection"),
     "a proxy answers for Vault": Outage(
-        "vault", _instead(502, HTML, PAGE), r"vault: .*answered 502"
+        "vault", _instead(502, HTML, PAGE), r"vault: .*returned HTTP 502"
     ),
     "Vault is sealed": Outage(
         "vault", _instead(503, JSON, b'{"errors": ["Vault is sealed"]}'), r"vault: .*sealed"
     ),
     "Vault refuses the token": Outage(
-        "vault", _instead(403, JSON, DENIED), r"vault: .*refuses the token"
+        "vault", _instead(403, JSON, DENIED), r"vault: .*rejects the token"
     ),
     "Vault forbids the secret": Outage("vault", _without_the_secret, r"vault: .*denie[sd]"),
     "Vault limits the rate": Outage(

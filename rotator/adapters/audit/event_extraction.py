@@ -151,7 +151,7 @@ class AuditFileExtractor(_EventExtractor):
             )
         if torn:
             legacy_fields = {"length": len(b"\n".join(torn)), "sealed": sealed}
-            detail = "a crash cut this line short"
+            detail = "a crash truncated this line"
             self._findings.append(
                 AuditFinding(
                     self._name, numbers[-len(torn)], AuditFindingKind.TORN, detail, legacy_fields

@@ -185,7 +185,7 @@ def format_audit_timestamp(value: object) -> str:
         TypeError: the value is anything else. The JSON encoder calls this for all unknown types.
     """
     if not isinstance(value, datetime) or value.tzinfo is None:
-        raise TypeError(f"{type(value).__name__} without a time zone or of no use here")
+        raise TypeError(f"expected a datetime with a time zone, got {type(value).__name__}")
     return value.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 

@@ -54,7 +54,7 @@ _EXTERNAL_CHANGES = {
     Reason.PUT_BACK: (HistoryEntryKind.PUT_BACK, "an older key was written back into the secret"),
     Reason.SUPERSEDED: (
         HistoryEntryKind.CHANGED,
-        "took over a key that was written into the secret",
+        "adopted a key that was written into the secret",
     ),
     Reason.WITHDRAWN: (HistoryEntryKind.WITHDRAWN, "the key was removed from the secret"),
 }
@@ -70,11 +70,11 @@ _ROUTINE_REASONS = {
 
 _COMMAND_DESCRIPTIONS = {
     "rotate": "asked for a new key",
-    "rollback": "asked for an older key",
+    "rollback": "asked for a rollback",
     "hold": "put it on hold",
     "release": "released it",
     "retire": "retired old keys",
-    "adopt": "asked to take its key over",
+    "adopt": "asked to adopt its key",
     "member": "changed its settings",
 }
 
@@ -179,13 +179,13 @@ class _OperationSummary:
         elif record["event"] == StepSettled.name:
             self.interrupted |= step == "publish"
         elif not _is_expected_failure(record, step):
-            cause = _get_text_field(record, "error") or "the answer was lost"
+            cause = _get_text_field(record, "error") or "the response was lost"
             self.failure_message, self.at = f"{self._describe_failed_step(step)}: {cause}", at
 
     def _describe_failed_step(self, step: str) -> str:
         """Return what the operation failed to do, given the step that failed."""
         if self.reason == Reason.ROLLED_BACK:
-            return "the older key could not be put back"
+            return "the rollback failed"
         if self.reason == Reason.UNGUARDED:
             return "the key could not be attached"
         return _FAILURE_DESCRIPTIONS.get(step, "the key could not be replaced")
@@ -234,19 +234,19 @@ def _build_standalone_entry(record: AuditRecord) -> HistoryEntry | None:
     kind, sentence, detail = HistoryEntryKind.ATTENTION, "", _get_text_field(record, "detail")
     if name == OperatorCommand.name:
         kind, command = HistoryEntryKind.COMMAND, _get_text_field(record, "command")
-        description = _COMMAND_DESCRIPTIONS.get(command, f"typed `rotator {command}`")
+        description = _COMMAND_DESCRIPTIONS.get(command, f"ran `rotator {command}`")
         sentence = f"{by} {description}: {detail}" if detail else f"{by} {description}"
     elif name == TargetAttention.name:
         sentence = _describe_reason(_get_text_field(record, "reason")) or detail
     elif name == TargetSpending.name:
         kind = HistoryEntryKind.SPENDING
-        sentence = f"has spent {record.get('share')} % of its limit, {_format_event_limit(record)}"
+        sentence = f"has spent {record.get('share')}% of its limit, {_format_event_limit(record)}"
     elif name == TargetByokSpending.name:
         kind = HistoryEntryKind.SPENDING
         sentence = f"has exceeded its limit of {_format_event_limit(record)} through BYOK, which the limit does not count"
     else:
         is_exhausted = not isinstance(credit := record.get("credit"), int | float) or credit <= 0
-        sentence = f"the account's credit {'has ended' if is_exhausted else 'ends soon'}"
+        sentence = f"the account's credits are {'exhausted' if is_exhausted else 'running low'}"
     return HistoryEntry(
         at=datetime.fromisoformat(record["ts"]),
         target=_get_text_field(record, "target") or None,

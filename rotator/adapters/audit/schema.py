@@ -50,7 +50,7 @@ def find_schema_violation(line: bytes, record: dict[str, Any]) -> str | None:
     name = record["event"]
     model = event_models().get(name)
     if model is None:
-        return f"there is no event {name[:60]!a}"
+        return f"unknown event {name[:60]!a}"
     # A valid line may contain lone surrogates, which pydantic would reject.
     text = json.dumps(record, ensure_ascii=False).encode(errors="replace")
     try:
@@ -60,7 +60,7 @@ def find_schema_violation(line: bytes, record: dict[str, Any]) -> str | None:
         return f"{name}: {'.'.join(map(str, first_error['loc']))[:60]!a}: {first_error['msg']}"
     is_intent = record["phase"] == Phase.INTENT
     if is_intent != (record["result"] is None) or (is_intent and record["error"] is not None):
-        return f"{name}: an outcome has a result, and an intent has neither that nor an error"
+        return f"{name}: an outcome must have a result, and an intent must have no result or error"
     if dump_canonical_json(record) != line or list(record) != list(model.model_fields):
-        return f"{name}: rotator writes the same in another form"
+        return f"{name}: the line is not in the canonical form that rotator writes"
     return None

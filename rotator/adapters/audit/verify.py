@@ -209,10 +209,12 @@ class _FileScan:
             if self.recording and position.seq > 1:
                 self._add_finding(
                     AuditFindingKind.EARLIER,
-                    f"the chain begins with its line number {position.seq}",
+                    f"the chain starts at sequence number {position.seq}",
                 )
             elif self.recording and prev != GENESIS_DIGEST:
-                self._add_finding(AuditFindingKind.EARLIER, "the chain goes on from an audit file")
+                self._add_finding(
+                    AuditFindingKind.EARLIER, "the chain continues from an audit file"
+                )
             elif position.seq != 1:
                 self._add_finding(
                     AuditFindingKind.TAMPERED, f"lines are missing before number {position.seq}"
@@ -226,7 +228,9 @@ class _FileScan:
             )
             return
         if chain is not current and not self.recording:
-            self._add_finding(AuditFindingKind.TAMPERED, "a chain goes on after another began")
+            self._add_finding(
+                AuditFindingKind.TAMPERED, "a chain continues after another chain began"
+            )
         elif position.seq != chain.last.seq + 1:
             anomaly = "missing" if position.seq > chain.last.seq else "repeated or moved"
             detail = f"lines are {anomaly}: number {position.seq} follows number {chain.last.seq}"
@@ -277,13 +281,13 @@ def _check_links_between_files(chains: list[ChainSegment]) -> Iterator[AuditFind
             continue
         elif first_with_prev is not chain:
             kind = AuditFindingKind.TAMPERED
-            detail = f"{first_with_prev.file} goes on from the same line: one is forged, or did not see the other"
+            detail = f"{first_with_prev.file} continues from the same line: one file is forged, or its writer did not see the other"
         elif chain.prev in heads:
             continue
         elif chain is chains[0]:
-            kind, detail = AuditFindingKind.EARLIER, "it goes on from an older file"
+            kind, detail = AuditFindingKind.EARLIER, "this file continues an older file"
         else:
-            kind, detail = AuditFindingKind.GAP, "it goes on from a file that is missing or was cut"
+            kind, detail = AuditFindingKind.GAP, "this file continues a missing or truncated file"
         yield AuditFinding(chain.file, chain.line, kind, detail)
 
 

@@ -91,7 +91,7 @@ class _BaseAuditTrail:
         deadline = self._clock.monotonic() + self._timeout_seconds
         if not self._mutex.acquire(timeout=self._timeout_seconds):
             raise self._record_failure(
-                f"other threads have waited for it for {self._timeout_seconds:.0f} s"
+                f"timed out after {self._timeout_seconds:.0f} s waiting for another thread's write"
             )
         try:
             yield deadline
@@ -309,7 +309,9 @@ class FileAuditTrail(_BaseAuditTrail):
             and last_position.chain == self._position.chain
             and not self._is_last_event_intact(fd)
         ):
-            _log.error("the audit trail was changed", extra={"path": self._location})
+            _log.error(
+                "the audit trail was modified outside rotator", extra={"path": self._location}
+            )
             last_position = None
         prev_digest = self._position.head
         if last_position is None and prev_digest == GENESIS_DIGEST:
@@ -412,11 +414,11 @@ class StreamAuditTrail(_BaseAuditTrail):
             except (OSError, ValueError) as error:  # ValueError: the stream is closed
                 raise self._record_failure(getattr(error, "strerror", None) or str(error)) from None
             if not count:  # also None, from a stream that would block
-                raise self._record_failure("its reader takes nothing")
+                raise self._record_failure("the stream is full because nothing is reading it")
             self._last_line_torn = count < len(data)
             # A line that lacks only its newline counts as written: the next write adds the newline.
             if count < len(data) - 1:
-                raise self._record_failure("only a part of a line could be written")
+                raise self._record_failure("only part of a line could be written")
             self._position, self._last_failure = position, ""
             return position.head
 
@@ -428,7 +430,7 @@ class StreamAuditTrail(_BaseAuditTrail):
         """
         with self._hold_thread_lock() as deadline:
             if not wait_until_writable(self._stream, deadline - self._clock.monotonic()):
-                raise self._record_failure("its reader takes nothing")
+                raise self._record_failure("the stream is full because nothing is reading it")
 
     def unsettled(self) -> tuple[UnsettledIntent, ...]:
         """Return no intents, because a stream cannot be read back."""

@@ -25,8 +25,8 @@ T = TypeVar("T")
 _AttachmentRow = tuple[Attachment, list[str], Mapping[str, Any]]
 """A row of a listing: the attachment, the hashes of its keys, and the raw JSON object."""
 
-_ALLOWLIST_FULL_MESSAGE = f"its list has {MAX_ALLOWLIST_KEYS} keys, which is all it takes\nremove some, or open it to all keys"
-_KEY_NOT_VISIBLE_MESSAGE = "the key is not known there yet"
+_ALLOWLIST_FULL_MESSAGE = f"its allowlist is full ({MAX_ALLOWLIST_KEYS} keys)\nremove unused keys from it, or allow all keys"
+_KEY_NOT_VISIBLE_MESSAGE = "OpenRouter does not recognize the key yet"
 _ID_PATTERN = re.compile(r"[\w-]{1,64}")
 """Ids that are safe to use as a segment of a URL path."""
 
@@ -126,7 +126,7 @@ class AttachmentsApi:
         if place.kind.is_allowlist:
             self._update_allowlist(place, lambda listed: listed | {key_hash}, seconds)
             return
-        operation, path = f"give a key the {place}", f"/guardrails/{place.id}/assignments/keys"
+        operation, path = f"assign the {place} to a key", f"/guardrails/{place.id}/assignments/keys"
         body = {"key_hashes": [key_hash]}
         response = self._request(
             operation, path, _parse_success_body, seconds=seconds, method="POST", body=body
@@ -138,7 +138,7 @@ class AttachmentsApi:
     def detach(self, key_hash: str, place: Attachment, new: str | None, seconds: float) -> None:
         """Remove a key from a guardrail or an allowlist; see `KeyIssuer.detach`."""
         if not place.kind.is_allowlist:
-            operation, body = f"take a key out of the {place}", {"key_hashes": [key_hash]}
+            operation, body = f"remove a key from the {place}", {"key_hashes": [key_hash]}
             path = f"/guardrails/{place.id}/assignments/keys/remove"
             self._request(
                 operation, path, _parse_success_body, seconds=seconds, method="POST", body=body
@@ -166,7 +166,7 @@ class AttachmentsApi:
             TransientError: the timeout passed, or the key to add is not visible yet.
             TooLargeError: the allowlist is full.
         """
-        operation = f"change the keys of the {attachment}"
+        operation = f"update the allowlist of the {attachment}"
         time_left, deleted_keys = start_countdown(self._clock, operation, seconds), frozenset[str]()
         path, field = (
             f"{LISTING_PATHS[attachment.kind]}/{attachment.id}",
@@ -175,7 +175,9 @@ class AttachmentsApi:
         # The API has no check-and-set, so concurrent updates would overwrite each other. The lock
         # prevents that within this process, and the re-read repairs an overwrite that it sees.
         if not self._allowlist_lock.acquire(timeout=seconds):
-            raise TransientError(SERVICE, operation, "another worker changes a list")
+            raise TransientError(
+                SERVICE, operation, "timed out waiting for another allowlist update"
+            )
         try:
             while True:
                 listed = self._request(
@@ -221,7 +223,7 @@ def start_countdown(clock: Clock, operation: str, seconds: float) -> Callable[[]
 
     def time_left() -> float:
         if (remaining := deadline - clock.monotonic()) <= 0:
-            raise TransientError(SERVICE, operation, "it takes too long")
+            raise TransientError(SERVICE, operation, "timed out")
         return remaining
 
     return time_left

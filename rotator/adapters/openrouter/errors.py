@@ -30,7 +30,7 @@ MAX_RETRY_AFTER_SECONDS = timedelta(hours=25).total_seconds()
 _MAX_PROXY_RETRY_AFTER_SECONDS = 300.0
 """The longest retry delay for a response that is not in OpenRouter's format, such as a proxy's."""
 
-_CHECK_BASE_URL_HINT = "correct openrouter.base_url, if that is another server or a proxy"
+_CHECK_BASE_URL_HINT = "check that openrouter.base_url points to OpenRouter, and check any proxy"
 
 _DAILY_QUOTA_PATTERN = re.compile(r"(?i)\brpd\b|\bper[ _-]?day\b|\bdaily\b")
 _POSSIBLE_KEY_PATTERN = re.compile(r"[A-Za-z0-9_+/=-]{24,}", re.ASCII)
@@ -168,7 +168,7 @@ def to_service_error(
             return management_key_error(operation, detail, status)
         return UnauthorizedError(SERVICE, operation, detail, status=status)  # from a proxy
     if status == 403 and result.error is not None and context.uses_management_key:
-        detail += f"\nlet the management key do that at {MANAGEMENT_KEYS_URL}, or use another one"
+        detail += f"\ngrant the management key this permission at {MANAGEMENT_KEYS_URL}, or use another key"
     if is_known_no_op(result) and _is_definite_rejection(result):
         return RejectedError(SERVICE, operation, detail, status=status)
     return TransientError(
@@ -198,8 +198,8 @@ def management_key_error(
     operation: str, cause: str, status: int | None = None
 ) -> UnauthorizedError:
     """Return the error for an unusable management key, with advice on replacing it."""
-    detail = f"the management key is refused: {cause}"
-    advice = f"create another at {MANAGEMENT_KEYS_URL}, and put it in place of this one"
+    detail = f"the management key is rejected: {cause}"
+    advice = f"create a new management key at {MANAGEMENT_KEYS_URL}, and replace the current one"
     return UnauthorizedError(SERVICE, operation, f"{detail}\n{advice}", status=status)
 
 
@@ -207,7 +207,7 @@ def _describe_response(response: OpenRouterResponse, context: RequestContext) ->
     """Describe a failed response using only documented fields. Advice follows on a second line."""
     status, credential = f"HTTP {response.status}", context.credential.reveal()
     if not response.is_complete:
-        return f"{status}, and the answer was cut short"
+        return f"{status}, and the response was cut short"
     if 300 <= response.status < 400:
         location = sanitize_message(_strip_query(response.headers.get("location", "")), credential)
         return (
@@ -219,7 +219,7 @@ def _describe_response(response: OpenRouterResponse, context: RequestContext) ->
             message = _POSSIBLE_KEY_PATTERN.sub(MASK, message)
         return f"{status}: {sanitize_message(message, credential)}"
     if response.status < 300:
-        return f"{status}, but the answer is not of the documented shape"
+        return f"{status}, but the response is not in the documented format"
     return f"{status}, but not from OpenRouter itself\n{_CHECK_BASE_URL_HINT}"
 
 

@@ -162,9 +162,7 @@ class PoliciesApi:
 def _assignment_path(key_hash: str) -> str:
     """Return the API path of a key's policy assignments. Reject a hash that is not URL-safe."""
     if not is_valid_id(key_hash):
-        raise RejectedError(
-            SERVICE, "read the policies of a key", "not sent: not the hash of a key"
-        )
+        raise RejectedError(SERVICE, "read the policies of a key", "not sent: invalid key hash")
     return f"{_POLICIES_PATH}/assignments/api-keys/{key_hash}"
 
 

@@ -50,7 +50,7 @@ class OpenRouterProbe:
         """
         if not errors.is_header_safe(management_key):
             raise errors.management_key_error(
-                "read the management key", "it has characters that no key has"
+                "read the management key", "it contains invalid characters"
             )
         transport_config = TransportConfig(
             SERVICE, settings.base_url, settings.ca_cert, settings.proxy()

@@ -229,12 +229,12 @@ class VaultClient:
         try:
             valid = self._is_token_valid(operation, cached_token)
         except ServiceError:
-            detail = "permission denied, and Vault cannot say now whether the token is valid"
+            detail = "permission denied, and the token's validity could not be checked"
             return TransientError(SERVICE, operation, detail, status=403)
         if valid:
             return RejectedError(SERVICE, operation, describe_missing_capability(needs), status=403)
         advice = self._login.advice if isinstance(self._login, TokenLogin) else _CHECK_ROLE_HINT
-        detail = f"Vault refuses the token (expired, revoked, or without lookup-self)\n{advice}"
+        detail = f"Vault rejects the token (expired, revoked, or without lookup-self)\n{advice}"
         return UnauthorizedError(SERVICE, operation, detail, status=403)
 
     def locate(self, path: str) -> MountedPath:
@@ -291,7 +291,7 @@ class VaultClient:
         url = format_url("/v1/sys/internal/ui/mounts/{path}", path=path)
         try:
             response = self.call(
-                operation, lambda adapter: adapter.get(url), needs=f"any right on {path}"
+                operation, lambda adapter: adapter.get(url), needs=f"any capability on {path}"
             )
         except RejectedError as error:
             if error.status not in {403, 404}:
@@ -305,9 +305,7 @@ class VaultClient:
         if not path.startswith(mount + "/"):
             mount = mount.removeprefix(self._namespace)
         if not path.startswith(mount + "/"):
-            raise TransientError(
-                SERVICE, operation, "the answer does not name a mount of this path"
-            )
+            raise TransientError(SERVICE, operation, "the response names no mount for this path")
         if kind not in {"kv", "generic"}:
             raise RejectedError(SERVICE, operation, f"mount {mount} is not a KV engine")
         if not isinstance(options, dict) or options.get("version") != "2":
@@ -336,11 +334,11 @@ class VaultClient:
         if health.get("initialized") is not True:
             # `vault operator init` on a new node of an existing cluster would start a second one.
             detail = (
-                "it is not initialised\nif this node belongs to an existing cluster, join it with "
+                "Vault is not initialized\nif this node belongs to an existing cluster, join it with "
                 "`vault operator raft join`; run `vault operator init` only for a new, empty Vault"
             )
             if "initialized" not in health:
-                detail = f"the answer is not Vault's\n{CHECK_ADDRESS_HINT}"
+                detail = f"the response is not from Vault\n{CHECK_ADDRESS_HINT}"
             raise TransientError(SERVICE, operation, detail)
         return VaultHealth(
             sealed=health.get("sealed") is True,
@@ -427,7 +425,7 @@ class VaultClient:
         path_list = list(paths)
         try:
             data = self.call(
-                "look up own rights",
+                "look up own capabilities",
                 lambda adapter: SystemBackend(adapter).get_capabilities(path_list),
                 needs="update on sys/capabilities-self",
             ).data
@@ -462,13 +460,13 @@ def validate_secret_path(path: str) -> None:
     if len(parts) < 2:
         problem = "it must be MOUNT/PATH"
     elif not all(parts):
-        problem = "a part of it is empty (a slash too many)"
+        problem = "a segment is empty (extra slash)"
     elif not {".", ".."}.isdisjoint(parts):
-        problem = "a part of it is '.' or '..'"
+        problem = "a segment is '.' or '..'"
     elif not path.isprintable():
-        problem = "it holds a character that cannot be printed"
+        problem = "it contains an unprintable character"
     elif any(part != part.strip() for part in parts):
-        problem = "a part of it begins or ends with a space"
+        problem = "a segment begins or ends with a space"
     if problem:
         # Do not quote the path, which may contain control characters.
-        raise RejectedError(SERVICE, "find secret", f"the path is not usable: {problem}")
+        raise RejectedError(SERVICE, "find secret", f"invalid path: {problem}")

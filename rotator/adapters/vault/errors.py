@@ -59,9 +59,9 @@ _KV_UPGRADE_MESSAGE = "Upgrading from non-versioned"
 
 _NO_ENGINE_PATTERN = re.compile(r'no handler for route "((?:auth/)?[^/"]+)')
 
-CHECK_ADDRESS_HINT = "correct that address, if it is another server or a proxy"
+CHECK_ADDRESS_HINT = "check that the address points to Vault, and check any proxy"
 _NEEDS_TLS_HINT = (
-    "it expects https://: change `vault.address` in the configuration, and restart rotator"
+    "the server expects https://: change `vault.address` in the configuration, and restart rotator"
 )
 
 _MIN_ECHOED_CHARS = 8
@@ -148,15 +148,15 @@ def interpret_response(
             if b"HTTP request to an HTTPS server" in raw.body
             else CHECK_ADDRESS_HINT
         )
-        detail = f"{endpoint} answered {status} with {_NOT_VAULT_MESSAGE}\n{advice}"
+        detail = f"{endpoint} returned HTTP {status} with {_NOT_VAULT_MESSAGE}\n{advice}"
         return ambiguous_response_error(operation, detail, changes=changes, status=status)
     message = " ".join(error for error in errors if isinstance(error, str))
     sent_strings = tuple(_iter_strings(raw.request_secrets))
     if any(text in message for text in sent_strings if len(text) >= _MIN_ECHOED_CHARS):
         # A proxy that echoes requests may also echo responses, whose secrets we could not mask.
-        detail = "its message repeats what was sent, so it is not shown"
+        detail = "the error message is hidden because it repeats the request"
     else:
-        detail = sanitize_message(message, *sent_strings) or f"refused ({status})"
+        detail = sanitize_message(message, *sent_strings) or f"rejected ({status})"
         if "Vault is sealed" in message:
             detail += f"\nunseal {endpoint} with `vault operator unseal`"
         elif message == "internal error":
@@ -166,7 +166,9 @@ def interpret_response(
         elif match := _NO_ENGINE_PATTERN.search(message):
             detail = f"Vault has nothing at {match[1]}/\ncorrect that path in the configuration"
             if not match[1].startswith("auth/"):
-                detail += f", or make it: `vault secrets enable -path={match[1]} -version=2 kv`"
+                detail += (
+                    f", or create the engine: `vault secrets enable -path={match[1]} -version=2 kv`"
+                )
     if (
         status in _RETRYABLE_STATUSES
         or (status == 503 and not changes)
@@ -216,9 +218,7 @@ def kv1_advice(mount: str) -> str:
 
 def describe_missing_capability(needs: str) -> str:
     """Return the message and advice for a missing capability such as ``read on secret/data/x``."""
-    advice = (
-        "correct that path, or add it to rotator's policy: `rotator vault-policy` prints all of it"
-    )
+    advice = "correct that path, or add it to rotator's policy: `rotator vault-policy` prints the full policy"
     return f"permission denied; needs {needs}\n{advice}"
 
 

@@ -178,7 +178,7 @@ def strip_api_data_segment(vault: VaultClient, path: str) -> str:
 def _find_path_problem(vault: VaultClient, path: str) -> str:
     """Return why a secret should not be created at a path (a stray ``data/``), or ""."""
     corrected = strip_api_data_segment(vault, path)
-    problem = f'only Vault\'s API has "data/" after the mount\nwrite "{corrected}"'
+    problem = f'"data/" after the mount belongs only in Vault\'s API paths\nwrite "{corrected}"'
     return problem if corrected != path else ""
 
 
@@ -296,7 +296,7 @@ def _send_write(
     )
     created = _parse_timestamp(response.data.get("created_time"))
     if response.data.get("version") != cas + 1 or created is None:
-        raise OutcomeUnknownError(SERVICE, operation, "the answer does not say that it was written")
+        raise OutcomeUnknownError(SERVICE, operation, "the response does not confirm the write")
     vault.consistency.record(path, cas + 1)
     # If a proxy removed the Date header, use the creation time, which is also Vault's clock.
     now, deletion_time = response.date, _parse_timestamp(response.data.get("deletion_time"))
@@ -328,7 +328,7 @@ def _read_write_outcome(
             candidate.version, candidate.created_time, candidate.vault_time, candidate.deletion_time
         )
         return current.version, written
-    detail = "the answer was lost, and another writer made this version"
+    detail = "the response was lost, and another writer created this version"
     return current.version, CheckAndSetConflictError(SERVICE, f"write {path}", detail)
 
 
@@ -366,7 +366,7 @@ def _round_trip_json(operation: str, data: Mapping[str, Any]) -> dict[str, Any]:
 def _require_vault_time(operation: str, response: VaultResponse) -> datetime:
     """Return Vault's clock from a response, or raise, because claim expiry depends on it."""
     if response.date is None:
-        detail = "the answer has no Date header; a proxy may have removed it"
+        detail = "the response has no Date header; a proxy may have removed it"
         raise TransientError(SERVICE, operation, detail)
     return response.date
 
@@ -385,4 +385,4 @@ def _is_version_number(value: object) -> TypeGuard[int]:
 
 
 def _malformed_response_error(operation: str) -> TransientError:
-    return TransientError(SERVICE, operation, "the answer is not that of a KV engine of version 2")
+    return TransientError(SERVICE, operation, "the response is not from a KV version 2 engine")

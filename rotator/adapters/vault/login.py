@@ -100,12 +100,12 @@ class AppRoleLogin:
                 lambda adapter: auth_methods.AppRole(adapter).login(
                     role_id.reveal(), secret_id.reveal(), use_token=False, mount_point=self.mount
                 ),
-                advice="make a new secret id, and put it where vault.auth.secret_id says",
+                advice="generate a new secret ID, and store it where vault.auth.secret_id points",
             )
         except UnauthorizedError as error:
             if error.status != 403:
                 raise
-            lockout_hint = "Vault may have locked the role after refused secret ids"
+            lockout_hint = "Vault may have locked the role after failed logins"
             detail = f"{error.detail}\nwait 15 minutes, or correct vault.auth.mount: {lockout_hint}"
         raise UnauthorizedError(SERVICE, "log in by approle", detail, status=403)
 
@@ -200,14 +200,16 @@ class SecretIdUnwrapper:
                 raise UnauthorizedError(
                     SERVICE,
                     "unwrap secret_id",
-                    f"the wrapping token was not made at auth/{mount}/role/ROLE/secret-id, "
-                    "so the true one may have been opened\nfind out by whom, and make another",
+                    f"the wrapping token was not created at auth/{mount}/role/ROLE/secret-id, "
+                    "so the real one may have been intercepted\ninvestigate, and generate a new wrapped secret ID",
                 )
             secret_id = _send_wrapping_request(
                 vault, "unwrap secret_id", lambda adapter: SystemBackend(adapter).unwrap(), token
             ).get("secret_id")
             if not isinstance(secret_id, str):
-                raise UnauthorizedError(SERVICE, "unwrap secret_id", "there is no secret_id in it")
+                raise UnauthorizedError(
+                    SERVICE, "unwrap secret_id", "the wrapped response has no secret_id"
+                )
             self._cached_secret_id = token.sha256(), Secret(secret_id)
             return self._cached_secret_id[1]
 
@@ -222,8 +224,8 @@ def _send_wrapping_request(
         rejection = error
     raise _to_login_error(
         rejection,
-        "the wrapping token is used, expired or unknown: if rotator did not use it, the secret id has leaked\n"
-        "make another",
+        "the wrapping token is used, expired or unknown: if rotator did not use it, the secret ID has leaked\n"
+        "generate a new wrapped secret ID",
     )
 
 
@@ -252,7 +254,7 @@ def request_token(
     else:
         client_token = auth.get("client_token") if isinstance(auth, dict) else None
         if not isinstance(auth, dict) or not isinstance(client_token, str) or not client_token:
-            raise TransientError(SERVICE, operation, "the answer holds no token")
+            raise TransientError(SERVICE, operation, "the response contains no token")
         token = renewed or Secret(client_token)
         return TokenGrant(
             token,

@@ -75,7 +75,7 @@ class VaultSearch:
         )
         engines = response.data.get("secret")
         if not isinstance(engines, dict):
-            raise TransientError(SERVICE, "list engines", "the answer names no engines")
+            raise TransientError(SERVICE, "list engines", "the response lists no engines")
         kinds = {mount.strip("/"): _engine_kind(engine) for mount, engine in engines.items()}
         for mount, kind in kinds.items():
             if kind == "kv-v2":

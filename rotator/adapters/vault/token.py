@@ -159,7 +159,7 @@ class VaultTokenManager:
         while self._tokens_to_revoke:
             try:
                 self._connection.send(
-                    "give the token back",
+                    "revoke own token",
                     lambda adapter: auth_methods.Token(adapter).revoke_self(),
                     self._tokens_to_revoke.pop(),
                 )

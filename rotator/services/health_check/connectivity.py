@@ -45,7 +45,7 @@ from rotator.wiring.vault_capabilities import (
 
 _EXPIRY_WARNING_PERIOD = timedelta(days=14)
 _CAPABILITY_BATCH_SIZE = 100
-_CAPABILITY_LOOKUP_OPERATION = "look up own rights"
+_CAPABILITY_LOOKUP_OPERATION = "look up own capabilities"
 
 # Capabilities that may be missing, each with the only situation in which rotator needs it.
 _NEEDED_IF_SECRET_MISSING = ("create", "the secret does not exist")

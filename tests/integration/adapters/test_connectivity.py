@@ -54,7 +54,7 @@ def test_where_nothing_listens_on_this_machine_it_may_be_the_container(host: str
         port = listener.getsockname()[1]
     settings = VaultSettings(f"http://{host}:{port}", timeout=timedelta(seconds=9))
     client = VaultClient(settings, TokenLogin(lambda: Secret("hvs.token")), CLOCK)
-    with pytest.raises(TransientError, match="in a container, it is the container itself"):
+    with pytest.raises(TransientError, match="in a container, localhost is the container itself"):
         client.check()
 
 
@@ -174,7 +174,7 @@ def test_a_change_was_not_sent_if_no_connection_was_made(
         mute = f"{AWAKE}:{listener.getsockname()[1]}"
         proxy = f"http://{mute}" if by_proxy else None
         url = "https://nowhere.test" if by_proxy else f"https://{mute}"
-        told = f"{url}{f' through {proxy}' if proxy else ''} did not answer within 0.5 s"
+        told = f"{url}{f' through {proxy}' if proxy else ''} did not respond within 0.5 s"
         with pytest.raises(TransientError, match=told):
             change(url, proxy)
 
@@ -279,7 +279,7 @@ def test_through_a_proxy_a_dripping_response_times_out_and_the_outcome_is_unknow
         host, _, port = server.host_and_port.partition(":")
         with (
             Proxy((host, int(port))) as proxy,
-            pytest.raises(OutcomeUnknownError, match="did not answer within"),
+            pytest.raises(OutcomeUnknownError, match="did not respond within"),
         ):
             change(f"https://{server.host_and_port}", f"http://me:p%40ss@{proxy.host_and_port}")
 
@@ -314,7 +314,7 @@ def test_a_proxy_gets_its_password_and_a_missing_one_is_named(
     with Proxy((AWAKE, safe.server_port)) as proxy:
         ask(url, f"http://me:p%40ss@{proxy.host_and_port}")
         with pytest.raises(
-            TransientError, match="the proxy answers 407, so it wants a user"
+            TransientError, match=r"the proxy returned HTTP 407 \(proxy credentials"
         ) as caught:
             ask(url, f"http://me:wrong@{proxy.host_and_port}")
     assert "wrong" not in str(caught.value)
@@ -326,10 +326,10 @@ def test_hooks_and_messages_trust_whom_the_other_services_trust(
 ) -> None:
     url = f"https://{AWAKE}:{safe.server_port}/"
     hook = Hook(HookEvent.PUBLISHED, ("*",), 9, url, clock=CLOCK)
-    with pytest.raises(TransientError, match="certificate is not accepted"):
+    with pytest.raises(TransientError, match="certificate verification failed"):
         hook.run({})
     notifier = Notifier(lambda: [Secret(f"jsons://{AWAKE}:{safe.server_port}/word")])
-    with pytest.raises(TransientError, match="certificate is not accepted") as caught:
+    with pytest.raises(TransientError, match="certificate verification failed") as caught:
         notifier.send("title", "text")
     assert "word" not in str(caught.value)
     monkeypatch.setenv("SSL_CERT_FILE", str(CERTIFICATE))

@@ -82,7 +82,7 @@ def test_the_lookup_of_a_mail_server_times_out_too() -> None:
         list(notifier.probe_destinations()) == []
     )  # loads apprise's plugins, and connects nowhere
     began = time.monotonic()
-    with pytest.raises(TransientError, match="did not take the message"):
+    with pytest.raises(TransientError, match="did not accept the notification"):
         notifier.send("title", "text", is_last_attempt=False)
     assert time.monotonic() - began < 3
 

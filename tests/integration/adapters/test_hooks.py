@@ -53,10 +53,10 @@ def test_a_command_gets_the_facts_and_none_of_our_variables(
         ),
         ((sys.executable, "-c", "import sys; sys.exit('sk-or-v1-' + 'a' * 64)"), 30, "code 1: "),
         ((sys.executable, "-c", "input()\nwhile True: pass"), 30, "exit code 1: EOF"),
-        ((sys.executable, "-c", "while True: pass"), 0.5, "not done after"),
+        ((sys.executable, "-c", "while True: pass"), 0.5, "timed out after"),
         (("/no/such/program",), 30, "there is no such program"),
         ((__file__,), 30, "chmod +x"),
-        (("no-such-program",), 30, "write its full path"),
+        (("no-such-program",), 30, "use its full path"),
     ],
 )
 def test_a_command_that_fails_says_why(command: tuple[str, ...], timeout: float, told: str) -> None:
@@ -97,7 +97,7 @@ def test_a_request_is_signed_and_its_answer_counts(monkeypatch: pytest.MonkeyPat
 @pytest.mark.parametrize(
     ("answer", "told"),
     [
-        (b"nonsense\r\n\r\n", "without a whole HTTP answer"),
+        (b"nonsense\r\n\r\n", "without a complete HTTP response"),
         (b"HTTP/1.1 302 Found\r\nLocation: /login\r\nContent-Length: 0\r\n\r\n", "HTTP 302"),
     ],
 )
@@ -161,7 +161,7 @@ def test_an_answer_that_comes_byte_by_byte_has_one_deadline() -> None:
     with HTTPServer(("127.0.0.1", 0), Slow) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}/"
-        with pytest.raises(TransientError, match="did not answer within"):
+        with pytest.raises(TransientError, match="did not respond within"):
             Hook(HookEvent.PUBLISHED, ("*",), 0.5, url, clock=CLOCK).run(FACTS)
         ended.set()
         server.shutdown()
@@ -187,7 +187,7 @@ def test_of_what_a_command_prints_only_the_end_is_kept() -> None:
 
 
 def test_a_command_that_never_stops_printing_is_ended() -> None:
-    with pytest.raises(TransientError, match="not done after"):
+    with pytest.raises(TransientError, match="timed out after"):
         hook("sh", "-c", "while :; do echo more >&2; done", timeout=0.5).run({})
 
 

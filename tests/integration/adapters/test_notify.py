@@ -60,9 +60,9 @@ def test_overlapping_deliveries_keep_their_own_errors_and_restore_the_libraries(
     first, second = Destination(401), Destination(404)
     with sending(first) as earlier, sending(second) as later:
         first.released.set()
-        assert "answers 401" in str(earlier.exception(30))
+        assert "returned HTTP 401" in str(earlier.exception(30))
         second.released.set()
-        assert "answers 404" in str(later.exception(30))
+        assert "returned HTTP 404" in str(later.exception(30))
     assert requests.sessions.HTTPAdapter is requests.adapters.HTTPAdapter
     assert socket.create_connection.__module__ == "socket"
     assert urllib3.util.connection.create_connection.__module__ == "urllib3.util.connection"
@@ -73,7 +73,7 @@ def test_a_delivery_does_not_report_what_apprise_logs_for_another() -> None:
     with sending(destination) as delivery:
         logging.getLogger("apprise").warning("rejected the password of another destination")
         destination.released.set()
-        with pytest.raises(TransientError, match="answers 401") as caught:
+        with pytest.raises(TransientError, match="returned HTTP 401") as caught:
             delivery.result(30)
     assert "another destination" not in str(caught.value)
 

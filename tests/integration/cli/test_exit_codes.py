@@ -257,7 +257,7 @@ def test_the_check_finds_a_receiver_that_cannot_be_reached_and_sends_nothing(sta
         stand.environment["RECEIVER"] = wrong
         checked = stand.call("check")
         assert checked.exit_code == 1
-        assert f"FAIL  notify: receiver 1 {why}" in checked.stdout
+        assert f"FAIL  notify: destination 1 {why}" in checked.stdout
         assert "secret-token" not in checked.output
 
 

@@ -53,7 +53,7 @@ def openrouter_down(stand: Stand) -> None:
 
 
 VAULT_AWAY: list[tuple[Arrange, str]] = [
-    (vault_down, "correct that address"),
+    (vault_down, "check the address"),
     (vault_sealed, "with `vault operator unseal`"),
     (token_without_rights, "permission denied; needs read on"),
     (token_revoked, "set STAND_VAULT_TOKEN to a valid token"),
@@ -143,7 +143,7 @@ def test_a_page_of_a_proxy_is_not_repeated_on_the_terminal(stand: Stand) -> None
 @pytest.mark.parametrize(
     ("status", "body", "told"),
     [
-        (400, "Client sent an HTTP request to an HTTPS server.\n", "it expects https://"),
+        (400, "Client sent an HTTP request to an HTTPS server.\n", "the server expects https://"),
         (500, '{"errors": ["internal error"]}', "see Vault's own log"),
     ],
 )

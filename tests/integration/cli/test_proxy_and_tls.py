@@ -99,7 +99,7 @@ def test_both_services_have_an_authority_of_the_company(
 ) -> None:
     refused = stop(stand, found)
     assert refused.returncode == 1
-    assert "the server's certificate is not accepted" in refused.stderr
+    assert "certificate verification failed" in refused.stderr
     assert works(stand, found)
     add(stand, f'ca_cert = "{CERTIFICATE}"\n')
     ran = stop(stand, found)
@@ -120,5 +120,5 @@ def test_a_proxy_wants_a_password(stand: Stand, found: str, behind_tls: tuple[Tl
             stand.environment["PROXY"] = f"http://{login}@{one.host_and_port}"
             stand.environment["VAULT_WAY"] = f"http://{login}@{two.host_and_port}"
             ran = stop(stand, found)
-            assert ("the proxy answers 407" in ran.stderr) is not stopped, ran.stderr
+            assert ("the proxy returned HTTP 407" in ran.stderr) is not stopped, ran.stderr
             assert works(stand, found) is not stopped

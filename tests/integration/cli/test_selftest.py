@@ -432,7 +432,7 @@ def test_the_configured_proxy_and_authority_are_used_and_vault_is_not_needed(sta
             table = f'[openrouter]\nca_cert = "{CERTIFICATE}"\nproxy = {{ env = "PROXY" }}\n'
             stand.path.write_text(stand.path.read_text().replace("[openrouter]\n", table))
             stand.environment["PROXY"] = f"http://me:wrong@{proxy.host_and_port}"
-            assert "the proxy answers 407" in stand.call("selftest", "--yes").stderr
+            assert "the proxy returned HTTP 407" in stand.call("selftest", "--yes").stderr
             stand.environment["PROXY"] = f"http://me:p%40ss@{proxy.host_and_port}"
             selftest(stand)
 

@@ -102,7 +102,7 @@ def test_a_vault_that_is_not_there_is_told_with_where_it_was_looked_for(stand: S
     stand.write(vault="http://127.0.0.1:1")
     result = stand.call("status")
     assert result.exit_code == 1
-    assert "http://127.0.0.1:1: connection refused; correct that address" in result.stderr
+    assert "http://127.0.0.1:1: connection refused; check the address" in result.stderr
 
 
 @pytest.mark.parametrize(

@@ -102,7 +102,9 @@ def test_check_names_the_login_and_what_to_look_at_where_it_is_refused(
     result = role.stand.call("check")
     assert result.exit_code == 1
     assert "invalid role or secret ID" in result.output
-    assert "make a new secret id, and put it where vault.auth.secret_id says" in result.output
+    assert (
+        "generate a new secret ID, and store it where vault.auth.secret_id points" in result.output
+    )
     assert "of-no-role" not in result.output
     role.stand.path.write_text(role.stand.path.read_text().replace(role.mount, "nowhere"))
     assert "correct vault.auth.mount" in role.stand.call("status").output

@@ -290,8 +290,8 @@ def test_a_message_that_is_too_long_for_its_service_comes_in_parts(
 @pytest.mark.parametrize(
     ("url", "told"),
     [
-        ("json://127.0.0.1:1/secret-token", "receiver 1 did not take the message"),
-        ("secret-token", "receiver 1 is not an apprise URL"),
+        ("json://127.0.0.1:1/secret-token", "destination 1 did not accept the notification"),
+        ("secret-token", "destination 1 is not an apprise URL"),
     ],
 )
 def test_a_receiver_that_is_dead_does_not_make_the_others_hear_all_again(
@@ -440,13 +440,13 @@ def test_a_test_message_is_sent_by_hand(stand: Stand, receiver: Receiver) -> Non
     half = stand.call("notify", "test")
     assert (half.exit_code, len(receiver.messages)) == (1, 2)
     assert (
-        "receiver 2 did not take the message: 127.0.0.1: connection refused; correct that"
+        "destination 2 did not accept the notification: 127.0.0.1: connection refused; check the"
         in half.output
     )
     receiver.status = 500
     refused = stand.call("notify", "test")
     assert refused.exit_code == 1
-    assert "receiver 2 did not take the message" in refused.output
+    assert "destination 2 did not accept the notification" in refused.output
     assert "secret-token" not in refused.output
 
 

@@ -372,7 +372,7 @@ def test_threads_wait_for_one_lock_together_and_not_one_after_the_other(
         assert clock.asleep.wait(60)
         monkeypatch.setattr(trail, "_timeout_seconds", 0.01)
         for step in (lambda: trail.append(attention_event()), trail.unsettled):
-            with pytest.raises(AuditUnavailableError, match="other threads"):
+            with pytest.raises(AuditUnavailableError, match="waiting for another thread"):
                 step()
         trail.close()
         fcntl.flock(other, fcntl.LOCK_UN)

@@ -150,7 +150,7 @@ def test_commands_are_told_in_the_words_of_who_gave_them() -> None:
     assert sentences(command("hold", "migration"), command("release"), command("leaked")) == [
         "ana@ops-1 put it on hold: migration",
         "ana@ops-1 released it",
-        "ana@ops-1 typed `rotator leaked`",
+        "ana@ops-1 ran `rotator leaked`",
     ]
 
 

@@ -110,7 +110,7 @@ def test_a_reader_who_takes_nothing_stops_changes_until_he_reads_again(
     with os.fdopen(writer, "wb") as stream:
         trail = StreamAuditTrail(stream, instance="prod", clock=SystemClock())
         trail.append(attention_event())
-        with pytest.raises(AuditUnavailableError, match="its reader takes nothing"):
+        with pytest.raises(AuditUnavailableError, match="nothing is reading it"):
             trail.append(attention_event())
         read = os.read(reader, ATOMIC_WRITE_BYTES)
         head = trail.append(attention_event())

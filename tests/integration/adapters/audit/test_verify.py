@@ -266,7 +266,7 @@ def test_a_second_file_that_goes_on_from_the_same_line_is_noticed(tmp_path: Path
     path.rename(tmp_path / "audit.2")
     (tmp_path / "audit.1").rename(path)  # `forged` never saw it
     report = verify_paths(tmp_path / "audit.0", path, tmp_path / "audit.2")
-    assert "goes on from the same line" in report.problems[0].detail
+    assert "continues from the same line" in report.problems[0].detail
 
 
 def test_a_copy_of_a_file_is_noticed() -> None:
@@ -356,18 +356,18 @@ PAYLOAD, _ = encode_event(
 @pytest.mark.parametrize(
     ("old", "new", "said"),
     [
-        (b"key.disable", b"key.forge", "there is no event 'key.forge'"),
-        (b"key.disable", b"\\u001b[2J\\n", "there is no event"),
+        (b"key.disable", b"key.forge", "unknown event 'key.forge'"),
+        (b"key.disable", b"\\u001b[2J\\n", "unknown event"),
         (b'"reason":"quiet",', b"", "'reason': Field required"),
         (b'"error":null', b'"error":null,"more\\u001b":1', "Extra inputs are not permitted"),
         (b'"phase":"intent"', b'"phase":"maybe"', "'phase'"),
-        (b'"result":null', b'"result":"done"', "an intent has neither"),
-        (b'"error":null', b'"error":"x"', "an intent has neither"),
-        (b'"phase":"intent"', b'"phase":"outcome"', "an outcome has a result"),
+        (b'"result":null', b'"result":"done"', "an intent must have no"),
+        (b'"error":null', b'"error":"x"', "an intent must have no"),
+        (b'"phase":"intent"', b'"phase":"outcome"', "an outcome must have a result"),
         (b'"target":"billing-api"', b'"target":7', "'target'"),
-        (b'"seq":', b'"seq": ', "in another form"),
-        (b'"reason":"quiet"', b'"reason":"a","reason":"quiet"', "in another form"),
-        (b'"result":null,"error":null', b'"error":null,"result":null', "in another form"),
+        (b'"seq":', b'"seq": ', "not in the canonical form"),
+        (b'"reason":"quiet"', b'"reason":"a","reason":"quiet"', "not in the canonical form"),
+        (b'"result":null,"error":null', b'"error":null,"result":null', "not in the canonical form"),
     ],
 )
 def test_a_line_that_rotator_does_not_write_is_named(old: bytes, new: bytes, said: str) -> None:

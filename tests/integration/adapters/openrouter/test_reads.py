@@ -355,7 +355,7 @@ def test_a_row_without_its_key_list_is_malformed_and_not_open_to_all_keys(
     server: RawServer, issuer: OpenRouterIssuer, kind: AttachmentKind
 ) -> None:
     server.will(send_response(200, {"data": [{"id": "one"}], "total_count": 1}))
-    with pytest.raises(TransientError, match="not of the documented shape"):
+    with pytest.raises(TransientError, match="not in the documented format"):
         issuer.attached(kind, None, 5.0)
 
 

@@ -39,7 +39,7 @@ def test_any_other_is_not_and_then_nothing_is_sent(
 ) -> None:
     tls_server.will(send_response(201, {"key": PLAINTEXT, "data": key_json()}))
     with pytest.raises(
-        TransientError, match=r"certificate is not accepted.*set openrouter.ca_cert"
+        TransientError, match=r"certificate verification failed.*set openrouter.ca_cert"
     ):
         issuer_for(tls_server.url).create(NEW)
     assert tls_server.calls == []

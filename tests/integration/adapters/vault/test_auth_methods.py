@@ -417,14 +417,14 @@ def test_a_wrapped_secret_id_that_somebody_opened_is_said_so(
     (tmp_path / "wrapped").write_text(token)
     thief = hvac.Client(url=place.address, token=token)
     stolen = thief.sys.unwrap()["data"]
-    with pytest.raises(UnauthorizedError, match="the secret id has leaked") as caught:
+    with pytest.raises(UnauthorizedError, match="the secret ID has leaked") as caught:
         place.connect(by_wrapped()).token()
     assert token not in str(caught.value)
     # The thief puts a token of his own there, so that nothing seems amiss.
     thief.token = place.root.token
     again = thief.sys.wrap(payload={"secret_id": stolen["secret_id"]}, ttl=300)
     (tmp_path / "wrapped").write_text(again["wrap_info"]["token"])
-    with pytest.raises(UnauthorizedError, match="was not made at auth/"):
+    with pytest.raises(UnauthorizedError, match="was not created at auth/"):
         place.connect(by_wrapped()).token()
     thief.adapter.close()
 
@@ -491,7 +491,7 @@ def test_a_thief_who_wraps_the_secret_id_again_in_a_cubbyhole_is_noticed(
     again = thief.adapter.get(path, wrap_ttl="5m")
     told = again if isinstance(again, dict) else again.json()
     (tmp_path / "wrapped").write_text(told["wrap_info"]["token"])
-    with pytest.raises(UnauthorizedError, match="was not made at auth/"):
+    with pytest.raises(UnauthorizedError, match="was not created at auth/"):
         place.connect(by_wrapped()).token()
     thief.adapter.close()
 

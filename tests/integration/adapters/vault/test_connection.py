@@ -151,7 +151,7 @@ def test_a_certificate_of_an_unknown_authority_is_refused_before_the_token_is_se
     tls_vault: tuple[str, Path],
 ) -> None:
     client = tls_client(tls_vault[0], None)
-    with pytest.raises(TransientError, match="certificate is not accepted") as caught:
+    with pytest.raises(TransientError, match="certificate verification failed") as caught:
         client.token()
     assert caught.value.status is None
     client.close()
@@ -161,7 +161,7 @@ def test_a_certificate_for_another_name_is_refused(tls_vault: tuple[str, Path]) 
     address, authority = tls_vault
     with Forwarder(int(address.rsplit(":", 1)[1])) as port:
         client = tls_client(f"https://127.0.0.2:{port}", authority)
-        with pytest.raises(TransientError, match="certificate is not accepted"):
+        with pytest.raises(TransientError, match="certificate verification failed"):
             client.token()
         client.close()
 
@@ -180,7 +180,7 @@ def test_a_proxy_that_refuses_is_told_and_gets_no_token(tls_vault: tuple[str, Pa
     with Forwarder(int(address.rsplit(":", 1)[1]), proxy=b"403 Forbidden") as port:
         client = tls_client("https://127.0.0.1:1", authority, proxy=f"http://127.0.0.2:{port}")
         with pytest.raises(
-            TransientError, match=r"through http://127.0.0.2:\d+: the proxy answers 403"
+            TransientError, match=r"through http://127.0.0.2:\d+: the proxy returned HTTP 403"
         ):
             client.token()
         client.close()

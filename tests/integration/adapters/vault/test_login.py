@@ -559,7 +559,7 @@ def test_a_refusal_that_cannot_be_explained_now_is_transient(
     vault.respond = lambda asked: (
         errors(503, "Vault is sealed") if "lookup" in asked.path else tokens.usually(asked)
     )
-    with pytest.raises(TransientError, match="whether the token is valid"):
+    with pytest.raises(TransientError, match="validity could not be checked"):
         VaultSecretStore(connect(vault.address, APPROLE)).read("secret/a")
 
 

@@ -68,7 +68,7 @@ def test_an_unusable_path_is_refused_before_anything_is_sent(
         lambda: store.metadata(path),
         lambda: store.write(path, SecretFields({}), 0),
     ):
-        with pytest.raises(RejectedError, match="the path is not usable") as caught:
+        with pytest.raises(RejectedError, match="invalid path") as caught:
             act()
         assert str(caught.value).isprintable()
     assert vault.asked == []
@@ -76,7 +76,7 @@ def test_an_unusable_path_is_refused_before_anything_is_sent(
 
 def test_a_ledger_name_cannot_leave_the_state(vault: RawVault, connect: Connect) -> None:
     ledger = VaultLedgerStore(connect(vault.address), "secret/rotator/prod")
-    with pytest.raises(RejectedError, match="not usable"):
+    with pytest.raises(RejectedError, match="invalid path"):
         ledger.read("../other/targets/a")
     assert vault.asked == []
 

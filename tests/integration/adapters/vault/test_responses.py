@@ -355,7 +355,7 @@ def test_a_mount_of_version_1_is_noticed_by_its_answers_where_vault_does_not_nam
         if "mounts" in asked.path
         else send_response(200, {"data": {"KEY": VALUE}})
     )
-    with pytest.raises(TransientError, match="not that of a KV engine of version 2"):
+    with pytest.raises(TransientError, match="not from a KV version 2 engine"):
         store.read("secret/a")
 
 
