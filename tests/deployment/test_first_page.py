@@ -71,7 +71,7 @@ def test_it_can_be_tried_without_an_account(tmp_path: Path) -> None:
     ready = "until [ -f try-out/config.toml ]; do sleep 0.1; done"
     told = _typed(f"set -euo pipefail\nip link set lo up\n{serve}\n{ready}\n{second}", tmp_path)
     assert "billing-api" in told
-    assert "older key put back" in told  # `rotator history`
+    assert "rolled back by " in told  # `rotator history`
 
 
 def _typed(script: str, where: Path, environment: Mapping[str, str] | None = None) -> str:

@@ -342,7 +342,7 @@ def _describe_new_key(entry: HistoryEntry) -> str:
     if entry.reason in SCHEDULED_REASONS:
         return f"replaced on schedule: {keys}"
     if entry.reason == Reason.ROLLED_BACK:
-        return f"older key put back{by}: {keys}"
+        return f"rolled back{by}: {keys}"
     if entry.reason in EMERGENCY_REASONS:
         return f"replaced{by} after a leak: {keys}"
     if entry.reason == Reason.REQUESTED:
