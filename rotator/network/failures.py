@@ -62,7 +62,7 @@ def describe_network_error(
         elif proxy_status := _parse_proxy_status(cause):
             message = f"{endpoint}: the proxy returned HTTP {proxy_status}"
             if proxy_status == "407":
-                message += " (proxy credentials are missing or wrong)"
+                message += " (proxy credentials are missing or invalid)"
                 advice = "put the proxy's URL with user name and password into "
                 advice += (
                     f'a file, and set {config_table}.proxy = {{ file = "/PATH" }}'
