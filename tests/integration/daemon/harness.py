@@ -1,4 +1,4 @@
-"""A daemon in this process, for tests that look inside."""
+"""Runs a daemon in the test process, so that tests can inspect its state."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.stand import Stand, eventually
 
 
 class ShiftedClock(SystemClock):
-    """The system's clock, in which all of a sudden it is later."""
+    """The system clock plus an offset, `shift`, that a test can increase to skip time."""
 
     def __init__(self) -> None:
         self.shift = timedelta()
@@ -32,41 +32,42 @@ class ShiftedClock(SystemClock):
 
 @contextmanager
 def running(stand: Stand, clock: SystemClock | None = None) -> Iterator[Daemon]:
-    """A daemon that is stopped in good order at the end."""
+    """Start a daemon, and shut it down gracefully on exit."""
     stop = threading.Event()
-    services = create_runtime(stand.config(), mode="run", stopping=stop.is_set, clock=clock)
-    daemon = Daemon(services, stop, load=stand.config)
+    runtime = create_runtime(stand.config(), mode="run", stopping=stop.is_set, clock=clock)
+    daemon = Daemon(runtime, stop, load=stand.config)
     daemon.start()
     try:
         yield daemon
     finally:
         daemon.stop()
         eventually(lambda: not daemon.is_changing(), "changes in progress are finished", 60)
-        with suppress(AssertionError):  # else a late job opens a connection that nobody closes
+        # Give background jobs time to finish: a late job would open a connection and leak it.
+        with suppress(AssertionError):
             eventually(lambda: not daemon.state.watchdog.activities(), "no job is left", 2)
         daemon.close()
-        services.close()
+        runtime.close()
 
 
 def web_views(daemon: Daemon) -> tuple[StatusPage, MetricsCollector]:
-    """Return the daemon's status page and metrics, without the cache of an earlier request."""
+    """Return a new status page and metrics collector for the daemon, with empty caches."""
     state = daemon.state
     recorder, overviews = AuditRecorder(state.context.audit, state.clock), OverviewCache(state)
     return StatusPage(state, recorder, overviews), MetricsCollector(state, recorder, overviews)
 
 
 def wait_until_reconciled(daemon: Daemon, *names: str) -> None:
-    """Wait until targets were looked at."""
+    """Wait until each named target has been reconciled at least once."""
     eventually(
-        lambda: set(names) <= set(daemon.state.registry.reports()), f"{names} were looked at"
+        lambda: set(names) <= set(daemon.state.registry.reports()), f"{names} were reconciled"
     )
 
 
 def wait_until_resynced(daemon: Daemon) -> None:
-    """Wait until the first resync is over."""
+    """Wait until the first resync has finished."""
     eventually(lambda: daemon.state.resynced_at, "the first resync is over")
 
 
 def wait_until_rotated(daemon: Daemon) -> None:
-    """Wait until no target waits any more to be rotated on request."""
+    """Wait until no target has a pending rotation request."""
     eventually(lambda: not daemon.state.registry.pending_requests(), "the request is fulfilled", 90)

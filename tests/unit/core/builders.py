@@ -1,7 +1,7 @@
-"""Snapshots and their parts with sane defaults, so that a test says only what it is about.
+"""Builders for snapshots and their parts, with defaults so that a test states only what matters.
 
-The default world: ``billing`` is served the key A at version 3 of its secret, twenty days
-old under a policy of thirty, by a working installation whose two clocks agree.
+By default, the target ``billing`` serves key A at version 3 of its secret. The key is 20 days old,
+the policy rotates every 30 days, nothing has failed, and the local clock agrees with Vault's.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
 MINUTE = timedelta(minutes=1)
 WRITTEN = NOW - 20 * DAY
-"""When the secret's version 3, which serves A, was written."""
+"""When version 3 of the secret, which contains A, was written."""
 
 PATH = SecretRef("secret/apps/billing", "OPENROUTER_API_KEY")
 OTHER_PATH = SecretRef("secret/apps/elsewhere", "OPENROUTER_API_KEY")
@@ -62,7 +62,7 @@ SETTINGS = PlannerSettings(claim_timeout=TIMEOUT, adopt_over=7 * DAY, max_dead=3
 
 
 def h(name: str) -> str:
-    """The hash of the key of that name."""
+    """Return the hash of the key whose plaintext is `name`."""
     return hashlib.sha256(name.encode()).hexdigest()
 
 
@@ -70,30 +70,31 @@ A, B, C, D = h("A"), h("B"), h("C"), h("D")
 
 
 def marked(nonce: str = NONCE, *, target: str = "billing", installation: str = INSTALLATION) -> str:
-    """The name of a key that this program made."""
+    """Return the name, including the marker, of a key that rotator created."""
     return str(KeyMarker("prod", installation, target, nonce))
 
 
 def policy(**changes: Any) -> RotationPolicy:
-    """A policy: thirty days, grace of a day, quiet for an hour, a week's deadline, quarantine of 3 days.
+    """Build a policy: every 30 days, grace 1 day, quiet 1 hour, deadline 7 days, quarantine 3 days.
 
-    ``quiet_for``, ``deadline``, ``then`` and ``evidence`` may be given flat.
+    The drain settings ``quiet_for``, ``deadline``, ``then`` and ``evidence`` can be passed
+    directly.
     """
-    inner = {
+    drain_settings = {
         name: changes.pop(name)
         for name in ("quiet_for", "deadline", "then", "evidence")
         if name in changes
     }
-    return RotationPolicy(**{"drain": DrainPolicy(**inner), **changes})
+    return RotationPolicy(**{"drain": DrainPolicy(**drain_settings), **changes})
 
 
 def target(**changes: Any) -> Target:
-    """The target ``billing``."""
+    """Build the target ``billing``."""
     return replace(Target("billing", PATH, policy()), **changes)
 
 
 def issued(key_hash: str = A, **changes: Any) -> IssuedKey:
-    """A key as OpenRouter shows it: made by us, enabled, unlimited, last used long ago."""
+    """Build a key as OpenRouter reports it: created by rotator, enabled, unlimited, long unused."""
     base = IssuedKey(
         hash=key_hash,
         name=marked(),
@@ -109,7 +110,7 @@ TERMS = KeyTerms(None, None, include_byok_in_limit=False, creator_user_id=None)
 
 
 def served(key_hash: str = A, **changes: Any) -> ServedKey:
-    """The served key, as the ledger remembers it."""
+    """Build the ledger's record of the served key."""
     base = ServedKey(
         hash=key_hash,
         value_sha256=key_hash,
@@ -127,7 +128,7 @@ def served(key_hash: str = A, **changes: Any) -> ServedKey:
 
 
 def retirement_fields(why: Reason) -> dict[str, Any]:
-    """How a key that retires for a reason goes, as the planner itself sets it."""
+    """Return the fields that the planner sets on a key that retires for the reason `why`."""
     at_once = why in (Reason.NEVER_SERVED, Reason.COMPROMISED, Reason.RETIRED)
     never = why is Reason.LEFT_BEHIND
     return {
@@ -143,7 +144,7 @@ def retirement_fields(why: Reason) -> dict[str, Any]:
 
 
 def retiring(key_hash: str = B, why: Reason = Reason.SUPERSEDED, **changes: Any) -> RetiringKey:
-    """A predecessor whose grace is just over, and which had spent $1 when it was replaced."""
+    """Build a retiring key whose grace period has just ended, and that had spent $1 at rotation."""
     base = RetiringKey(
         hash=key_hash,
         value_sha256=key_hash,
@@ -159,7 +160,7 @@ def retiring(key_hash: str = B, why: Reason = Reason.SUPERSEDED, **changes: Any)
 
 
 def quarantined(key_hash: str = B, **changes: Any) -> RetiringKey:
-    """A predecessor that was disabled an hour ago, by us."""
+    """Build a retiring key that rotator disabled an hour ago."""
     base: dict[str, Any] = {
         "since": NOW - 2 * DAY,
         "disabled_at": NOW - HOUR,
@@ -169,7 +170,7 @@ def quarantined(key_hash: str = B, **changes: Any) -> RetiringKey:
 
 
 def claim(kind: ClaimKind = ClaimKind.ROTATE, **changes: Any) -> Claim:
-    """A claim of another process, on version 3 of the secret."""
+    """Build a claim held by another process, based on version 3 of the secret."""
     base = Claim(
         kind=kind,
         op="feed",
@@ -186,7 +187,7 @@ def claim(kind: ClaimKind = ClaimKind.ROTATE, **changes: Any) -> Claim:
 
 
 def ledger(**changes: Any) -> Ledger:
-    """The ledger of a target that serves A and has nothing else to do."""
+    """Build the ledger of a target that serves A and has no pending work."""
     base = Ledger(
         secret=PATH,
         policy=RetirementPolicy.from_policy(policy()),
@@ -198,7 +199,7 @@ def ledger(**changes: Any) -> Ledger:
 
 
 def observed_secret(version: int = 3, digest: str | None = None, **changes: Any) -> ObservedSecret:
-    """The secret at a version; its value was read only where a digest is given."""
+    """Build the secret at `version`. Its value counts as read only if `digest` is given."""
     created = WRITTEN if version == 3 else NOW - MINUTE
     value = ObservedValue(digest) if digest is not None else None
     return replace(ObservedSecret(version, created, live=True, value=value), **changes)
@@ -210,7 +211,7 @@ DELETED = ObservedSecret(3, WRITTEN, live=False)
 
 
 def key_lookups(*keys: IssuedKey, gone: tuple[str, ...] = ()) -> dict[str, KeyLookupResult]:
-    """What GETs of keys said; those of ``gone`` are unknown to OpenRouter."""
+    """Build the lookup results for `keys`, and a "not found" result for each hash in `gone`."""
     return {
         **{key.hash: KeyLookupResult(key) for key in keys},
         **{key_hash: KeyLookupResult(None) for key_hash in gone},
@@ -218,12 +219,12 @@ def key_lookups(*keys: IssuedKey, gone: tuple[str, ...] = ()) -> dict[str, KeyLo
 
 
 def listing(*keys: IssuedKey, fresh: bool = True, at: datetime = NOW) -> TargetListing:
-    """A listing of these keys."""
+    """Build a key listing that contains `keys`."""
     return TargetListing({key.hash: key for key in keys}, fresh, at)
 
 
-def snapshot(book: Ledger | None = None, **changes: Any) -> Snapshot:
-    """Everything observed of ``billing``; the ledger was written an hour ago."""
+def snapshot(stored_ledger: Ledger | None = None, **changes: Any) -> Snapshot:
+    """Build a snapshot of ``billing``, whose ledger was written an hour ago."""
     base = Snapshot(
         target=target(),
         identity=IDENTITY,
@@ -231,21 +232,23 @@ def snapshot(book: Ledger | None = None, **changes: Any) -> Snapshot:
         claim_ids=ClaimIds("beef", DRAWN_NONCE),
         now=NOW,
         vault_now=NOW,
-        observed_ledger=ObservedLedger(7, NOW - HOUR, book if book is not None else ledger()),
+        observed_ledger=ObservedLedger(
+            7, NOW - HOUR, stored_ledger if stored_ledger is not None else ledger()
+        ),
         secret=observed_secret(),
     )
     return replace(base, **changes)
 
 
 def without_ledger(**changes: Any) -> Snapshot:
-    """A target of which nothing is remembered."""
+    """Build a snapshot of a target that has no ledger."""
     return replace(snapshot(), observed_ledger=ObservedLedger(0, None, None), **changes)
 
 
 def with_ledger(observed: Snapshot, **changes: Any) -> Snapshot:
-    """The same with changes to its ledger."""
-    book = replace(observed.ledger, **changes)
-    return replace(observed, observed_ledger=replace(observed.observed_ledger, ledger=book))
+    """Return a copy of the snapshot with the given ledger fields changed."""
+    changed = replace(observed.ledger, **changes)
+    return replace(observed, observed_ledger=replace(observed.observed_ledger, ledger=changed))
 
 
 FAILURE = FailureRecord(Reason.UNAVAILABLE, "no answer", NOW - HOUR, 3, NOW + HOUR)
@@ -254,7 +257,7 @@ FOREIGN = ForeignValue(3, WRITTEN, NOW - DAY)
 
 
 def plan(observed: Snapshot, now: datetime = NOW) -> Plan:
-    """What is planned for a snapshot if the local clock says `now`."""
+    """Plan for the snapshot with the local clock set to `now`."""
     return plan_of(replace(observed, now=now))
 
 
@@ -262,15 +265,15 @@ K = TypeVar("K", bound=Action)
 E = TypeVar("E", bound=LedgerEdit)
 
 
-def the_action(chosen: Plan, kind: type[K]) -> K:
-    """The change that a plan makes, which must be of that kind."""
-    assert isinstance(chosen.action, kind), chosen
-    return chosen.action
+def the_action(planned: Plan, kind: type[K]) -> K:
+    """Assert that the plan's action is of type `kind`, and return the action."""
+    assert isinstance(planned.action, kind), planned
+    return planned.action
 
 
-def edit_of(change: Action | None) -> LedgerEdit | None:
-    """What a change records of its own, if it succeeds."""
-    match change:
+def edit_of(action: Action | None) -> LedgerEdit | None:
+    """Return the ledger edit that an action carries and applies on success, if it has one."""
+    match action:
         case UpdateLedger(edit):
             return edit
         case FenceSecret(_, then) | RecoverClaim(edit=then):
@@ -279,14 +282,14 @@ def edit_of(change: Action | None) -> LedgerEdit | None:
             return None
 
 
-def the_edit(chosen: Plan, kind: type[E]) -> E:
-    """The edit that a plan records, which must be of that kind."""
-    edit = edit_of(chosen.action)
-    assert isinstance(edit, kind), chosen
+def the_edit(planned: Plan, kind: type[E]) -> E:
+    """Assert that the plan's ledger edit is of type `kind`, and return the edit."""
+    edit = edit_of(planned.action)
+    assert isinstance(edit, kind), planned
     return edit
 
 
-def after(observed: Snapshot, chosen: Plan) -> Ledger:
-    """The ledger once what the plan records was applied to it."""
-    edit = edit_of(chosen.action)
+def after(observed: Snapshot, planned: Plan) -> Ledger:
+    """Return the snapshot's ledger with the plan's edit applied."""
+    edit = edit_of(planned.action)
     return edit.apply(observed.ledger) if edit is not None else observed.ledger

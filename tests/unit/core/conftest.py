@@ -1,4 +1,4 @@
-"""The core is tested on a machine whose own time zone is an odd one."""
+"""Runs the core tests in an unusual local time zone."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import pytest
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _a_zone_that_no_test_is_about() -> Iterator[None]:
-    """Whatever asks for the local time, or takes one, gets a wrong answer."""
-    before = os.environ.get("TZ")
+def _unusual_time_zone() -> Iterator[None]:
+    """Set a time zone that no test uses, so that code that depends on local time fails."""
+    original = os.environ.get("TZ")
     os.environ["TZ"] = "Pacific/Chatham"
     time.tzset()
     yield
-    if before is None:
+    if original is None:
         del os.environ["TZ"]
     else:
-        os.environ["TZ"] = before
+        os.environ["TZ"] = original
     time.tzset()

@@ -1,8 +1,8 @@
-"""A small world in which plans are carried out: one target, its secret, its ledger, one account.
+"""An in-memory model that executes plans for one target, with its secret, ledger and account.
 
-Nothing here fails or lags; a run can be cut before any write, as if the process had died.
-The world knows what the planner can only infer: when each key was last served, and
-what a person did. `carry_out` checks by that knowledge, not by the planner's.
+No call fails or lags, but a run can be interrupted before any write to simulate a crash. The model
+knows what the planner can only infer: when each key was last served, and what an operator did.
+`World.execute` checks each action against that knowledge, and not against the ledger.
 """
 
 from __future__ import annotations
@@ -57,12 +57,12 @@ from tests.unit.core.builders import IDENTITY, INSTALLATION, NOW, SETTINGS, h
 
 
 class SimulatedCrash(Exception):
-    """The process died here."""
+    """Raised in place of a write to simulate a crash of the process."""
 
 
 @dataclass(frozen=True)
 class Version:
-    """One version of the secret: when it was written, and the digest of our field."""
+    """One version of the secret: its creation time and the digest of the target's field."""
 
     created: datetime
     digest: str | None
@@ -71,7 +71,15 @@ class Version:
 
 @dataclass
 class World:
-    """Everything that exists, and what a person did to it."""
+    """The state of Vault and OpenRouter, and a record of what operators did to it.
+
+    Attributes:
+        last_served: the last time that each value was in the secret.
+        manually_disabled: the keys that an operator disabled.
+        ledger_lost: whether the ledger was ever deleted or restored from an older copy.
+        writes_left: how many more writes succeed before a crash, or None for no crash.
+        executed: the codes of the executed actions, in order.
+    """
 
     target: Target
     now: datetime = NOW
@@ -81,14 +89,14 @@ class World:
     ledger_version: int = 0
     ledger_created: datetime | None = None
     last_served: dict[str, datetime] = field(default_factory=dict)
-    hands_on: set[str] = field(default_factory=set)
-    memory_lost: bool = False
-    demand: OperatorRequest | None = None
+    manually_disabled: set[str] = field(default_factory=set)
+    ledger_lost: bool = False
+    request: OperatorRequest | None = None
     writes_left: int | None = None
-    drawn: int = 0
-    done: list[str] = field(default_factory=list)
+    id_count: int = 0
+    executed: list[str] = field(default_factory=list)
 
-    # What a reader sees.
+    # Reads.
 
     @property
     def live(self) -> bool:
@@ -97,45 +105,45 @@ class World:
 
     @property
     def value(self) -> str | None:
-        """The digest that consumers are served, if any."""
+        """The digest of the value that applications read, if there is one."""
         return self.versions[-1].digest if self.live else None
 
-    def draw(self, kind: str) -> str:
-        """Sixteen hex digits that were never drawn before."""
-        self.drawn += 1
-        return h(f"{kind} {self.drawn}")[:16]
+    def new_id(self, kind: str) -> str:
+        """Return a new, unique id of sixteen hex digits."""
+        self.id_count += 1
+        return h(f"{kind} {self.id_count}")[:16]
 
     def observe(self) -> Snapshot:
-        """Ledger and metadata, and no more."""
+        """Return a snapshot that contains only the ledger and the secret's metadata."""
         created = self.versions[-1].created if self.versions else None
-        self.demand = self.demand.with_baseline(self.ledger) if self.demand is not None else None
+        self.request = self.request.with_baseline(self.ledger) if self.request is not None else None
         return Snapshot(
             target=self.target,
             identity=IDENTITY,
             settings=SETTINGS,
-            claim_ids=ClaimIds(self.draw("op"), self.draw("nonce")),
+            claim_ids=ClaimIds(self.new_id("op"), self.new_id("nonce")),
             now=self.now,
             vault_now=self.now,
             observed_ledger=ObservedLedger(self.ledger_version, self.ledger_created, self.ledger),
             secret=ObservedSecret(len(self.versions), created, self.live),
-            request=self.demand,
+            request=self.request,
         )
 
     def satisfy(self, snapshot: Snapshot, need: ObservationNeed) -> Snapshot:
-        """The snapshot with what was asked for."""
+        """Return the snapshot extended with the observation that `need` asks for."""
         match need:
             case NeedSecretValue():
                 value = ObservedValue(self.value)
                 return replace(snapshot, secret=replace(snapshot.secret, value=value))
             case NeedSecretVersions(versions):
-                read = {n: self.versions[n - 1].digest for n in versions}
-                return replace(snapshot, version_digests={**snapshot.version_digests, **read})
+                digests = {n: self.versions[n - 1].digest for n in versions}
+                return replace(snapshot, version_digests={**snapshot.version_digests, **digests})
             case NeedKeyLookup(key):
-                looks: Mapping[str, KeyLookupResult] = {
+                lookups: Mapping[str, KeyLookupResult] = {
                     **snapshot.lookups,
                     key: KeyLookupResult(self.keys.get(key)),
                 }
-                return replace(snapshot, lookups=looks)
+                return replace(snapshot, lookups=lookups)
             case NeedKeyListing():
                 return replace(snapshot, listing=self._listing(snapshot))
             case NeedServedKeyProbe():
@@ -146,26 +154,26 @@ class World:
         return TargetListing(dict(self.keys), is_fresh=True, started_at=snapshot.now)
 
     def works(self, key_hash: str | None) -> bool:
-        """Whether OpenRouter accepts a key."""
+        """Return whether OpenRouter accepts the key."""
         key = self.keys.get(key_hash or "")
         return key is not None and not key.disabled
 
-    # What is done to it.
+    # Writes.
 
     def write_secret(self, digest: str | None, *, readable: bool = True) -> None:
-        """Write a version; the key that was served until now was so until now."""
+        """Write a new version of the secret, and record that the old value was served until now."""
         self.tick()
         self.versions.append(Version(self.now, digest, readable))
         self.tick()
 
     def write_ledger(self, ledger: Ledger | None) -> None:
-        """Write, or lose, the ledger."""
+        """Write the ledger. None simulates its loss."""
         self.ledger = ledger
         self.ledger_version += 1
         self.ledger_created = self.now
 
     def tick(self, by: timedelta = timedelta(microseconds=1)) -> None:
-        """Let time pass; whoever is served is used."""
+        """Advance the clock, and record usage of the served key."""
         self.now += by
         if self.value is not None:
             self.last_served[self.value] = self.now
@@ -175,30 +183,30 @@ class World:
                 self.keys[self.value] = used
 
     def run(self, *, listing: bool = False) -> Plan:
-        """Observe, plan and act until there is nothing to do; the last plan is returned."""
+        """Observe, plan and execute until no action is left, and return the last plan."""
         for _ in range(40):
             snapshot = self.observe()
             if listing:
                 snapshot = self.satisfy(snapshot, NeedKeyListing())
-            chosen = self.settle(snapshot)
-            if chosen.action is None:
-                return chosen
-            self.carry_out(chosen.action)
-            self.done.append(chosen.action.code)
-        raise AssertionError(f"no end of plans: {self.done[-12:]}")
+            plan = self.resolve_plan(snapshot)
+            if plan.action is None:
+                return plan
+            self.execute(plan.action)
+            self.executed.append(plan.action.code)
+        raise AssertionError(f"no end of plans: {self.executed[-12:]}")
 
-    def settle(self, snapshot: Snapshot) -> Plan:
-        """Plan, observing what is asked for."""
+    def resolve_plan(self, snapshot: Snapshot) -> Plan:
+        """Plan repeatedly, supplying the requested observations, until the plan needs no more."""
         for _ in range(12):
-            chosen = plan_target(snapshot)
-            if not chosen.needs:
-                return chosen
-            for need in chosen.needs:
+            plan = plan_target(snapshot)
+            if not plan.needs:
+                return plan
+            for need in plan.needs:
                 snapshot = self.satisfy(snapshot, need)
-        raise AssertionError(f"no end of needs: {chosen}")
+        raise AssertionError(f"no end of needs: {plan}")
 
-    def may_write(self) -> None:
-        """Die here, if it is time."""
+    def count_write(self) -> None:
+        """Count one write, or raise `SimulatedCrash` if no writes are left."""
         if self.writes_left == 0:
             raise SimulatedCrash
         if self.writes_left is not None:
@@ -206,26 +214,26 @@ class World:
 
     def record(self, edit: edits.LedgerEdit) -> None:
         """Apply an edit to the ledger."""
-        self.may_write()
+        self.count_write()
         if isinstance(edit, CreateLedger):
             self.write_ledger(edit.ledger)
         else:
-            self.write_ledger(edit.apply(self.known))
+            self.write_ledger(edit.apply(self.existing_ledger))
 
     @property
-    def known(self) -> Ledger:
-        """The ledger, of which there must be one."""
+    def existing_ledger(self) -> Ledger:
+        """The ledger, which must exist."""
         assert self.ledger is not None
         return self.ledger
 
-    def carry_out(self, change: Action) -> None:
-        """Carry out a change in the order of `rotator.engine`, and check what it does."""
-        match change:
+    def execute(self, action: Action) -> None:
+        """Execute an action, with the writes in the engine's order, and check that it is safe."""
+        match action:
             case UpdateLedger(edit):
                 self.record(edit)
             case RotateKey(claim, new, leaked):
                 self.record(edits.AcquireClaim(claim, mark_compromised=leaked))
-                key = self.make(new)
+                key = self.create_key(new)
                 self.publish(key.hash, claim)
                 self.record(edits.PromoteKey(self.promoted(key, claim)))
             case RollBackKey(claim, version, enable):
@@ -233,7 +241,7 @@ class World:
             case EnableServedKey(key_hash):
                 self.enable(key_hash)
             case SetKeyLimit(key_hash, limit):
-                self.may_write()
+                self.count_write()
                 self.keys[key_hash] = replace(
                     self.keys[key_hash],
                     limit=limit.amount,
@@ -243,15 +251,15 @@ class World:
             case DisableOldKey(claim):
                 assert claim.key is not None
                 self.record(edits.AcquireClaim(claim))
-                self.may_write()
+                self.count_write()
                 self.check_removal(claim.key)
                 self.keys[claim.key] = replace(self.keys[claim.key], disabled=True)
-                self.hands_on.discard(claim.key)
+                self.manually_disabled.discard(claim.key)
                 self.record(edits.RecordKeyDisabled(claim.key, self.now))
             case DeleteOldKey(claim):
                 assert claim.key is not None
                 self.record(edits.AcquireClaim(claim))
-                self.may_write()
+                self.count_write()
                 self.check_removal(claim.key)
                 assert self.keys[claim.key].disabled, "only a disabled key is deleted"
                 del self.keys[claim.key]
@@ -261,37 +269,39 @@ class World:
                 self.fence()
                 self.record(then)
             case RecoverClaim():
-                if change.fence:
+                if action.fence:
                     self.record(edits.TakeOverClaim(IDENTITY.holder, self.now))
                     self.fence()
-                self.record(change.edit)
+                self.record(action.edit)
 
-    def make(self, new: NewKeySpec) -> IssuedKey:
-        """Make a key."""
-        self.may_write()
-        made = h(f"key {self.draw('key')}")
-        self.keys[made] = IssuedKey(made, new.name, disabled=False, created_at=self.now, usage=0.0)
-        return self.keys[made]
+    def create_key(self, new: NewKeySpec) -> IssuedKey:
+        """Create a key."""
+        self.count_write()
+        key_hash = h(f"key {self.new_id('key')}")
+        self.keys[key_hash] = IssuedKey(
+            key_hash, new.name, disabled=False, created_at=self.now, usage=0.0
+        )
+        return self.keys[key_hash]
 
     def publish(self, key_hash: str, claim: Claim) -> None:
-        """Serve a key."""
-        self.may_write()
+        """Write a key to the secret."""
+        self.count_write()
         assert len(self.versions) == claim.base_version
         self.write_secret(key_hash)
 
     def fence(self) -> None:
-        """Write the secret again unchanged."""
-        self.may_write()
+        """Rewrite the secret with the same value, so that a late check-and-set write would fail."""
+        self.count_write()
         assert self.live
         self.write_secret(self.value)
         self.record(edits.RenewClaim(len(self.versions), self.versions[-1].created))
 
     def enable(self, key_hash: str) -> None:
         """Enable the served key."""
-        self.may_write()
+        self.count_write()
         assert key_hash == self.value, "only what is served is enabled"
         self.keys[key_hash] = replace(self.keys[key_hash], disabled=False)
-        self.hands_on.discard(key_hash)
+        self.manually_disabled.discard(key_hash)
 
     def roll_back(self, claim: Claim, version: int, *, enable: bool) -> None:
         """Serve an old key again."""
@@ -299,20 +309,22 @@ class World:
         assert self.versions[version - 1].digest == claim.key, "the version holds another value"
         self.record(edits.AcquireClaim(claim))
         if enable:
-            self.may_write()
+            self.count_write()
             self.keys[claim.key] = replace(self.keys[claim.key], disabled=False)
-            self.hands_on.discard(claim.key)
-        assert self.works(claim.key), "a dead key is published"
+            self.manually_disabled.discard(claim.key)
+        assert self.works(claim.key), "an invalid key is published"
         self.publish(claim.key, claim)
-        entry = self.known.find_retiring_key(claim.key)
+        entry = self.existing_ledger.find_retiring_key(claim.key)
         assert entry is not None
         served = replace(build_restored_key(self.observe(), entry), compromised=False)
         self.record(
-            edits.PromoteKey(keep_last_observed_version(self.known, served), Reason.PUT_ASIDE)
+            edits.PromoteKey(
+                keep_last_observed_version(self.existing_ledger, served), Reason.PUT_ASIDE
+            )
         )
 
     def promoted(self, key: IssuedKey, claim: Claim) -> ServedKey:
-        """The record of the new key that was just published."""
+        """Build the ledger's record of the new key that was just published."""
         return ServedKey(
             hash=key.hash,
             value_sha256=key.hash,
@@ -328,16 +340,16 @@ class World:
         )
 
     def check_removal(self, key_hash: str) -> None:
-        """Check, by what the world knows, that a key may be disabled or deleted now."""
+        """Assert, from the model's own records, that the key may be disabled or deleted now."""
         assert key_hash != self.value, "a served key is removed"
         assert self.live, "a key is removed while nothing can be read"
-        key, entry = self.keys[key_hash], self.known.find_retiring_key(key_hash)
+        key, entry = self.keys[key_hash], self.existing_ledger.find_retiring_key(key_hash)
         assert entry is not None, "a key is removed that no entry names"
-        known = parse_marker(key.name) is not None or key_hash in self.last_served
-        assert known, "a foreign key is removed"
+        is_managed = parse_marker(key.name) is not None or key_hash in self.last_served
+        assert is_managed, "a foreign key is removed"
         served_until = self.last_served.get(key_hash)
-        by_word = entry.removal is RemovalMode.AT_ONCE and not entry.never_served
-        if served_until is None or by_word:
+        immediate_removal = entry.removal is RemovalMode.AT_ONCE and not entry.never_served
+        if served_until is None or immediate_removal:
             return
         policy = self.target.policy
         assert self.now - served_until >= policy.grace, "a grace is cut short"
@@ -348,10 +360,10 @@ class World:
 
 
 def own_keys(world: World) -> list[IssuedKey]:
-    """The keys of the account that bear this installation's marker."""
-    found = []
+    """Return the account's keys that carry this installation's marker."""
+    keys = []
     for key in world.keys.values():
         marker = parse_marker(key.name)
         if marker is not None and marker.installation == INSTALLATION:
-            found.append(key)
-    return found
+            keys.append(key)
+    return keys

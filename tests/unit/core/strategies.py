@@ -1,7 +1,7 @@
-"""Random snapshots: consistent enough to reach every question of the planner, odd enough to hurt.
+"""Hypothesis strategies for snapshots that reach every planner branch, including inconsistent ones.
 
-A handful of keys, versions and instants is drawn from again and again, so that what
-matters (two sources that name the same key, two instants that are equal) is common.
+Keys, versions and timestamps are drawn from small pools, so that the interesting coincidences are
+common: two sources that name the same key, or two equal timestamps.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ blackouts = st.sampled_from(((), (Blackout(NOW.date(), NOW.date()),)))
 
 @st.composite
 def policies(draw: st.DrawFn) -> RotationPolicy:
-    """Any policy that the configuration could hold."""
+    """Any rotation policy that the configuration can express."""
     by_cron = draw(st.booleans())
     return RotationPolicy(
         every=None if by_cron else draw(st.sampled_from((HOUR, 10 * DAY, 30 * DAY))),
@@ -149,7 +149,7 @@ key_settings = st.builds(
 
 @st.composite
 def targets(draw: st.DrawFn) -> Target:
-    """``billing``, configured or let go."""
+    """The target ``billing``, either configured or removed from the configuration."""
     return Target(
         "billing",
         draw(st.sampled_from((PATH, PATH, PATH, OTHER_PATH))),
@@ -172,7 +172,7 @@ names = st.sampled_from(
 
 @st.composite
 def issued_keys(draw: st.DrawFn, key_hash: str) -> IssuedKey:
-    """What OpenRouter says of the key of a hash."""
+    """Any key with the given hash, as OpenRouter reports it."""
     return IssuedKey(
         hash=key_hash,
         name=draw(names),
@@ -190,7 +190,7 @@ def issued_keys(draw: st.DrawFn, key_hash: str) -> IssuedKey:
 
 
 def digest_of(draw: st.DrawFn, key_hash: str) -> str:
-    """The digest of a key's plaintext: its hash, save for a rare odd one."""
+    """Draw the digest of a key's plaintext, which usually, but not always, equals its hash."""
     digest: str = draw(st.sampled_from((key_hash,) * 7 + (h("odd " + key_hash),)))
     return digest
 
@@ -222,7 +222,7 @@ def served_keys(draw: st.DrawFn) -> ServedKey:
 
 @st.composite
 def retiring_keys(draw: st.DrawFn, key_hash: str) -> RetiringKey:
-    """Any retiring key of a hash; any reason at all may be why, and it may go in any way."""
+    """Any retiring key with the given hash, with any reason and any removal mode."""
     disabled_at = draw(st.none() | pasts)
     looked_at = draw(st.none() | pasts)
     return RetiringKey(
@@ -254,7 +254,7 @@ def retiring_keys(draw: st.DrawFn, key_hash: str) -> RetiringKey:
 
 
 def written_at(version: int) -> datetime:
-    """When the secret's version of that number was written."""
+    """Return the creation time of the given version of the secret."""
     return NOW - 20 * DAY + version * HOUR
 
 
@@ -263,9 +263,9 @@ def claims(draw: st.DrawFn) -> Claim:
     """A claim of any kind, based on any version of the secret."""
     kind = draw(st.sampled_from(ClaimKind))
     version = draw(st.integers(0, 6))
-    about = kind in (ClaimKind.ROLLBACK, ClaimKind.DISABLE, ClaimKind.DELETE)
-    odd = kind is ClaimKind.ROTATE and draw(st.booleans())
-    key = draw(hashes) if about or odd else None
+    has_key = kind in (ClaimKind.ROLLBACK, ClaimKind.DISABLE, ClaimKind.DELETE)
+    digest_differs = kind is ClaimKind.ROTATE and draw(st.booleans())
+    key = draw(hashes) if has_key or digest_differs else None
     return Claim(
         kind=kind,
         op="feed",
@@ -277,7 +277,7 @@ def claims(draw: st.DrawFn) -> Claim:
         base_created_time=written_at(version) if version else None,
         nonce=draw(nonces) if kind is ClaimKind.ROTATE else None,
         key=key,
-        value_sha256=h("odd " + key) if odd and key else None,
+        value_sha256=h("odd " + key) if digest_differs and key else None,
         workspace=draw(workspaces),
         written_at=draw(st.none() | pasts),
     )
@@ -303,29 +303,29 @@ failures = st.builds(
 
 @st.composite
 def ledgers(draw: st.DrawFn, *, any_schema: bool = False) -> Ledger:
-    """Any ledger: several retiring keys, each hash at one place only, or (rarely) at two."""
-    chosen: dict[str, Any] = {}
+    """Any ledger. Occasionally the served key's hash also appears among the retiring keys."""
+    fields: dict[str, Any] = {}
     if draw(st.booleans()) or draw(st.booleans()):
-        chosen["served"] = draw(served_keys())
+        fields["served"] = draw(served_keys())
     elif draw(st.booleans()):
         version = draw(st.integers(1, 6))
-        chosen["foreign"] = ForeignValue(version, written_at(version), draw(pasts))
+        fields["foreign"] = ForeignValue(version, written_at(version), draw(pasts))
     old = draw(st.lists(hashes, unique=True, max_size=4))
-    if "served" in chosen and draw(st.integers(0, 9)):
-        old = [each for each in old if each != chosen["served"].hash]
+    if "served" in fields and draw(st.integers(0, 9)):
+        old = [key_hash for key_hash in old if key_hash != fields["served"].hash]
     return Ledger(
         secret=draw(st.sampled_from((PATH, PATH, PATH, OTHER_PATH))),
         policy=RetirementPolicy.from_policy(draw(policies())),
         first_seen=draw(pasts),
         audit_heads=draw(st.just(()) | st.just((AuditHead("ops-1:/audit.jsonl", "c" * 64),))),
         claim=draw(st.none() | claims()),
-        retiring=tuple(draw(retiring_keys(each)) for each in old),
+        retiring=tuple(draw(retiring_keys(key_hash)) for key_hash in old),
         abandoned=tuple(draw(st.lists(nonces, unique=True))),
         deleted=tuple(draw(st.lists(hashes.flatmap(retiring_keys), max_size=2))),
         put_back=draw(st.none() | st.builds(PutBackRecord, hash=hashes, at=pasts)),
         hold=draw(st.none() | st.none() | holds),
         failure=draw(st.none() | st.none() | failures),
-        **chosen,
+        **fields,
     )
 
 
@@ -338,9 +338,9 @@ values = (
 
 
 @st.composite
-def observed_secrets(draw: st.DrawFn, book: Ledger | None) -> ObservedSecret:
-    """The secret, often at the version that the ledger names and holding what it says."""
-    served = book.served if book is not None else None
+def observed_secrets(draw: st.DrawFn, ledger: Ledger | None) -> ObservedSecret:
+    """Any secret, often with the version and the value that the ledger records."""
+    served = ledger.served if ledger is not None else None
     if served is not None and draw(st.booleans()):
         value = draw(st.none() | st.just(ObservedValue(served.value_sha256)))
         return ObservedSecret(
@@ -350,7 +350,7 @@ def observed_secrets(draw: st.DrawFn, book: Ledger | None) -> ObservedSecret:
     live = version > 0 and draw(st.sampled_from((True, True, True, False)))
     created = written_at(version) if version else None
     if created is not None and not draw(st.integers(0, 9)):
-        created += timedelta(seconds=1)  # deleted and made again
+        created += timedelta(seconds=1)  # deleted and recreated
     return ObservedSecret(
         version, created, live=live, value=draw(st.none() | values) if live else None
     )
@@ -370,35 +370,38 @@ operator_requests = st.builds(
 
 @st.composite
 def key_lookups(draw: st.DrawFn) -> dict[str, KeyLookupResult]:
-    """GETs of some keys, of which OpenRouter may know nothing."""
-    asked = draw(st.lists(hashes, unique=True))
-    return {each: KeyLookupResult(draw(st.none() | issued_keys(each))) for each in asked}
+    """Lookup results for some keys, which OpenRouter may not know."""
+    key_hashes = draw(st.lists(hashes, unique=True))
+    return {
+        key_hash: KeyLookupResult(draw(st.none() | issued_keys(key_hash)))
+        for key_hash in key_hashes
+    }
 
 
 @st.composite
 def listings(draw: st.DrawFn) -> TargetListing:
-    """A listing of some keys."""
-    found = draw(st.lists(hashes, unique=True))
-    keys = {each: draw(issued_keys(each)) for each in found}
+    """A key listing that contains some of the keys."""
+    key_hashes = draw(st.lists(hashes, unique=True))
+    keys = {key_hash: draw(issued_keys(key_hash)) for key_hash in key_hashes}
     return TargetListing(keys, is_fresh=draw(st.booleans()), started_at=NOW)
 
 
 @st.composite
 def observed_ledgers(draw: st.DrawFn) -> ObservedLedger:
-    """A ledger, or none, or one that cannot be used."""
+    """An observed ledger that is valid, missing, too new or unreadable."""
     shape = draw(st.integers(0, 11))
     created = draw(instants)
     if shape == 0:
         return ObservedLedger(draw(st.sampled_from((0, 4))), created, None)
     if shape == 1:
-        trouble = draw(st.sampled_from((Reason.LEDGER_NEWER, Reason.LEDGER_UNREADABLE)))
-        return ObservedLedger(4, created, None, trouble, "not understood")
+        error = draw(st.sampled_from((Reason.LEDGER_NEWER, Reason.LEDGER_UNREADABLE)))
+        return ObservedLedger(4, created, None, error, "not understood")
     return ObservedLedger(4, created, draw(ledgers()))
 
 
 @st.composite
 def snapshots(draw: st.DrawFn) -> Snapshot:
-    """Everything at once; the clocks agree for the most part."""
+    """Any snapshot. In half of them, the local clock and Vault's clock agree exactly."""
     stored = draw(observed_ledgers())
     target = draw(targets())
     if stored.ledger is not None and draw(st.integers(0, 4)):
@@ -407,9 +410,9 @@ def snapshots(draw: st.DrawFn) -> Snapshot:
     secret = draw(observed_secrets(stored.ledger))
     if not may_read:
         secret = replace(secret, value=None)
-    read = draw(st.lists(st.integers(1, 29), unique=True, max_size=6))
+    read_versions = draw(st.lists(st.integers(1, 29), unique=True, max_size=6))
     skew = draw(st.sampled_from((timedelta(),) * 5 + (MINUTE, -MINUTE, 5 * MINUTE, HOUR, -HOUR)))
-    others = draw(st.lists(hashes, unique=True, max_size=3))
+    peer_hashes = draw(st.lists(hashes, unique=True, max_size=3))
     return Snapshot(
         target=target,
         identity=IDENTITY,
@@ -419,11 +422,13 @@ def snapshots(draw: st.DrawFn) -> Snapshot:
         vault_now=NOW + skew,
         observed_ledger=stored,
         secret=secret,
-        version_digests={each: draw(maybe_hash) for each in read} if may_read else {},
+        version_digests={version: draw(maybe_hash) for version in read_versions}
+        if may_read
+        else {},
         lookups=draw(key_lookups()),
         listing=draw(st.none() | listings()),
         served_key_accepted=draw(st.sampled_from((None, True, False))) if may_read else None,
-        served_by_peers=dict.fromkeys(others, frozenset({"payroll"})),
+        served_by_peers=dict.fromkeys(peer_hashes, frozenset({"payroll"})),
         canary_keys=tuple(draw(st.lists(hashes, unique=True, max_size=2))),
         invalid_peer_key_count=draw(st.sampled_from((0, 3))),
         request=draw(st.none() | st.none() | operator_requests),

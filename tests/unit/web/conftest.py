@@ -1,4 +1,4 @@
-"""The time by which a sample fleet is judged."""
+"""A clock set to the time that the sample fleets are built around."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a page holds, by the standard library's parser: elements with their attributes and text."""
+"""Parses an HTML page into elements with attributes and text, using the standard library."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ VOID = {"meta", "link", "img", "input", "rect", "line"}
 
 @dataclass(slots=True)
 class Element:
-    """One element.
+    """An HTML element.
 
     Attributes:
-        tag: its name.
-        attributes: by name.
-        parts: all text inside, as it came; `text` has it in one line.
-        closed: whether its end was met.
+        tag: the tag name.
+        attributes: the attribute values, by name.
+        parts: the text fragments inside the element. `text` joins them into one line.
+        closed: whether the end tag was found.
     """
 
     tag: str
@@ -35,33 +35,33 @@ class Element:
 
 @dataclass
 class Page(HTMLParser):
-    """A parsed page."""
+    """A parsed page. `errors` lists the tags that are not balanced."""
 
     source: str
     elements: list[Element] = field(default_factory=list)
-    mistakes: list[str] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         super().__init__(convert_charrefs=True)
         self._open: list[Element] = []
         self.feed(self.source)
         self.close()
-        self.mistakes += [f"<{each.tag}> is not closed" for each in self._open]
+        self.errors += [f"<{element.tag}> is not closed" for element in self._open]
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         element = Element(tag, {name: value or "" for name, value in attrs})
         self.elements.append(element)
         if tag not in VOID:
             self._open.append(element)
-        for each in self._open:
-            each.parts.append(" ")
+        for ancestor in self._open:
+            ancestor.parts.append(" ")
 
     def handle_startendtag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         self.elements.append(Element(tag, {name: value or "" for name, value in attrs}))
 
     def handle_endtag(self, tag: str) -> None:
         if not self._open or self._open[-1].tag != tag:
-            self.mistakes.append(f"</{tag}> closes nothing that is open")
+            self.errors.append(f"</{tag}> closes nothing that is open")
             return
         self._open.pop().closed = True
 
@@ -70,10 +70,10 @@ class Page(HTMLParser):
             element.parts.append(data)
 
     def all(self, tag: str, name: str = "") -> list[Element]:
-        """Every element of a tag, with a class where one is given."""
+        """Return all elements with the tag and, if `name` is given, with that class."""
         return [e for e in self.elements if e.tag == tag and (not name or name in e.classes)]
 
     def one(self, tag: str, name: str = "") -> Element:
-        """The one element of a tag."""
-        (found,) = self.all(tag, name)
-        return found
+        """Return the only element that `all` finds."""
+        (element,) = self.all(tag, name)
+        return element

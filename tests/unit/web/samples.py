@@ -1,4 +1,4 @@
-"""A fleet to be shown: targets in every state, each planned by the planner itself."""
+"""Sample fleets for the web tests: targets in every state, with plans from the real planner."""
 
 from __future__ import annotations
 
@@ -51,19 +51,19 @@ PARTS = ("api", "worker", "batch", "chat", "eval", "gateway", "summaries", "agen
 
 
 def name_of(number: int) -> str:
-    """A name as teams give them, different for each number."""
+    """Return a realistic target name that is unique for each number."""
     name = f"{TEAMS[number % 8]}-{PARTS[number // 8 % 8]}"
     return name if number < 64 else f"{name}-{number // 64 + 1}"
 
 
 def digest(text: str) -> str:
-    """A hash that looks like a key's."""
+    """Return a SHA-256 digest to use as a key hash."""
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 @dataclass(slots=True)
 class Sample:
-    """Targets, and how the last look at each went."""
+    """Targets (`made`) and the last reconcile report of each (`told`), by target name."""
 
     made: dict[str, Target] = field(default_factory=dict)
     told: dict[str, ReconcileReport] = field(default_factory=dict)
@@ -77,56 +77,56 @@ class Sample:
         hanging: bool = False,
         paused: float = 0.0,
         instance: str = "prod",
-        **more: Any,
+        **overrides: Any,
     ) -> DaemonState:
-        """The state of a daemon that has been running for nine days."""
+        """Build the state of a daemon that has been running these targets for nine days."""
         daemon = SimpleNamespace(workers=8, heartbeat=timedelta(seconds=15))
         sha256, targets = digest("configuration"), tuple(self.made.values())
         config = SimpleNamespace(instance=instance, sha256=sha256, targets=targets, daemon=daemon)
-        table, progress, gate = (
+        registry, watchdog, rate_limiter = (
             TargetRegistry(targets),
             ActivityTracker(clock),
             RateLimiter(clock, 60),
         )
         for name, report in self.told.items():
-            table.record_report(self.made[name], report, HOUR)
+            registry.record_report(self.made[name], report, HOUR)
         if key_refused is not None:
-            gate.block_writes(key_refused)
-        gate.throttle(paused)
+            rate_limiter.block_writes(key_refused)
+        rate_limiter.throttle(paused)
         if hanging:
             late = ThreadActivity("worker-1", "billing-api", "openrouter.create", 0.0, -1.0)
-            progress._activities[0] = late
+            watchdog._activities[0] = late
         state = DaemonState(
             config=cast("Config", config),
             holder="rotator-7f9c-1-5d2a0c9e",
             clock=clock,
-            registry=table,
-            watchdog=progress,
+            registry=registry,
+            watchdog=watchdog,
             started_at=NOW - 9 * DAY,
             config_at=NOW - 9 * DAY,
-            context=cast("Context", SimpleNamespace(fleet=Fleet(), rate_limiter=gate))
+            context=cast("Context", SimpleNamespace(fleet=Fleet(), rate_limiter=rate_limiter))
             if ready
             else None,
             heartbeat_at=clock.monotonic() - 4.0,
             resynced_at=NOW - 21 * MINUTE,
         )
-        for name, value in more.items():
+        for name, value in overrides.items():
             setattr(state, name, value)
         return state
 
     def add(self, snapshot: Snapshot, at: datetime = NOW) -> None:
-        """Add a target by what was observed of it."""
-        chosen = plan(snapshot, at)
-        self.note(snapshot, chosen, at)
+        """Add the snapshot's target, with the plan that the planner computes for it."""
+        planned = plan(snapshot, at)
+        self.add_planned(snapshot, planned, at)
 
-    def note(self, snapshot: Snapshot, chosen: Plan, at: datetime = NOW) -> None:
-        """Add a target by what was observed of it and what was planned."""
-        book = snapshot.observed_ledger.ledger
+    def add_planned(self, snapshot: Snapshot, planned: Plan, at: datetime = NOW) -> None:
+        """Add the snapshot's target, with the given plan."""
+        ledger = snapshot.observed_ledger.ledger
         name = snapshot.target.name
         self.made[name] = snapshot.target
-        failure = book.failure if book is not None else None
+        failure = ledger.failure if ledger is not None else None
         self.told[name] = ReconcileReport(
-            snapshot.target, at, chosen, snapshot, (), failure, chosen.wake_at
+            snapshot.target, at, planned, snapshot, (), failure, planned.wake_at
         )
 
     def unreachable(self, target: Target, detail: str, at: datetime = NOW) -> None:
@@ -137,7 +137,7 @@ class Sample:
 
 
 def healthy_snapshot(number: int, *, age: timedelta | None = None) -> Snapshot:
-    """A target in order, with a predecessor in some stage or with none."""
+    """Build a healthy target. Its key's age decides whether it has an old key, and its stage."""
     name = name_of(number)
     age = age if age is not None else timedelta(hours=(number * 37) % 690 + 3)
     target = Target(
@@ -145,12 +145,19 @@ def healthy_snapshot(number: int, *, age: timedelta | None = None) -> Snapshot:
         SecretRef(f"secret/apps/{name.replace('-', '/', 1)}", "OPENROUTER_API_KEY"),
         builders.policy(max_age=45 * DAY),
     )
-    born = NOW - age
+    created_at = NOW - age
     served: ServedKey = builders.served(
-        digest(name), minted_at=born, claimed_at=born, published_at=born, due_from=born
+        digest(name),
+        minted_at=created_at,
+        claimed_at=created_at,
+        published_at=created_at,
+        due_from=created_at,
     )
     old = builders.retiring(
-        digest(f"{name} before"), since=born, minted_at=born - 30 * DAY, secret=target.secret
+        digest(f"{name} before"),
+        since=created_at,
+        minted_at=created_at - 30 * DAY,
+        secret=target.secret,
     )
     retiring: tuple[RetiringKey, ...] = ()
     if age < DAY:
@@ -159,23 +166,23 @@ def healthy_snapshot(number: int, *, age: timedelta | None = None) -> Snapshot:
         used = NOW - 20 * MINUTE
         retiring = (replace(old, looked_at=NOW - 5 * MINUTE, last_used_at=used),)
     elif age < 5 * DAY:
-        retiring = (replace(old, disabled_at=born + DAY + HOUR, disable_claimed=True),)
-    book = builders.ledger(
+        retiring = (replace(old, disabled_at=created_at + DAY + HOUR, disable_claimed=True),)
+    ledger = builders.ledger(
         secret=target.secret,
         served=served,
         retiring=retiring,
         policy=RetirementPolicy.from_policy(target.policy),
     )
-    return builders.snapshot(book, target=target, secret=builders.observed_secret())
+    return builders.snapshot(ledger, target=target, secret=builders.observed_secret())
 
 
 def _with_ledger(snapshot: Snapshot, **changes: object) -> Snapshot:
-    book = replace(snapshot.ledger, **changes)  # type: ignore[arg-type]
-    return replace(snapshot, observed_ledger=replace(snapshot.observed_ledger, ledger=book))
+    ledger = replace(snapshot.ledger, **changes)  # type: ignore[arg-type]
+    return replace(snapshot, observed_ledger=replace(snapshot.observed_ledger, ledger=ledger))
 
 
 def add_unhealthy_target(sample: Sample, number: int) -> None:
-    """Add a target with which something is wrong; what it is goes round."""
+    """Add a target that has one of seven problems, chosen by `number`."""
     snapshot = healthy_snapshot(number)
     name = snapshot.target.name
     match number % 7:
@@ -211,18 +218,18 @@ def add_unhealthy_target(sample: Sample, number: int) -> None:
             )
             sample.add(_with_ledger(late, failure=failure))
         case 5:
-            chosen = plan(snapshot, NOW)
-            found = Finding(Reason.WRONG_ACCOUNT, "", snapshot.ledger.served.hash)  # type: ignore[union-attr]
-            sample.note(snapshot, replace(chosen, findings=(*chosen.findings, found)))
+            planned = plan(snapshot, NOW)
+            finding = Finding(Reason.WRONG_ACCOUNT, "", snapshot.ledger.served.hash)  # type: ignore[union-attr]
+            sample.add_planned(snapshot, replace(planned, findings=(*planned.findings, finding)))
         case _:
-            trouble = ObservedLedger(
+            unreadable = ObservedLedger(
                 9, NOW - HOUR, None, Reason.LEDGER_UNREADABLE, "line 1: not a JSON document"
             )
-            sample.add(replace(snapshot, observed_ledger=trouble))
+            sample.add(replace(snapshot, observed_ledger=unreadable))
 
 
 def fleet(count: int, *, bad: int = 0, busy: bool = False) -> Sample:
-    """A fleet of so many targets, of which some are wrong."""
+    """Build `count` targets, of which the first `bad` are unhealthy. `busy` puts some on hold."""
     sample = Sample()
     for number in range(count):
         if number < bad:
@@ -236,7 +243,7 @@ def fleet(count: int, *, bad: int = 0, busy: bool = False) -> Sample:
 
 
 class Sink:
-    """An audit sink that takes everything, until it is told not to."""
+    """An audit sink that accepts every event, or raises `broken` if that is set."""
 
     def __init__(self) -> None:
         self.broken: Exception | None = None
@@ -257,41 +264,47 @@ class Sink:
 
 
 def sample_recorder(clock: FakeClock, sink: Sink | None = None) -> AuditRecorder:
-    """A recorder that has heard a day's work."""
-    trail = AuditRecorder(sink or Sink(), clock)
+    """Return an audit recorder that has recorded a typical day's events."""
+    recorder = AuditRecorder(sink or Sink(), clock)
     done: Any = {"phase": Phase.OUTCOME, "result": Result.DONE}
     start = ProcessStart(
         op="a/start", version="1.0.0", holder="rotator-7f9c-1-5d2a0c9e", mode="run",
         config_sha256=digest("configuration"), **done,
     )  # fmt: skip
-    trail.append(start)
-    trail.append(Resync(op="b/resync", keys=57, served=30, orphans=0, foreign=2, **done))
+    recorder.append(start)
+    recorder.append(Resync(op="b/resync", keys=57, served=30, orphans=0, foreign=2, **done))
     for number in range(3):
         name, key = name_of(number), digest(name_of(number))
-        about: Any = {"target": name, "key_hash": key, "reason": "every"}
-        trail.append(LedgerChange(op="c/claim", change="claim", base_version=4, **about, **done))
-        trail.append(KeyCreate(op="c/mint", key_name="prod", **about, **done))
-        trail.append(
-            SecretPublish(op="c/p", path="secret/a", field="K", base_version=3, **about, **done)
+        key_fields: Any = {"target": name, "key_hash": key, "reason": "every"}
+        recorder.append(
+            LedgerChange(op="c/claim", change="claim", base_version=4, **key_fields, **done)
         )
-        trail.append(LedgerChange(op="c/pr", change="promote", base_version=5, **about, **done))
-    trail.append(
+        recorder.append(KeyCreate(op="c/mint", key_name="prod", **key_fields, **done))
+        recorder.append(
+            SecretPublish(
+                op="c/p", path="secret/a", field="K", base_version=3, **key_fields, **done
+            )
+        )
+        recorder.append(
+            LedgerChange(op="c/pr", change="promote", base_version=5, **key_fields, **done)
+        )
+    recorder.append(
         KeyDisable(
             op="d/d", phase=Phase.OUTCOME, result=Result.FAILED, target=name_of(1),
             key_hash=digest("x"), error="503 from OpenRouter",
         )
     )  # fmt: skip
-    trail.append(
+    recorder.append(
         TargetAttention(
             op="e/attention", phase=Phase.OUTCOME, result=Result.FOUND, target=name_of(0),
             reason="foreign_value", detail="The field holds a value that no key explains.",
         )
     )  # fmt: skip
-    return trail
+    return recorder
 
 
 def app(
     sample: Sample, clock: FakeClock, *, host: str = "127.0.0.1", page: bool = True, **state: Any
 ) -> WebApp:
-    """What serves a sample, with some values of the state set."""
+    """Build the web app for a sample. Extra keyword arguments are passed to `Sample.state`."""
     return WebApp(sample.state(clock, **state), sample_recorder(clock), host=host, page=page)

@@ -221,7 +221,9 @@ def test_odd_names_do_not_break_the_format(clock: FakeClock) -> None:
     snapshot = healthy_snapshot(0)
     odd = replace(snapshot.target, name='a"b\\c\nd')
     found = Finding(Reason.WRONG_ACCOUNT)
-    sample.note(replace(snapshot, target=odd), replace(plan(snapshot, NOW), findings=(found,)))
+    sample.add_planned(
+        replace(snapshot, target=odd), replace(plan(snapshot, NOW), findings=(found,))
+    )
     state = sample.state(clock)
     text = MetricsCollector(state, sample_recorder(clock), OverviewCache(state)).render().decode()
     assert 'target="a\\"b\\\\c\\nd"' in text

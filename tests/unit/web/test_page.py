@@ -31,7 +31,7 @@ def asked(whole: WebApp, query: str) -> Page:
     response = whole.respond(WebRequest("GET", "/", query, "localhost:9464"))
     assert response.status == 200
     page = Page(response.body.decode())
-    assert page.mistakes == []
+    assert page.errors == []
     return page
 
 
@@ -257,7 +257,7 @@ def test_whatever_stands_in_names_and_messages_is_text(clock: FakeClock) -> None
         snapshot, target=replace(snapshot.target, secret=SecretRef(f"secret/{evil}", evil))
     )
     found = Finding(Reason.WRONG_ACCOUNT, evil)
-    sample.note(snapshot, replace(plan(snapshot, NOW), findings=(found,)))
+    sample.add_planned(snapshot, replace(plan(snapshot, NOW), findings=(found,)))
     told = {"instance": evil, "reload_error": evil}
     page = shown(sample, clock, "q=%22%3E%3Cscript%3E", **told)
     assert page.all("script") == []

@@ -155,7 +155,7 @@ def test_the_password_of_a_proxy_comes_by_reference(
         services = create_runtime(stand.config(), mode="check")
         assert services.issuer.credit() == 3
         services.close()
-        assert proxy.asked[0].headers["proxy-authorization"] == "Basic bWU6d29yZA=="
+        assert proxy.requests[0].headers["proxy-authorization"] == "Basic bWU6d29yZA=="
 
 
 def test_an_approle_logs_in(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""A trail in a temporary file, with a clock that moves by one second at each look."""
+"""Fixtures: an audit trail in a temporary file, and a clock that advances on every read."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Events and helpers that the tests of the audit trail share."""
+"""Sample events and helpers shared by the audit trail tests."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ NEW = "a0" * 32
 
 
 class TickingClock:
-    """Moves by one second whenever the time is asked; sleeping moves the monotonic clock."""
+    """A clock that advances one second per `now()` call. `sleep()` advances monotonic time."""
 
     def __init__(self, now: datetime = START) -> None:
         self.time = now
@@ -93,7 +93,7 @@ def attention_event(detail: str = "The old key is still in use.") -> TargetAtten
 
 
 def seal(torn: bytes) -> TornLineSealed:
-    """What the first release wrote after a line that a crash had cut short."""
+    """Return the event that release 1 wrote after a line that a crash had truncated."""
     return TornLineSealed(
         phase=Phase.OUTCOME,
         op="4be1c0de4be1c0de/seal",
@@ -264,9 +264,9 @@ SAMPLES: tuple[Event, ...] = (
     ),
     seal(b'{"ts":"2026-08-24T03:'),
 )
-"""One event of each type, in the order of the catalogue."""
+"""One event of each type, in the order of the event catalog."""
 
-PROCESS_START = next(each for each in SAMPLES if isinstance(each, ProcessStart))
+PROCESS_START = next(event for event in SAMPLES if isinstance(event, ProcessStart))
 
 HISTORY: tuple[Event, ...] = (
     PROCESS_START,
@@ -281,46 +281,46 @@ HISTORY: tuple[Event, ...] = (
     outcome("c3/disable"),
     settled("c2/disable", Result.FOUND),
 )
-"""A small trail in which everything is in order."""
+"""The events of a small audit trail that passes verification."""
 
 
 def encode_trail(
     events: tuple[Event, ...] = HISTORY, chain: str = "4be1c0de4be1c0de", *, minutes: int = 0
 ) -> bytes:
-    """The bytes of a trail with these events, so many minutes apart."""
-    place, at, lines = ChainPosition(chain, 0, GENESIS_DIGEST), START, b""
+    """Encode the events as one hash chain, with `minutes` plus one second between them."""
+    position, at, lines = ChainPosition(chain, 0, GENESIS_DIGEST), START, b""
     for event in events:
-        line, place = encode_event(event, place, at=at, instance="prod")
+        line, position = encode_event(event, position, at=at, instance="prod")
         at += timedelta(minutes=minutes, seconds=1)
         lines += line + b"\n"
     return lines
 
 
 def lines_of(data: bytes) -> list[bytes]:
-    """The lines of some bytes, with their newlines, as an open file gives them."""
+    """Split bytes into lines that keep their newlines, as iterating over a file does."""
     return list(io.BytesIO(data))
 
 
 def verify_contents(
     *contents: bytes, heads: tuple[str, ...] = (), recording: bool = False
 ) -> VerificationReport:
-    """The verdict on files of these contents, which are called a, b, c ..."""
+    """Verify files with the given contents. The report names them a, b, c and so on."""
     files = [(chr(ord("a") + i), lines_of(data)) for i, data in enumerate(contents)]
     return verify_audit_trail(files, expected_heads=heads, recording=recording)
 
 
 def verify_paths(*paths: Path) -> VerificationReport:
-    """The verdict on files by their paths, reported by their names."""
-    return verify_contents(*(each.read_bytes() for each in paths))
+    """Verify the files at the given paths. The report names them a, b, c and so on."""
+    return verify_contents(*(path.read_bytes() for path in paths))
 
 
 def records(path: Path) -> list[dict[str, Any]]:
-    """The events of a file."""
+    """Parse each line of an audit file as JSON."""
     return [json.loads(line) for line in path.read_bytes().splitlines()]
 
 
 def append_after(path: Path, data: bytes, event: Event) -> tuple[bytes, str]:
-    """What an append makes of a file with these bytes, as a crash left them, and its head."""
+    """Append an event to a file that contains `data`, and return the new contents and head."""
     path.write_bytes(data)
     trail = FileAuditTrail(path, instance="prod", clock=TickingClock())
     head = trail.append(event)
@@ -329,5 +329,5 @@ def append_after(path: Path, data: bytes, event: Event) -> tuple[bytes, str]:
 
 
 def finding_kinds(report: VerificationReport) -> list[tuple[str, AuditFindingKind]]:
-    """Where something was found, and what."""
-    return [(f"{each.file}:{each.line}", each.kind) for each in report.findings]
+    """Return the location (`file:line`) and the kind of each finding."""
+    return [(f"{finding.file}:{finding.line}", finding.kind) for finding in report.findings]

@@ -1,4 +1,4 @@
-"""The adapter against a server that says what the test wants."""
+"""Fixtures for testing the OpenRouter adapter against a scripted server."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ HASH = hashlib.sha256(PLAINTEXT.encode()).hexdigest()
 
 @dataclass(slots=True)
 class FrozenClock:
-    """A clock that stands still unless a test sets it; `ticks` are monotonic times to come."""
+    """A clock that moves only when a test sets it. `monotonic()` returns `ticks` in order."""
 
     time: datetime = NOW
     ticks: list[float] = field(default_factory=list)
@@ -40,8 +40,8 @@ class FrozenClock:
         self.sleeps.append(seconds)
 
 
-def key_json(key_hash: str = HASH, **other: Any) -> dict[str, Any]:
-    """A key as the API shows it."""
+def key_json(key_hash: str = HASH, **overrides: Any) -> dict[str, Any]:
+    """Return a key object as the API returns it, with the given fields overridden."""
     return {
         "hash": key_hash,
         "name": "a key",
@@ -59,12 +59,12 @@ def key_json(key_hash: str = HASH, **other: Any) -> dict[str, Any]:
         "expires_at": None,
         "creator_user_id": None,
         "workspace_id": "0d4c4f4e-0000-4000-8000-000000000001",
-        **other,
+        **overrides,
     }
 
 
 class Body(httpx.SyncByteStream):
-    """A body as it comes from the network, not read yet."""
+    """A response body that has not been read yet, like one that arrives from the network."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data
@@ -74,7 +74,7 @@ class Body(httpx.SyncByteStream):
 
 
 def mock_response(status: int, value: Any, headers: Any = None) -> httpx.Response:
-    """An answer for httpx's own mock transport."""
+    """Build a response for `httpx.MockTransport`."""
     data = value if isinstance(value, bytes) else json.dumps(value).encode()
     length = {"content-length": str(len(data))}
     return httpx.Response(status, headers={**length, **(headers or {})}, stream=Body(data))
@@ -96,12 +96,12 @@ IssuerFor = Callable[..., OpenRouterIssuer]
 
 @pytest.fixture
 def issuer_for(clock: FrozenClock) -> Iterator[IssuerFor]:
-    """Make adapters that wait for nothing, and close them."""
-    made: list[OpenRouterIssuer] = []
+    """Yield a factory for adapters that retry without a delay, and close them afterwards."""
+    issuers: list[OpenRouterIssuer] = []
 
     def make(url: str, *, transport: Any = None, **settings: Any) -> OpenRouterIssuer:
         settings = {"timeout": timedelta(seconds=10), "retry_wait": timedelta(0), **settings}
-        made.append(
+        issuers.append(
             OpenRouterIssuer(
                 OpenRouterSettings(base_url=url, **settings),
                 lambda: Secret(MANAGEMENT),
@@ -109,10 +109,10 @@ def issuer_for(clock: FrozenClock) -> Iterator[IssuerFor]:
                 transport=transport,
             )
         )
-        return made[-1]
+        return issuers[-1]
 
     yield make
-    for issuer in made:
+    for issuer in issuers:
         issuer.close()
 
 
@@ -122,6 +122,6 @@ def issuer(server: RawServer, issuer_for: IssuerFor) -> OpenRouterIssuer:
 
 
 @pytest.fixture
-def impatient(server: RawServer, issuer_for: IssuerFor) -> OpenRouterIssuer:
-    """The adapter with a time-out of half a second."""
+def short_timeout_issuer(server: RawServer, issuer_for: IssuerFor) -> OpenRouterIssuer:
+    """An adapter with a timeout of half a second."""
     return issuer_for(server.url, timeout=timedelta(seconds=0.5))

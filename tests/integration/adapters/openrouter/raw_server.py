@@ -1,4 +1,4 @@
-"""OpenRouter's side of a call: replies in the order that a test gives, and what was asked."""
+"""A scripted stand-in for OpenRouter that sends prepared replies and records the requests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.loopback import Loopback, Message, Reply, head, raw, read_mes
 
 @dataclass(frozen=True, slots=True)
 class RecordedRequest:
-    """A request as it arrived."""
+    """A request that the server received."""
 
     method: str
     path: str
@@ -30,7 +30,7 @@ class RecordedRequest:
 
 
 def send_response(status: int, body: Any = None, headers: Mapping[str, str] | None = None) -> Reply:
-    """Send a whole answer; a str or bytes is sent as it stands, anything else as JSON."""
+    """Send a complete response. A str or bytes body is sent as is, anything else as JSON."""
     data = body if isinstance(body, bytes) else b""
     if isinstance(body, str):
         data = body.encode()
@@ -45,7 +45,7 @@ def send_response(status: int, body: Any = None, headers: Mapping[str, str] | No
 def error(
     status: int, message: str = "No.", headers: Mapping[str, str] | None = None, **metadata: Any
 ) -> Reply:
-    """Send an error in the API's own shape."""
+    """Send an error in OpenRouter's error format."""
     body: dict[str, Any] = {"error": {"code": status, "message": message}}
     if metadata:
         body["error"]["metadata"] = metadata
@@ -53,30 +53,31 @@ def error(
 
 
 def page(status: int, headers: Mapping[str, str] | None = None) -> Reply:
-    """Send a page of HTML, as a proxy in between does."""
+    """Send an HTML error page, as an intermediate proxy would."""
     return send_response(
         status, "<html><h1>Oh no</h1></html>", {"content-type": "text/html", **(headers or {})}
     )
 
 
 def truncated(status: int, body: Any) -> Reply:
-    """Announce a body, send all but its last bytes, and close."""
+    """Declare the full Content-Length, omit the last bytes of the body, and close."""
     data = json.dumps(body).encode()
     return raw(head(status, {"content-length": str(len(data))}) + data[:-5])
 
 
 def reset() -> Reply:
+    """Reset the connection without sending a response."""
     return raw(b"", reset=True)
 
 
 @dataclass(slots=True)
 class RawServer(Loopback):
-    """Replies in the order given; the last one again and again."""
+    """Sends `replies` in order, and repeats the last reply for all further requests."""
 
     replies: list[Reply] = field(default_factory=list)
-    asked: list[RecordedRequest] = field(default_factory=list)
+    requests: list[RecordedRequest] = field(default_factory=list)
     tls: ssl.SSLContext | None = None
-    _news: threading.Condition = field(default_factory=threading.Condition)
+    _request_arrived: threading.Condition = field(default_factory=threading.Condition)
 
     @property
     def url(self) -> str:
@@ -84,30 +85,33 @@ class RawServer(Loopback):
 
     @property
     def calls(self) -> list[str]:
-        """What was asked so far, as "GET /keys"."""
-        return [asked.call for asked in self.asked]
+        """The requests received so far, each in the form ``GET /keys``."""
+        return [request.call for request in self.requests]
 
-    def heard(self, count: int) -> list[str]:
-        """The same, once so many requests were read: a caller may give up before the server reads."""
-        with self._news:
-            self._news.wait_for(lambda: len(self.asked) >= count, timeout=30)
+    def wait_for_calls(self, count: int) -> list[str]:
+        """Wait until `count` requests have arrived, and return `calls`.
+
+        A client that times out can return before the server has read its request.
+        """
+        with self._request_arrived:
+            self._request_arrived.wait_for(lambda: len(self.requests) >= count, timeout=30)
         return self.calls
 
     def will(self, *replies: Reply) -> None:
-        """Forget what was asked, and reply like this from now on."""
+        """Replace the scripted replies and clear the recorded requests."""
         self.replies = list(replies)
-        self.asked.clear()
+        self.requests.clear()
 
     def serve(self, connection: socket.socket) -> None:
-        with self._wrapped(connection) as whole:
-            message = read_message(whole)
+        with self._wrapped(connection) as stream:
+            message = read_message(stream)
             if message is None:
                 return
-            with self._news:
-                self.asked.append(_parse_request(message))
+            with self._request_arrived:
+                self.requests.append(_parse_request(message))
                 reply = self.replies.pop(0) if len(self.replies) > 1 else self.replies[0]
-                self._news.notify_all()
-            reply(self, whole)
+                self._request_arrived.notify_all()
+            reply(self, stream)
 
     def _wrapped(self, connection: socket.socket) -> socket.socket:
         if self.tls is None:

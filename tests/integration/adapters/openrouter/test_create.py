@@ -67,7 +67,7 @@ def test_what_is_sent_is_complete_and_strict(server: RawServer, issuer: OpenRout
         )
     )
     issuer.create(NEW)
-    full, bare = server.asked
+    full, bare = server.requests
     assert full.body == {
         "name": "rotator:x",
         "limit": 0.0,
@@ -232,12 +232,12 @@ SLOW: dict[str, Reply] = {
 
 @pytest.mark.parametrize("slow", SLOW)
 def test_a_timed_out_create_is_reported_as_unknown_and_never_sent_again(
-    server: RawServer, impatient: OpenRouterIssuer, slow: str
+    server: RawServer, short_timeout_issuer: OpenRouterIssuer, slow: str
 ) -> None:
     server.will(SLOW[slow])
     with pytest.raises(OutcomeUnknownError):
-        impatient.create(NEW)
-    assert server.heard(1) == ["POST /keys"]
+        short_timeout_issuer.create(NEW)
+    assert server.wait_for_calls(1) == ["POST /keys"]
 
 
 def test_a_create_that_finds_nobody_listening_was_not_sent(issuer_for: IssuerFor) -> None:

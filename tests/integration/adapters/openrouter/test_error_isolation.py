@@ -313,7 +313,7 @@ def test_a_configured_proxy_is_used(server: RawServer, issuer_for: IssuerFor) ->
     proxy = server.url.removesuffix("/api/v1")
     issuer = issuer_for("http://127.0.0.1:9/api/v1", proxy=lambda: proxy)
     assert issuer.get(HASH) is not None
-    assert server.asked[0].headers["host"] == "127.0.0.1:9"
+    assert server.requests[0].headers["host"] == "127.0.0.1:9"
 
 
 JSON = st.recursive(

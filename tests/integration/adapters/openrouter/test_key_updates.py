@@ -50,14 +50,14 @@ def test_a_clean_disable_needs_no_read(server: RawServer, issuer: OpenRouterIssu
     server.will(OFF)
     assert issuer.set_disabled(HASH, True).disabled is True
     assert server.calls == [PATCH]
-    assert server.asked[0].body == {"disabled": True}
+    assert server.requests[0].body == {"disabled": True}
 
 
 def test_a_clean_enable_needs_no_read(server: RawServer, issuer: OpenRouterIssuer) -> None:
     server.will(ON)
     assert issuer.set_disabled(HASH, False).disabled is False
     assert server.calls == [PATCH]
-    assert server.asked[0].body == {"disabled": False}
+    assert server.requests[0].body == {"disabled": False}
 
 
 SETTLED_AS_DONE: dict[str, list[Reply]] = {
@@ -192,7 +192,7 @@ def test_a_rate_limit_goes_back_at_once_with_its_delay(
 ) -> None:
     server.will(error(429, headers={"retry-after": "30"}))
     for call, arguments in ((issuer.set_disabled, (HASH, True)), (issuer.delete, (HASH,))):
-        server.asked.clear()
+        server.requests.clear()
         with pytest.raises(TransientError) as caught:
             call(*arguments)
         assert (caught.value.retry_after, caught.value.pauses_writes) == (30.0, True)
@@ -236,12 +236,12 @@ def test_quick_retries_end_with_the_time_out(
 
 
 def test_a_change_that_times_out_is_settled_by_a_read(
-    server: RawServer, impatient: OpenRouterIssuer, clock: FrozenClock
+    server: RawServer, short_timeout_issuer: OpenRouterIssuer, clock: FrozenClock
 ) -> None:
     server.will(silence())
     clock.ticks = [0.0, 1.0, 0.0, 1.0]  # no time is left for a second try of either
-    assert outcome(impatient.delete, HASH) is OutcomeUnknownError
-    assert server.heard(2) == [DELETE, GET]
+    assert outcome(short_timeout_issuer.delete, HASH) is OutcomeUnknownError
+    assert server.wait_for_calls(2) == [DELETE, GET]
 
 
 @pytest.mark.parametrize("text", ["", "ab", "AB" * 32, "../keys", "ab" * 32 + "\n", "é" * 64])

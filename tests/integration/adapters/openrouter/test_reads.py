@@ -275,11 +275,11 @@ def test_a_long_delay_goes_back_to_the_caller(server: RawServer, issuer: OpenRou
 
 
 def test_an_answer_that_drips_does_not_outlast_the_time_out(
-    server: RawServer, impatient: OpenRouterIssuer
+    server: RawServer, short_timeout_issuer: OpenRouterIssuer
 ) -> None:
     server.will(drip(head(200, {"content-length": "1000000"}), b" "))
     with pytest.raises(TransientError):
-        impatient.get(HASH)
+        short_timeout_issuer.get(HASH)
 
 
 OWN = {"label": "sk-or-v1-0e6...c96", "is_management_key": False, "expires_at": None}
@@ -298,7 +298,7 @@ def test_a_key_is_asked_about_itself_with_itself(
     assert caller.is_management_key is False
     assert caller.expires_at == datetime(2026, 6, 1, tzinfo=UTC)
     assert server.calls == ["GET /key"]
-    assert server.asked[0].headers["authorization"] == f"Bearer {PLAINTEXT}"
+    assert server.requests[0].headers["authorization"] == f"Bearer {PLAINTEXT}"
 
 
 def test_the_management_key_is_asked_about_itself(
@@ -306,7 +306,7 @@ def test_the_management_key_is_asked_about_itself(
 ) -> None:
     server.will(own(is_management_key=True, label="sk-or-mgmt-123...456"))
     assert issuer.whoami_management().is_management_key is True
-    assert server.asked[0].headers["authorization"] == f"Bearer {MANAGEMENT}"
+    assert server.requests[0].headers["authorization"] == f"Bearer {MANAGEMENT}"
 
 
 def test_a_caller_whose_kind_is_not_told_is_taken_for_what_it_is_used_as(

@@ -55,7 +55,7 @@ def test_an_answer_that_drips_does_not_outlast_the_time_out_over_tls_either(
     issuer = issuer_for(tls_server.url, ca_cert=CERTIFICATE, timeout=timedelta(seconds=1))
     with pytest.raises(OutcomeUnknownError):
         issuer.create(NEW)
-    assert tls_server.heard(1) == ["POST /keys"]
+    assert tls_server.wait_for_calls(1) == ["POST /keys"]
 
 
 @pytest.mark.parametrize("certificate", [CERTIFICATE, None])

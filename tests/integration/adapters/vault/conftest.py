@@ -1,4 +1,4 @@
-"""The adapter against a server that says what the test wants, and against the real Vault."""
+"""Fixtures for testing the Vault adapter against a scripted server and against a real Vault."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ VALUE = "sk-or-v1-CANARYvalueCANARY"
 
 
 class ManualClock:
-    """A clock whose monotonic time moves only when a test moves it."""
+    """A clock whose monotonic time advances only when a test sets `seconds`."""
 
     def __init__(self) -> None:
         self.seconds = 1000.0
@@ -41,7 +41,7 @@ Connect = Callable[..., VaultClient]
 
 @pytest.fixture
 def connect(monkeypatch: pytest.MonkeyPatch) -> Iterator[Connect]:
-    """Makes clients, which renew their token as late as any does, and closes them in the end."""
+    """Yield a factory for clients that renew tokens without jitter, and close them afterwards."""
     monkeypatch.setattr("rotator.adapters.vault.token.RENEW_JITTER_FRACTION", 0.0)
     clients: list[VaultClient] = []
 
@@ -75,13 +75,13 @@ def vault() -> Iterator[RawVault]:
 
 @pytest.fixture
 def store(vault: RawVault, connect: Connect) -> VaultSecretStore:
-    """A store on the scripted server, with a short patience."""
+    """A secret store on the scripted server, with a timeout of one second."""
     return VaultSecretStore(connect(vault.address, timeout=1.0))
 
 
 @pytest.fixture
 def root(real_vault: VaultServer) -> Iterator[hvac.Client]:
-    """A person with all rights at the real Vault."""
+    """An hvac client for the real Vault, authenticated with the root token."""
     client = hvac.Client(url=real_vault.address, token=real_vault.root_token)
     yield client
     client.adapter.close()

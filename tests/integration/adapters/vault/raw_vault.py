@@ -1,4 +1,4 @@
-"""A loopback server that talks as Vault does, except where a test wants other bytes said."""
+"""A scripted stand-in for Vault: a loopback server whose replies a test can set byte by byte."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CREATED = "2026-03-04T11:59:59.123456789Z"
 
 
 class RecordedRequest(Message):
-    """A request as Vault would read it."""
+    """A request that the server received, with its path decoded as Vault would."""
 
     __slots__ = ()
 
@@ -27,41 +27,41 @@ class RecordedRequest(Message):
 
     @property
     def call(self) -> str:
-        """Such as ``GET secret/data/a?version=2``."""
+        """The method, path and query, such as ``GET secret/data/a?version=2``."""
         query = urlsplit(self.target).query
         return f"{self.method} {self.path}" + (f"?{query}" if query else "")
 
 
 def send_response(status: int, body: Any = None, **headers: str | None) -> Reply:
-    """Send a whole answer; bytes are sent as they are, anything else as JSON.
+    """Send a complete response. A bytes body is sent as is, anything else as JSON.
 
-    Headers are named with underscores; None leaves one out.
+    Write header names with underscores. A value of None omits the header.
     """
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
-    named = {
+    all_headers = {
         "Date": DATE,
         "Content-Type": "application/json",
         "Content-Length": str(len(data)),
         "Connection": "close",
         **{name.replace("_", "-").title(): value for name, value in headers.items()},
     }
-    return raw(head(status, {n: v for n, v in named.items() if v is not None}) + data)
+    return raw(head(status, {n: v for n, v in all_headers.items() if v is not None}) + data)
 
 
 def errors(status: int, *messages: str, **headers: str | None) -> Reply:
-    """Refuse as Vault does."""
+    """Send an error in Vault's error format."""
     return send_response(status, {"errors": list(messages)}, **headers)
 
 
 def page(status: int, **headers: str | None) -> Reply:
-    """Send a page of HTML, as a proxy in between does."""
+    """Send an HTML error page, as an intermediate proxy would."""
     return send_response(
         status, b"<html><h1>Oh no</h1></html>", content_type="text/html", **headers
     )
 
 
 def value(version: int, data: Mapping[str, Any] | None, **headers: str | None) -> Reply:
-    """Send one version of a secret; without data it is a deleted one."""
+    """Send one version of a secret. If `data` is None, the version is deleted."""
     metadata = {
         "version": version,
         "created_time": CREATED,
@@ -74,21 +74,21 @@ def value(version: int, data: Mapping[str, Any] | None, **headers: str | None) -
 
 
 def written(version: int, **headers: str | None) -> Reply:
-    """Confirm a write."""
+    """Acknowledge a write that created `version`."""
     return send_response(200, {"data": {"version": version, "created_time": CREATED}}, **headers)
 
 
 def truncated(status: int, body: Any) -> Reply:
-    """Announce a body, send all but its last bytes, and close."""
+    """Declare the full Content-Length, omit the last bytes of the body, and close."""
     data = json.dumps(body).encode()
     return raw(head(status, {"Date": DATE, "Content-Length": str(len(data))}) + data[:-5])
 
 
-def default_reply(asked: RecordedRequest) -> Reply:
-    """What a Vault with KV v2 at ``secret/`` and a valid token says to what goes before a call."""
-    if asked.path == "auth/token/lookup-self":
+def default_reply(request: RecordedRequest) -> Reply:
+    """Reply to token and mount lookups like a Vault with KV v2 at ``secret/``, else with 404."""
+    if request.path == "auth/token/lookup-self":
         return send_response(200, {"data": {"ttl": 0, "renewable": False, "policies": ["rotator"]}})
-    if asked.path.startswith("sys/internal/ui/mounts/"):
+    if request.path.startswith("sys/internal/ui/mounts/"):
         return send_response(
             200, {"data": {"path": "secret/", "type": "kv", "options": {"version": "2"}}}
         )
@@ -97,15 +97,16 @@ def default_reply(asked: RecordedRequest) -> Reply:
 
 @dataclass(slots=True)
 class RawVault(Loopback):
-    """Answers as `usual`, but from `replies` in their order to all that `scripted` matches.
+    """Sends `replies` in order to requests that `scripted` matches, `default_reply` to others.
 
-    The last reply is given again and again. With `respond`, that decides instead.
+    The last reply is repeated for all further requests. If `respond` is set, it chooses the reply
+    to every request instead.
     """
 
     replies: list[Reply] = field(default_factory=list)
-    scripted: Callable[[RecordedRequest], bool] = lambda asked: asked.path.startswith("secret/")
+    scripted: Callable[[RecordedRequest], bool] = lambda request: request.path.startswith("secret/")
     respond: Callable[[RecordedRequest], Reply] | None = None
-    asked: list[RecordedRequest] = field(default_factory=list)
+    requests: list[RecordedRequest] = field(default_factory=list)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     @property
@@ -114,28 +115,28 @@ class RawVault(Loopback):
 
     @property
     def calls(self) -> list[str]:
-        """What was asked of the script so far."""
-        return [asked.call for asked in self.asked if self.scripted(asked)]
+        """The requests received so far that `scripted` matches."""
+        return [request.call for request in self.requests if self.scripted(request)]
 
     def will(self, *replies: Reply) -> None:
-        """Forget what was asked, and reply like this from now on."""
+        """Replace the scripted replies and clear the recorded requests."""
         self.replies = list(replies)
-        self.asked.clear()
+        self.requests.clear()
 
     def serve(self, connection: socket.socket) -> None:
         with connection:
             message = read_message(connection)
             if message is None:
                 return
-            asked = RecordedRequest(message.method, message.target, message.headers, message.body)
+            request = RecordedRequest(message.method, message.target, message.headers, message.body)
             with self._lock:
-                self.asked.append(asked)
+                self.requests.append(request)
                 if self.respond is not None:
-                    reply = self.respond(asked)
-                elif not self.scripted(asked) or not self.replies:
-                    reply = default_reply(asked)
+                    reply = self.respond(request)
+                elif not self.scripted(request) or not self.replies:
+                    reply = default_reply(request)
                 else:
                     reply = self.replies.pop(0) if len(self.replies) > 1 else self.replies[0]
             reply(self, connection)
-            # Without this, closing with unread bytes resets the connection and eats the answer.
+            # Otherwise, closing with unread bytes resets the connection and drops the response.
             connection.shutdown(socket.SHUT_WR)

@@ -124,7 +124,7 @@ def test_the_address_of_a_sealed_node_is_tried_last(
 
         monkeypatch.setattr(socket, "getaddrinfo", both)
         assert VaultSecretStore(connect(vault.address)).read("secret/a").version == 0
-        assert len(sealed.asked) == 1
+        assert len(sealed.requests) == 1
 
 
 def test_a_rejected_write_that_arrives_after_all_is_not_mistaken_for_a_conflict(

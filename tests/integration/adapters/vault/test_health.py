@@ -37,8 +37,8 @@ def test_a_servers_state_is_read_without_a_token(
 ) -> None:
     vault.respond = lambda asked: reply
     assert connect(vault.address).check() == expected
-    assert len(vault.asked) == (MAX_ATTEMPTS if expected.sealed else 1)
-    asked = vault.asked[-1]
+    assert len(vault.requests) == (MAX_ATTEMPTS if expected.sealed else 1)
+    asked = vault.requests[-1]
     assert asked.path == "sys/health"
     assert "sealedcode=200" in asked.target
     assert "x-vault-token" not in asked.headers

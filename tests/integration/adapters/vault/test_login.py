@@ -296,7 +296,7 @@ def test_threads_that_wait_for_one_login_share_its_failure(
     store = VaultSecretStore(connect(vault.address, APPROLE))
     results = race(lambda _: store.read("secret/a"), 8)
     assert [type(result) for result in results] == [TransientError] * 8
-    assert len(vault.asked) < 8
+    assert len(vault.requests) < 8
     vault.respond = tokens.usually
     assert store.read("secret/a").version == 1
 
@@ -414,7 +414,7 @@ def test_a_token_file_that_was_written_anew_is_taken_up_before_the_old_token_is_
 
     def used() -> str:
         store.read("secret/a")
-        return vault.asked[-1].headers["x-vault-token"]
+        return vault.requests[-1].headers["x-vault-token"]
 
     assert used() == "old"
     file.write_text("new")
@@ -423,11 +423,11 @@ def test_a_token_file_that_was_written_anew_is_taken_up_before_the_old_token_is_
     file.write_text("")
     assert used() == "new"
     file.unlink()
-    asked = len(vault.asked)
+    asked = len(vault.requests)
     assert used() == "new"
     file.write_text("old")
     assert used() == "new"
-    assert len(vault.asked) == asked + 2
+    assert len(vault.requests) == asked + 2
     clock.seconds += 11
     assert used() == "old"
 
@@ -465,7 +465,7 @@ def test_a_secret_id_that_was_written_anew_is_logged_in_with(
     store.read("secret/a")
     store.read("secret/a")
     assert tokens.issued == 2
-    logins = [asked.body for asked in vault.asked if asked.path.endswith("/login")]
+    logins = [asked.body for asked in vault.requests if asked.path.endswith("/login")]
     assert [b"CANARYsecond" in body for body in logins] == [False, True]
 
 
@@ -486,8 +486,8 @@ def test_the_namespace_goes_with_a_login_as_with_every_call(
     tokens.renewed = 3600
     VaultSecretStore(client).read("secret/a")
     client.close()
-    assert vault.asked[0].path.endswith("/login")
-    assert {asked.headers["x-vault-namespace"] for asked in vault.asked} == {"team-a/eu"}
+    assert vault.requests[0].path.endswith("/login")
+    assert {asked.headers["x-vault-namespace"] for asked in vault.requests} == {"team-a/eu"}
 
 
 def test_a_token_that_ended_unused_is_replaced_before_the_next_call(
@@ -497,7 +497,7 @@ def test_a_token_that_ended_unused_is_replaced_before_the_next_call(
     store = VaultSecretStore(connect(vault.address, APPROLE, clock=clock))
     store.read("secret/a")
     clock.seconds += 4000
-    vault.asked.clear()
+    vault.requests.clear()
     store.read("secret/a")
     assert vault.calls == ["POST auth/approle/login", "GET secret/data/a"]
 
@@ -577,7 +577,7 @@ def test_a_403_that_is_not_vaults_costs_no_login(
 def test_the_token_goes_into_its_header_and_nowhere_else(vault: RawVault, connect: Connect) -> None:
     vault.will(written(1))
     VaultSecretStore(connect(vault.address)).write("secret/a", SecretFields({"a": "b"}), cas=0)
-    for asked in vault.asked:
+    for asked in vault.requests:
         assert asked.headers["x-vault-token"] == TOKEN
         # No compression, so that an answer's size is known before it is unpacked.
         assert asked.headers["accept-encoding"] == "identity"

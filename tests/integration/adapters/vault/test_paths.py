@@ -71,14 +71,14 @@ def test_an_unusable_path_is_refused_before_anything_is_sent(
         with pytest.raises(RejectedError, match="invalid path") as caught:
             act()
         assert str(caught.value).isprintable()
-    assert vault.asked == []
+    assert vault.requests == []
 
 
 def test_a_ledger_name_cannot_leave_the_state(vault: RawVault, connect: Connect) -> None:
     ledger = VaultLedgerStore(connect(vault.address), "secret/rotator/prod")
     with pytest.raises(RejectedError, match="invalid path"):
         ledger.read("../other/targets/a")
-    assert vault.asked == []
+    assert vault.requests == []
 
 
 @given(st.text(max_size=30))
@@ -199,7 +199,7 @@ def test_an_engine_in_a_namespace_below_ours_is_found(vault: RawVault, named: st
 
 
 def mount_calls(vault: RawVault) -> int:
-    return sum("internal/ui/mounts" in asked.path for asked in vault.asked)
+    return sum("internal/ui/mounts" in asked.path for asked in vault.requests)
 
 
 def test_a_mount_is_asked_for_once_however_many_paths_it_has(
@@ -225,7 +225,7 @@ def test_where_vault_does_not_say_the_first_segment_is_the_mount_for_a_while(
     assert store.read("team/a/kv/x").version == 0
     assert store.read("team/a/kv/y").version == 0
     assert mount_calls(vault) == 1
-    assert vault.asked[-1].path == "team/data/a/kv/y"
+    assert vault.requests[-1].path == "team/data/a/kv/y"
     clock.seconds += 301
     store.read("team/a/kv/y")
     assert mount_calls(vault) == 2

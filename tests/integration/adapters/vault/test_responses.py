@@ -184,7 +184,7 @@ def test_a_redirect_names_where_it_points_and_takes_nothing_there(
         vault.will(send_response(307, b"", location=f"{elsewhere.address}/v1/secret/data/a"))
         with pytest.raises(OutcomeUnknownError):
             store.write("secret/a", FIELDS, cas=0)
-        assert elsewhere.asked == []
+        assert elsewhere.requests == []
     assert vault.calls == ["POST secret/data/a", "GET secret/data/a"]
 
 
@@ -344,7 +344,7 @@ def test_what_is_not_json_is_refused_before_anything_is_sent(
 ) -> None:
     with pytest.raises(RejectedError, match="not JSON"):
         store.write("secret/a", SecretFields(fields), cas=0)
-    assert vault.asked == []
+    assert vault.requests == []
 
 
 def test_a_mount_of_version_1_is_noticed_by_its_answers_where_vault_does_not_name_it(

@@ -220,10 +220,10 @@ def test_nothing_ambient_changes_where_a_call_goes_or_what_it_carries(
             HTTPS_PROXY=proxy.address,
             ALL_PROXY=proxy.address,
         )
-        assert proxy.asked == []
+        assert proxy.requests == []
     assert said == "0"
-    assert vault.asked[-1].path == "secret/data/a"
-    for asked in vault.asked:
+    assert vault.requests[-1].path == "secret/data/a"
+    for asked in vault.requests:
         assert asked.headers["x-vault-token"] == "hvs.given"
         assert "CANARY" not in repr(asked)
         assert "authorization" not in asked.headers
@@ -236,14 +236,14 @@ def test_without_a_token_of_its_own_it_takes_none_from_the_environment(
 ) -> None:
     (tmp_path / ".vault-token").write_text("hvs.fileCANARY")
     probe(vault.address, "", tmp_path, VAULT_TOKEN="hvs.envCANARY")
-    assert "CANARY" not in repr(vault.asked)
+    assert "CANARY" not in repr(vault.requests)
 
 
 def test_cookies_are_not_kept(vault: RawVault, store: VaultSecretStore) -> None:
     vault.will(errors(404, set_cookie="session=CANARY; Path=/"))
     store.read("secret/a")
     store.read("secret/a")
-    assert not [asked for asked in vault.asked if "cookie" in asked.headers]
+    assert not [asked for asked in vault.requests if "cookie" in asked.headers]
 
 
 def test_a_namespace_is_sent_with_every_call(vault: RawVault) -> None:
@@ -261,7 +261,7 @@ def test_a_namespace_is_sent_with_every_call(vault: RawVault) -> None:
     client = VaultClient(VaultSettings(vault.address, namespace="team/a"), login, SystemClock())
     VaultSecretStore(client).read("secret/a")
     client.close()
-    assert {asked.headers.get("x-vault-namespace") for asked in vault.asked} == {"team/a"}
+    assert {asked.headers.get("x-vault-namespace") for asked in vault.requests} == {"team/a"}
 
 
 def test_a_page_that_repeats_the_token_is_not_quoted(

@@ -99,7 +99,7 @@ class Life:
         """Let time pass, disturb the world, and let the planner run until it rests."""
         world = self.world
         world.tick(event.gap)
-        world.demand, world.writes_left = None, None
+        world.request, world.writes_left = None, None
         self.disturb(event)
         with suppress(SimulatedCrash):
             world.run(listing=event.listing)
@@ -114,7 +114,7 @@ class Life:
             case "die":
                 world.writes_left = event.which
             case "die rotating":
-                world.demand = OperatorRequest()
+                world.request = OperatorRequest()
                 world.writes_left = event.which
             case "paste back" if key is not None and seen:
                 world.write_secret(key)
@@ -142,7 +142,7 @@ class Life:
             case "disable by hand" | "enable by hand" if key is not None:
                 off = event.what == "disable by hand"
                 world.keys[key] = replace(world.keys[key], disabled=off)
-                (world.hands_on.add if off else world.hands_on.discard)(key)
+                (world.manually_disabled.add if off else world.manually_disabled.discard)(key)
             case "delete by hand" if key is not None:
                 del world.keys[key]
             case _:
@@ -153,24 +153,24 @@ class Life:
         world = self.world
         match event.what:
             case "rotate":
-                world.demand = OperatorRequest()
+                world.request = OperatorRequest()
             case "compromised":
-                world.demand = OperatorRequest(names_target=False, compromised=True)
+                world.request = OperatorRequest(names_target=False, compromised=True)
             case "emergency":
-                world.demand = OperatorRequest(compromised=True, preempts_claim=True)
+                world.request = OperatorRequest(compromised=True, preempts_claim=True)
             case "roll back" | "roll back and die" if world.ledger and world.ledger.retiring:
                 old = world.ledger.retiring[event.which % len(world.ledger.retiring)]
-                world.demand = OperatorRequest(rollback=RollbackSelection(old.hash))
+                world.request = OperatorRequest(rollback=RollbackSelection(old.hash))
                 if event.what == "roll back and die":
                     world.writes_left = event.which
             case "overwrite foreign":
-                world.demand = OperatorRequest(overwrite_foreign=True)
+                world.request = OperatorRequest(overwrite_foreign=True)
             case "lose ledger":
                 world.write_ledger(None)
-                world.memory_lost = True
+                world.ledger_lost = True
             case "restore ledger" if self.ledgers:
                 world.write_ledger(self.ledgers[-1 - event.which % len(self.ledgers)])
-                world.memory_lost = True
+                world.ledger_lost = True
             case "hold" if world.ledger is not None:
                 world.record(edits.set_hold(Hold(Reason.HELD, "why", "ops", world.now)))
             case "release" if world.ledger is not None:
@@ -228,9 +228,9 @@ def test_whatever_happens_what_is_served_is_enabled_unless_a_person_disabled_it(
     world = lived(story)
     key = world.keys.get(world.value or "")
     # A compromised key that somebody put back stays off, and waits for its successor under a hold.
-    leaked = world.known.served is not None and world.known.served.compromised
-    if key is not None and key.disabled and not world.memory_lost and not leaked:
-        assert key.hash in world.hands_on
+    leaked = world.existing_ledger.served is not None and world.existing_ledger.served.compromised
+    if key is not None and key.disabled and not world.ledger_lost and not leaked:
+        assert key.hash in world.manually_disabled
 
 
 def test_an_undisturbed_year_serves_a_young_key_all_along_and_leaves_nothing_behind() -> None:
@@ -243,6 +243,6 @@ def test_an_undisturbed_year_serves_a_young_key_all_along_and_leaves_nothing_beh
         assert served.created_at is not None
         assert world.now - served.created_at <= 10 * DAY + 6 * HOUR
         assert not served.disabled
-    assert world.done.count("Rotate") == 37
+    assert world.executed.count("Rotate") == 37
     assert len(world.keys) <= 2
-    assert world.done.count("Disable") - world.done.count("Delete") <= 1
+    assert world.executed.count("Disable") - world.executed.count("Delete") <= 1
