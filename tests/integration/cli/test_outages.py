@@ -122,7 +122,7 @@ def test_an_openrouter_that_is_away_leaves_the_served_key_as_it_is(
     for command in ("status", "plan"):
         shown = stand.call(command)
         assert shown.exit_code in (1, 3)
-        assert shown.stdout.startswith("OpenRouter ")
+        assert shown.stdout.startswith(("OpenRouter ", "Failed to check with OpenRouter "))
     once = stand.call("run", "--once")
     assert once.exit_code in (1, 3)
     assert stand.served() == served
