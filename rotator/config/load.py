@@ -32,8 +32,10 @@ from rotator.config.schema import (
     NotifyConfig,
     OpenRouterConfig,
     SecretSource,
+    StoreConfig,
     VaultConfig,
 )
+from rotator.config.store_validation import validate_embedded_store
 from rotator.config.targets import (
     DEFAULT_POLICY_NAME,
     GroupTable,
@@ -58,7 +60,7 @@ _DEEP_KEY_PATTERN = re.compile(
 )
 """Matches a dotted key with too many segments, which `tomllib` parses in quadratic time."""
 
-_ESSENTIAL_KEYS = frozenset({"instance", "openrouter", "vault", "audit"})
+_ESSENTIAL_KEYS = frozenset({"instance", "openrouter", "vault", "store", "audit"})
 """The top-level keys that every command needs. Lenient loading never skips an error in them."""
 
 _TABLES_DROPPED_AS_A_UNIT = frozenset({"target", "group", "hook", "policy"})
@@ -78,7 +80,8 @@ class Config:
 
     Attributes:
         instance: the name of the installation, which is part of the name of every key.
-        vault: the connection to Vault, which stores the secrets and rotator's state.
+        vault: the connection to Vault, or None if the embedded store is used.
+        store: the embedded store, or None if Vault is used.
         http: the settings of the HTTP server, or None if the server is off.
         log: the settings of the log on standard error.
         notify: the notification settings, or None if there is no ``[notify]`` table.
@@ -95,7 +98,7 @@ class Config:
 
     instance: str
     openrouter: OpenRouterConfig
-    vault: VaultConfig
+    vault: VaultConfig | None
     daemon: DaemonConfig
     http: HttpConfig | None
     audit: AuditConfig
@@ -109,6 +112,23 @@ class Config:
     rules: str
     warnings: tuple[str, ...] = field(default=(), compare=False)
     ignored: tuple[str, ...] = field(default=(), compare=False)
+    store: StoreConfig | None = None
+
+    @property
+    def backend(self) -> VaultConfig | StoreConfig:
+        """The table of the store that holds the secrets and rotator's state."""
+        return self.store or self.require_vault()
+
+    def require_vault(self) -> VaultConfig:
+        """Return the ``[vault]`` table, for a step that only makes sense with Vault.
+
+        Raises:
+            ConfigurationError: the embedded store is used.
+        """
+        if self.vault is None:
+            problem = f"{self.source}: this needs Vault, but the configuration uses [store]"
+            raise ConfigurationError((problem,))
+        return self.vault
 
 
 def _hash_document(document: object) -> str:
@@ -131,6 +151,7 @@ class TopLevelTable(ConfigTable):
 TABLE_MODELS: dict[str, type[ConfigTable]] = {
     "openrouter": OpenRouterConfig,
     "vault": VaultConfig,
+    "store": StoreConfig,
     "daemon": DaemonConfig,
     "http": HttpConfig,
     "audit": AuditConfig,
@@ -235,7 +256,7 @@ def _drop_invalid_entries(document: dict[str, Any], problems: list[ConfigProblem
     """
     tables = {str(problem.path[0]) for problem in problems}
     if tables & _ESSENTIAL_KEYS or (
-        tables - TABLE_MODELS.keys() and not document.keys() >= _ESSENTIAL_KEYS
+        tables - TABLE_MODELS.keys() and not _has_essential_tables(document)
     ):
         return False
     dropped = False
@@ -251,6 +272,11 @@ def _drop_invalid_entries(document: dict[str, Any], problems: list[ConfigProblem
         elif isinstance(table, dict):
             dropped |= table.pop(last_key, None) is not None
     return dropped
+
+
+def _has_essential_tables(document: dict[str, Any]) -> bool:
+    """Return whether no essential key is missing, so that an unknown one is not its misspelling."""
+    return _ESSENTIAL_KEYS - document.keys() in ({"vault"}, {"store"})
 
 
 def _reject_deep_keys(text: str, source: Path) -> None:
@@ -279,7 +305,7 @@ class _ConfigBuilder:
         top_level = {key: value for key, value in document.items() if key == "instance"}
         self._top_level = validate_table(TopLevelTable, top_level, (), self.problems)
         self._openrouter = self._read_table(OpenRouterConfig, "openrouter")
-        self._vault = self._read_table(VaultConfig, "vault")
+        self._vault, self._store = self._read_store_tables()
         self._daemon = self._read_table(DaemonConfig, "daemon", {})
         self._http = self._read_table(HttpConfig, "http", {})
         self._audit = self._read_table(AuditConfig, "audit", {})
@@ -301,7 +327,7 @@ class _ConfigBuilder:
             self.problems
             or self._top_level is None
             or self._openrouter is None
-            or self._vault is None
+            or (self._vault is None and self._store is None)
             or self._daemon is None
             or self._audit is None
             or self._log is None
@@ -318,6 +344,7 @@ class _ConfigBuilder:
             instance=self._top_level.instance,
             openrouter=self._openrouter,
             vault=self._vault,
+            store=self._store,
             daemon=self._daemon,
             http=self._http if "http" in self._document else None,
             audit=self._audit,
@@ -387,6 +414,20 @@ class _ConfigBuilder:
             return None
         return validate_table(model, value, (key,), self.problems)
 
+    def _read_store_tables(self) -> tuple[VaultConfig | None, StoreConfig | None]:
+        """Read ``[vault]`` or ``[store]``. A configuration must have exactly one of them."""
+        has_vault, has_store = "vault" in self._document, "store" in self._document
+        if has_vault and has_store:
+            message = "cannot be combined with [vault]: remove one of the two tables"
+            self.problems.append(ConfigProblem(("store",), message))
+        elif has_store:
+            return None, self._read_table(StoreConfig, "store")
+        elif not has_vault:
+            message = "the table [vault] is required, or [store] to work without Vault"
+            self.problems.append(ConfigProblem(("vault",), message))
+            return None, None
+        return self._read_table(VaultConfig, "vault"), None
+
     def _read_policies(self) -> dict[str, PolicyTable | None]:
         """Validate the ``[policy.NAME]`` tables. Return them by name, with None if invalid.
 
@@ -442,9 +483,16 @@ class _ConfigBuilder:
                 policy_problems = list(validation.validate_policy(("policy", name), table))
                 self.problems.extend(policy_problems)
                 invalid_policies |= {name} if policy_problems else set()
-        if self._top_level and self._vault and self._vault.copy_of == self._top_level.instance:
+        if self._store is not None:
+            self.problems.extend(
+                validate_embedded_store(self._targets, self._groups, self._document)
+            )
+        backend = self._vault or self._store
+        if self._top_level and backend and backend.copy_of == self._top_level.instance:
             message = "is the same as `instance`: give the copy a different `instance` name"
-            self.problems.append(ConfigProblem(("vault", "copy_of"), message))
+            self.problems.append(
+                ConfigProblem(("store" if self._store else "vault", "copy_of"), message)
+            )
         self.problems.extend(
             validation.validate_connections(self._openrouter, self._vault, self._daemon)
         )

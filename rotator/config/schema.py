@@ -351,6 +351,43 @@ class VaultConfig(ConfigTable):
     auth: Annotated[VaultAuth, Field(discriminator="method")]
     """The auth method and credentials with which rotator logs in to Vault."""
 
+    @property
+    def title(self) -> str:
+        """What messages call this store."""
+        return "Vault"
+
+    @property
+    def location(self) -> str:
+        """Where this store is."""
+        return self.address
+
+
+class StoreConfig(ConfigTable):
+    """``[store]``: the embedded store, as an alternative to ``[vault]``."""
+
+    path: AbsolutePath
+    """The store's directory. rotator creates it. The secret `secret/billing` is the file
+    `secret/billing.env` in it."""
+    copy_of: Name | None = None
+    """If this directory is a copy of another installation's store, the `instance` of the original."""
+    timeout: PositiveDuration = timedelta(seconds=10)
+    """How long to wait while another process has locked the database."""
+
+    @property
+    def title(self) -> str:
+        """What messages call this store."""
+        return "the embedded store"
+
+    @property
+    def location(self) -> str:
+        """Where this store is."""
+        return str(self.path)
+
+    @property
+    def state(self) -> str:
+        """Where rotator's state is. The installation records it, to notice a move or a copy."""
+        return str(self.path)
+
 
 class DaemonConfig(ConfigTable):
     """``[daemon]``: polling intervals, concurrency and safety limits."""

@@ -19,7 +19,7 @@ from rotator.wiring import new_id
 
 _log = logging.getLogger(__name__)
 
-_NON_RELOADABLE_TABLES = ("openrouter", "vault", "http", "audit")
+_NON_RELOADABLE_TABLES = ("openrouter", "vault", "store", "http", "audit")
 _MAX_ERROR_CHARS = 1000
 
 

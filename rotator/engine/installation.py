@@ -30,6 +30,7 @@ from rotator.core.scheduling.timestamps import parse_timestamp
 from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.observation.key_listing import list_account_keys
 from rotator.errors import (
+    STORE,
     CheckAndSetConflictError,
     OperatorActionRequiredError,
     OutcomeUnknownError,
@@ -212,7 +213,7 @@ def _write_if_changed(
             return stored
         return desired
     raise TransientError(
-        "vault", "store the installation id", "the document is missing after the write"
+        STORE, "store the installation id", "the document is missing after the write"
     )
 
 
@@ -283,4 +284,4 @@ def _parse_adopted_until(document: Mapping[str, Any]) -> datetime | None:
 
 
 def _build_read_error(cause: str) -> RejectedError:
-    return RejectedError("vault", f"read {INSTALLATION_DOCUMENT} under the state prefix", cause)
+    return RejectedError(STORE, f"read {INSTALLATION_DOCUMENT} under the state prefix", cause)

@@ -101,7 +101,7 @@ def open_emergency_context(runtime: Runtime, caller: Caller) -> tuple[Context, b
     try:
         return replace(runtime.context(), allow_newer_ledgers=True), True
     except ServiceError as error:
-        if error.service != "vault":
+        if not error.is_store_error:
             raise
         caller.warn(f"continuing without Vault: {error}")
         return runtime.context(asks=False), False
@@ -109,8 +109,10 @@ def open_emergency_context(runtime: Runtime, caller: Caller) -> tuple[Context, b
 
 def with_short_vault_timeout(config: Config) -> Config:
     """Return the configuration with a short Vault timeout, for commands that work without Vault."""
-    timeout = min(config.vault.timeout, _SHORT_VAULT_TIMEOUT)
-    return replace(config, vault=config.vault.model_copy(update={"timeout": timeout}))
+    update = {"timeout": min(config.backend.timeout, _SHORT_VAULT_TIMEOUT)}
+    if config.store is not None:
+        return replace(config, store=config.store.model_copy(update=update))
+    return replace(config, vault=config.require_vault().model_copy(update=update))
 
 
 def map_in_threads(threads: int, function: Callable[[A], T], items: Iterable[A]) -> list[T]:

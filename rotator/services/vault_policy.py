@@ -143,8 +143,8 @@ def _format_header(config: Config, request: VaultPolicyRequest) -> Iterator[str]
     elif request.read_only:
         subject = "`rotator status`, `plan` and `spend`"
     yield f"Least-privilege Vault policy for {subject}, generated from {config.source}."
-    if config.vault.namespace is not None:
-        yield f"Write this policy in the namespace {config.vault.namespace}."
+    if config.require_vault().namespace is not None:
+        yield f"Write this policy in the namespace {config.require_vault().namespace}."
 
 
 def _format_rule(rule: VaultPolicyRule) -> str:

@@ -33,13 +33,14 @@ MANAGEMENT_KEY_CACHE_SECONDS = 300.0
 
 def build_vault_login(config: Config, resolver: SecretResolver) -> LoginMethod:
     """Build the Vault login method that ``vault.auth`` describes."""
-    auth = config.vault.auth
+    vault = config.require_vault()
+    auth = vault.auth
     match auth:
         case TokenAuth():
             token = resolver.reader(auth.token, "vault.auth.token")
             return TokenLogin(token, resolver.stamp(auth.token), rejected_token_advice(auth.token))
         case AppRoleAuth():
-            return _build_approle_login(auth, resolver, config.vault.namespace)
+            return _build_approle_login(auth, resolver, vault.namespace)
         case KubernetesAuth() | JwtAuth():
             jwt = resolver.reader(auth.jwt, "vault.auth.jwt")
             return JwtLogin(auth.method, auth.role, jwt, auth.mount)
@@ -144,12 +145,13 @@ def resolve_proxy_url(
 def credential_sources(config: Config) -> tuple[tuple[str, SecretSource], ...]:
     """Return the setting name and reference of each secret needed to reach OpenRouter and Vault."""
     sources = [("openrouter.management_key", config.openrouter.management_key)]
-    for name, proxy in (("openrouter", config.openrouter.proxy), ("vault", config.vault.proxy)):
-        if isinstance(proxy, SecretSource):
-            sources.append((f"{name}.proxy", proxy))
-    sources += (
-        (format_key_path(path), source) for path, source in iter_auth_sources(config.vault.auth)
-    )
+    for name, table in (("openrouter", config.openrouter), ("vault", config.vault)):
+        if table is not None and isinstance(table.proxy, SecretSource):
+            sources.append((f"{name}.proxy", table.proxy))
+    if config.vault is not None:
+        sources += (
+            (format_key_path(path), source) for path, source in iter_auth_sources(config.vault.auth)
+        )
     return tuple(sources)
 
 

@@ -19,12 +19,6 @@ from rotator.adapters.clock import SystemClock
 from rotator.adapters.hooks import ConfiguredHooks, Hook
 from rotator.adapters.notify import Notifier
 from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
-from rotator.adapters.vault import (
-    VaultClient,
-    VaultLedgerStore,
-    VaultSecretStore,
-    VaultSettings,
-)
 from rotator.config import Config, SecretResolver
 from rotator.core.keys.installation import Installation, InstallationConfig, create_installation
 from rotator.core.ledger.model import AuditHead
@@ -48,12 +42,16 @@ from rotator.ports import AuditSink, Clock, LedgerStore, UnsettledIntent
 from rotator.wait_budget import EMERGENCY_WAIT_SECONDS, WaitBudget
 from rotator.wiring.credentials import (
     ManagementKeyProvider,
-    build_vault_login,
     resolve_proxy_url,
     validate_credential_sources,
 )
+from rotator.wiring.stores import open_embedded_stores, open_vault_stores
 
 if TYPE_CHECKING:
+    from rotator.adapters.embedded.database import Database
+    from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
+    from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+    from rotator.adapters.vault import VaultClient, VaultLedgerStore, VaultSecretStore
     from rotator.events import Event
 
 READ_ONLY_COMMANDS = frozenset({"plan", "status", "check", "keys", "spend"})
@@ -113,6 +111,8 @@ class Runtime:
 
     Attributes:
         mode: the name of the command.
+        vault: the client of Vault, or None if the embedded store is used.
+        database: the embedded store's database, or None if Vault is used.
         stopping: returns whether the process has been asked to shut down.
         holder: the unique name of this process in claims and audit events.
         wait_budget: how much longer an emergency command may wait. Unlimited for other commands.
@@ -121,9 +121,10 @@ class Runtime:
     config: Config
     mode: str
     clock: Clock
-    vault: VaultClient
-    secrets: VaultSecretStore
-    ledgers: VaultLedgerStore
+    vault: VaultClient | None
+    database: Database | None
+    secrets: VaultSecretStore | EmbeddedSecretStore
+    ledgers: VaultLedgerStore | EmbeddedLedgerStore
     issuer: OpenRouterIssuer
     audit: AuditSink
     fleet: Fleet
@@ -204,7 +205,7 @@ class Runtime:
         keys = (*(target.key for target in config.targets), *(group.key for group in config.groups))
         workspaces = frozenset(key.workspace_id for key in keys if key.workspace_id is not None)
         return InstallationConfig(
-            config.instance, config.vault.copy_of, config.vault.state, workspaces
+            config.instance, config.backend.copy_of, config.backend.state, workspaces
         )
 
     def _build_context(self, installation: Installation) -> Context:
@@ -299,9 +300,17 @@ class Runtime:
             ProcessStop(phase=Phase.OUTCOME, op=op, result=Result.DONE, holder=self.holder),
         )
 
+    def require_vault(self) -> VaultClient:
+        """Return the client of Vault. Raises `ConfigurationError` if the embedded store is used."""
+        self.config.require_vault()
+        assert self.vault is not None
+        return self.vault
+
     def close(self) -> None:
         self.issuer.close()
-        self.vault.close()
+        for connection in (self.vault, self.database):
+            if connection is not None:
+                connection.close()
         if hasattr(self.audit, "close"):  # Only file-backed sinks need closing.
             self.audit.close()
 
@@ -342,29 +351,22 @@ def create_runtime(
     customers = CustomerRegistry(config.groups, writable=mode not in READ_ONLY_COMMANDS)
     # This resolver cannot read from Vault, because it supplies what is needed to reach Vault.
     local_resolver = SecretResolver(os.environ)
-    vault = VaultClient(
-        VaultSettings(
-            address=config.vault.address,
-            namespace=config.vault.namespace,
-            ca_cert=config.vault.ca_cert,
-            client_cert=config.vault.client_cert,
-            client_key=config.vault.client_key,
-            tls_server_name=config.vault.tls_server_name,
-            proxy=partial(resolve_proxy_url, config.vault.proxy, local_resolver, "vault.proxy"),
-            timeout=config.vault.timeout,
-        ),
-        build_vault_login(config, local_resolver),
-        clock,
-        threads=config.daemon.workers + 4,  # Extra threads for startup, resync and reload.
-        patience=wait_budget,
+    stores = (
+        open_vault_stores(config, clock, wait_budget, local_resolver)
+        if config.store is None
+        else open_embedded_stores(
+            config.store,
+            clock,
+            wait_budget,
+            read_only=mode in READ_ONLY_COMMANDS,
+            reference_time=lambda: issuer.current_time(),  # noqa: PLW0108 - it is created below
+            is_customer_list=customers.is_list_path,
+        )
     )
-    store = VaultSecretStore(vault)
-    resolver = SecretResolver(
-        os.environ, lambda secret_ref: store.read_reference(secret_ref.path, secret_ref.field)
-    )
+    resolver = SecretResolver(os.environ, stores.read_reference)
     if mode != "check":  # `check` reports unreadable credentials among its own results.
         validate_credential_sources(config, resolver, mode)
-    issuer = OpenRouterIssuer(
+    issuer: OpenRouterIssuer = OpenRouterIssuer(
         OpenRouterSettings(
             base_url=config.openrouter.base_url,
             timeout=config.openrouter.timeout,
@@ -381,9 +383,10 @@ def create_runtime(
         config=config,
         mode=mode,
         clock=clock,
-        vault=vault,
-        secrets=store,
-        ledgers=VaultLedgerStore(vault, config.vault.state),
+        vault=stores.vault,
+        database=stores.database,
+        secrets=stores.secrets,
+        ledgers=stores.ledgers,
         issuer=issuer,
         audit=ReadOnlyAuditSink()
         if mode in READ_ONLY_COMMANDS

@@ -12,7 +12,7 @@ from rotator.adapters.openrouter import OpenRouterIssuer, OpenRouterSettings
 from rotator.core.model.snapshot import PlannerSettings, ProcessIdentity
 from rotator.engine.context import Context
 from rotator.engine.rate_limiter import RateLimiter
-from rotator.errors import RejectedError
+from rotator.errors import STORE, RejectedError
 from rotator.ports import KeyIssuer
 from rotator.secret import Secret
 from rotator.wiring.runtime import new_id
@@ -31,7 +31,7 @@ class _UnconfiguredStore:
 
     def read(self, *args: Any, **_: Any) -> NoReturn:
         raise RejectedError(
-            "vault", f"read {args[0]}", "no store is available without a configuration file"
+            STORE, f"read {args[0]}", "no store is available without a configuration file"
         )
 
     metadata = write = names = read

@@ -87,7 +87,7 @@ def uninstall_rules(
 
     That includes the ledgers of targets that are no longer configured.
     """
-    state, purposes = locate(f"{config.vault.state}/*"), ("uninstall",)
+    state, purposes = locate(f"{config.require_vault().state}/*"), ("uninstall",)
     return (
         *required_rules(config, locate),
         VaultPolicyRule(state.data, WRITE_CAPABILITIES, purposes),
@@ -134,7 +134,9 @@ def spending_reader_rule(config: Config, locate: Callable[[str], MountedPath]) -
     The path ends in a wildcard, because a large report is split into documents with a common
     prefix.
     """
-    report_path = locate(f"{config.vault.state}/{spend_document_name(CURRENT_REPORT_NAME)}").data
+    report_path = locate(
+        f"{config.require_vault().state}/{spend_document_name(CURRENT_REPORT_NAME)}"
+    ).data
     return VaultPolicyRule(
         f"{report_path}*", READ_CAPABILITIES, ("read what every target and customer spent",)
     )
@@ -148,7 +150,7 @@ def peer_ledger_rules(
     The rules matter only if another configuration uses the same `vault.state`.
     """
     ledgers, purposes = (
-        locate(f"{config.vault.state}/{ledger_document_name('*')}"),
+        locate(f"{config.require_vault().state}/{ledger_document_name('*')}"),
         ("other ledgers",),
     )
     return VaultPolicyRule(ledgers.metadata, ("list",), purposes), VaultPolicyRule(
@@ -170,7 +172,7 @@ def _merge_rules(existing: VaultPolicyRule | None, rule: VaultPolicyRule) -> Vau
 
 def _iter_rules(config: Config, locate: Callable[[str], MountedPath]) -> Iterator[VaultPolicyRule]:
     """Yield a rule for each path that the configuration uses. A path can occur more than once."""
-    state = config.vault.state
+    state = config.require_vault().state
     for target in config.targets:
         secret, purpose = locate(target.secret.path), (f"target {target.name}",)
         yield VaultPolicyRule(secret.data, WRITE_CAPABILITIES, purpose, needed_for_read_only=False)
@@ -210,7 +212,7 @@ def _iter_rules(config: Config, locate: Callable[[str], MountedPath]) -> Iterato
         )
     for path, capabilities in OWN_TOKEN_CAPABILITIES:
         yield VaultPolicyRule(path, capabilities, OWN_TOKEN_PURPOSE, needed_for_read_only=False)
-    auth = config.vault.auth
+    auth = config.require_vault().auth
     if auth.method == "approle" and not auth.wrapped:
         # The wildcard is harmless, because a lookup requires the secret ID itself.
         path = f"auth/{auth.mount}/role/+/secret-id/lookup"

@@ -155,6 +155,10 @@ class LedgerStoreContract:
         winner = next(n for n, result in enumerate(results) if isinstance(result, WrittenVersion))
         assert bench.store.read(name).document == {"holder": winner}
 
+
+class VaultLedgerStoreContract(LedgerStoreContract):
+    """Adds what only Vault does, and what only happens across a network."""
+
     def test_a_write_whose_answer_was_lost_is_settled_as_done(self, bench: LedgerBench) -> None:
         name = bench.name()
         bench.lose_next_answer()

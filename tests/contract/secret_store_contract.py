@@ -190,6 +190,40 @@ class SecretStoreContract:
         assert (metadata.version, metadata.live) == (1, False)
         assert bench.store.write(path, SecretFields({"a": "2"}), cas=1).version == 2
 
+    def test_a_secret_made_anew_repeats_numbers_but_not_its_time(self, bench: SecretBench) -> None:
+        path = bench.path()
+        before = bench.store.write(path, SecretFields({"a": "1"}), cas=0)
+        bench.forget(path)
+        assert bench.store.metadata(path).version == 0
+        after = bench.store.write(path, SecretFields({"a": "2"}), cas=0)
+        assert (before.version, after.version) == (1, 1)
+        assert before.created_time < after.created_time
+
+    def test_of_writers_at_the_same_version_exactly_one_wins(self, bench: SecretBench) -> None:
+        path = bench.path()
+        results = race(
+            lambda number: bench.store.write(path, SecretFields({"a": str(number)}), cas=0), 8
+        )
+        kinds = Counter(type(result) for result in results)
+        assert kinds == {WrittenVersion: 1, CheckAndSetConflictError: 7}
+        winner = next(n for n, result in enumerate(results) if isinstance(result, WrittenVersion))
+        fields = bench.store.read(path).fields
+        assert fields is not None
+        assert fields.reveal() == {"a": str(winner)}
+
+    def test_neither_results_nor_errors_print_a_value(self, bench: SecretBench) -> None:
+        path = bench.path()
+        written = bench.store.write(path, SecretFields(FIELDS), cas=0)
+        printed = [repr(written), repr(bench.store.read(path)), repr(bench.store.metadata(path))]
+        with pytest.raises(CheckAndSetConflictError) as conflict:
+            bench.store.write(path, SecretFields(FIELDS), cas=0)
+        printed.append(repr(conflict.value) + str(conflict.value) + repr(vars(conflict.value)))
+        assert not [text for text in printed if "CANARY" in text]
+
+
+class VaultSecretStoreContract(SecretStoreContract):
+    """Adds what only Vault does, and what only happens across a network."""
+
     def test_a_version_that_vault_deletes_by_itself_is_live_until_then(
         self, bench: SecretBench
     ) -> None:
@@ -220,27 +254,6 @@ class SecretStoreContract:
             bench.store.write(path, SecretFields({"a": "1"}), cas=0)
         assert bench.store.metadata(bench.path()).version == 0
 
-    def test_a_secret_made_anew_repeats_numbers_but_not_its_time(self, bench: SecretBench) -> None:
-        path = bench.path()
-        before = bench.store.write(path, SecretFields({"a": "1"}), cas=0)
-        bench.forget(path)
-        assert bench.store.metadata(path).version == 0
-        after = bench.store.write(path, SecretFields({"a": "2"}), cas=0)
-        assert (before.version, after.version) == (1, 1)
-        assert before.created_time < after.created_time
-
-    def test_of_writers_at_the_same_version_exactly_one_wins(self, bench: SecretBench) -> None:
-        path = bench.path()
-        results = race(
-            lambda number: bench.store.write(path, SecretFields({"a": str(number)}), cas=0), 8
-        )
-        kinds = Counter(type(result) for result in results)
-        assert kinds == {WrittenVersion: 1, CheckAndSetConflictError: 7}
-        winner = next(n for n, result in enumerate(results) if isinstance(result, WrittenVersion))
-        fields = bench.store.read(path).fields
-        assert fields is not None
-        assert fields.reveal() == {"a": str(winner)}
-
     def test_a_write_whose_answer_was_lost_is_settled_as_done(self, bench: SecretBench) -> None:
         path = bench.path()
         bench.store.write(path, SecretFields({"a": "1"}), cas=0)
@@ -257,15 +270,6 @@ class SecretStoreContract:
         with pytest.raises(OutcomeUnknownError):
             bench.store.write(path, SecretFields({"a": "2"}), cas=1)
         assert bench.store.read(path).version == 1
-
-    def test_neither_results_nor_errors_print_a_value(self, bench: SecretBench) -> None:
-        path = bench.path()
-        written = bench.store.write(path, SecretFields(FIELDS), cas=0)
-        printed = [repr(written), repr(bench.store.read(path)), repr(bench.store.metadata(path))]
-        with pytest.raises(CheckAndSetConflictError) as conflict:
-            bench.store.write(path, SecretFields(FIELDS), cas=0)
-        printed.append(repr(conflict.value) + str(conflict.value) + repr(vars(conflict.value)))
-        assert not [text for text in printed if "CANARY" in text]
 
 
 def race(act: Callable[[int], object], threads: int) -> list[object]:

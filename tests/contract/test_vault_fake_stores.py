@@ -8,8 +8,8 @@ from datetime import timedelta
 import pytest
 
 from rotator.ports import LedgerStore, SecretStore
-from tests.contract.ledger_store_contract import LedgerBench, LedgerStoreContract
-from tests.contract.secret_store_contract import SecretBench, SecretStoreContract
+from tests.contract.ledger_store_contract import LedgerBench, VaultLedgerStoreContract
+from tests.contract.secret_store_contract import SecretBench, VaultSecretStoreContract
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.faults import Faults, Kind, next_write
 from tests.support.fakes.vault import FakeLedgers, FakeSecrets, FakeVault
@@ -77,13 +77,13 @@ class FakeLedgerBench(Losses):
         self.vault.forget(FakeLedgers.prefix + name)
 
 
-class TestTheFakeSecrets(SecretStoreContract):
+class TestTheFakeSecrets(VaultSecretStoreContract):
     @pytest.fixture
     def bench(self) -> SecretBench:
         return FakeSecretBench()
 
 
-class TestTheFakeLedgers(LedgerStoreContract):
+class TestTheFakeLedgers(VaultLedgerStoreContract):
     @pytest.fixture
     def bench(self) -> LedgerBench:
         return FakeLedgerBench()

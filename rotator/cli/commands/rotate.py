@@ -125,7 +125,7 @@ def rotate(
         with interruptible_caller() as caller:
             result = rotate_targets(config, request, caller, confirm, on_outcome)
     except ServiceError as error:
-        if compromised and error.service == "vault":
+        if compromised and error.is_store_error:
             warn(_VAULT_UNAVAILABLE_WARNING)
             return report_error(error)
         raise

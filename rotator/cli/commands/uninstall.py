@@ -86,11 +86,11 @@ def uninstall(session: CliSession, *, dry_run: bool, yes: bool) -> int:
 def _print_plan(config: Config, plan: UninstallPlan | None) -> None:
     """Print what uninstalling will remove and what it will keep."""
     if plan is None:
-        echo(f"rotator has no data at {config.vault.state}")
+        echo(f"rotator has no data at {config.backend.state}")
         return
     echo("This will be removed permanently:")
     documents = pluralize(plan.document_count, "document")
-    echo(f"- rotator's own data: {documents} at {config.vault.state}")
+    echo(f"- rotator's own data: {documents} at {config.backend.state}")
     _print_item(
         f"including the data of targets that are not in {config.source} (another configuration may still use them)",
         plan.unconfigured_targets,

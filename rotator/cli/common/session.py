@@ -124,7 +124,7 @@ def confirm_or_abort(question: str, *, yes: bool) -> None:
 def print_installation(config: Config) -> None:
     """Print which instance and store a command is about to act on, before a major change."""
     warn(
-        f"acting on instance {config.instance}, with {config.vault.state} at {config.vault.address}"
+        f"acting on instance {config.instance}, with {config.backend.state} at {config.backend.location}"
     )
 
 

@@ -90,7 +90,7 @@ def print_global_warnings(report: StatusReport) -> None:
 def print_last_run(config: Config, report: StatusReport) -> None:
     """Print the instance, its store's address, and when rotator last ran there."""
     if report.last_run is not None:
-        echo(f"{config.instance} at {config.vault.address}: {report.last_run[1]}")
+        echo(f"{config.instance} at {config.backend.location}: {report.last_run[1]}")
 
 
 def report_row_errors(rows: Iterable[StatusRow]) -> None:

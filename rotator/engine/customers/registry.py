@@ -76,6 +76,11 @@ class CustomerRegistry:
         self._lists: dict[tuple[str, str], CustomerList] = {}
         self._changed = False
 
+    def is_list_path(self, path: str) -> bool:
+        """Return whether a secret is the customer list of a configured group."""
+        # No lock: the store calls this while `_lock` is held, and the tuple is replaced atomically.
+        return any(path in group.members for group in self._groups)
+
     def configure(self, groups: Iterable[Group]) -> None:
         """Replace the groups. The lists of new and changed groups are read by the next `sync`."""
         with self._lock:

@@ -43,7 +43,13 @@ from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.observation.observe import parse_ledger_record
 from rotator.engine.storage.audit import run_audited
 from rotator.engine.usage import fetch_workspace_spending
-from rotator.errors import CheckAndSetConflictError, RejectedError, TooLargeError, TransientError
+from rotator.errors import (
+    STORE,
+    CheckAndSetConflictError,
+    RejectedError,
+    TooLargeError,
+    TransientError,
+)
 from rotator.ports import LedgerRecord, SecretMetadata, SecretVersion
 from rotator.secret import SecretFields
 
@@ -331,7 +337,7 @@ def sync_customer_list(
             context.fleet.document_size.lower_to_consul_limit()
             continue
         return customer_list
-    raise TransientError("vault", f"sync {path}", "other processes keep changing it")
+    raise TransientError(STORE, f"sync {path}", "other processes keep changing it")
 
 
 def patch_customer_list(
@@ -353,7 +359,7 @@ def patch_customer_list(
         except CheckAndSetConflictError:  # another writer was first, so merge again
             continue
         return
-    raise TransientError("vault", f"change {path}", "other writers keep changing it")
+    raise TransientError(STORE, f"change {path}", "other writers keep changing it")
 
 
 def read_and_merge_settings(
@@ -367,7 +373,7 @@ def read_and_merge_settings(
     secret = context.secrets.read(path)
     if secret.version and secret.fields is None:
         raise RejectedError(
-            "vault",
+            STORE,
             f"change {path}",
             f"it is deleted\n{_format_undelete_command(path, secret.version)}",
         )
@@ -555,12 +561,12 @@ def _read_roster(context: Context, group: Group, path: str) -> tuple[LedgerRecor
         if not record.version:
             return record, Roster()
         raise RejectedError(
-            "vault", f"read {name}", "it was deleted: restore it with `vault kv undelete`"
+            STORE, f"read {name}", "it was deleted: restore it with `vault kv undelete`"
         )
     try:
         return record, decode_roster(record.document, record.version)
     except ValueError as error:
-        raise RejectedError("vault", f"read {name}", str(error)) from None
+        raise RejectedError(STORE, f"read {name}", str(error)) from None
 
 
 def _repair_customer_list(

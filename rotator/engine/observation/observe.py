@@ -48,7 +48,7 @@ from rotator.engine.observation.key_listing import (
     list_account_keys,
 )
 from rotator.engine.storage.usage_reports import load_usage
-from rotator.errors import RejectedError, ServiceError, TransientError
+from rotator.errors import STORE, RejectedError, ServiceError, TransientError
 from rotator.ports import LedgerRecord, SecretVersion
 from rotator.secret import Secret, SecretFields
 
@@ -112,7 +112,7 @@ def observe(
         metadata = context.secrets.metadata(target.secret.path)
         has_keys = observed_ledger.ledger is not None and observed_ledger.ledger.list_tracked_keys()
         if metadata.path_problem and target.is_configured and not has_keys:
-            raise RejectedError("vault", f"find {target.secret.path}", metadata.path_problem)
+            raise RejectedError(STORE, f"find {target.secret.path}", metadata.path_problem)
     except ServiceError as error:
         # Other targets still need what the ledger says, before they disable a key.
         if observed_ledger.ledger is not None:

@@ -11,7 +11,7 @@ from rotator.core.ledger.model import Claim, ClaimKind
 from rotator.core.target import Target
 from rotator.engine.context import Context, ledger_document_name, log
 from rotator.engine.observation.observe import observe_with_value, parse_ledger_record
-from rotator.errors import RejectedError, ServiceError, TransientError, UnauthorizedError
+from rotator.errors import STORE, RejectedError, ServiceError, TransientError, UnauthorizedError
 
 
 def observe_stale_peers(
@@ -72,7 +72,7 @@ def scan_peer_ledgers(
     with context.fleet.peer_scan.single_flight(timeout) as acquired:
         if not acquired:
             return TransientError(
-                "vault", f"read {ledger_document_name('')}", "another worker is still reading"
+                STORE, f"read {ledger_document_name('')}", "another worker is still reading"
             )
         with context.wait_budget.charge_wait():
             return _scan_if_stale(context, seconds)
@@ -96,7 +96,7 @@ def _scan_if_stale(context: Context, timeout: float) -> ServiceError | None:
         for name in (name for name in names if not name.endswith("/")):
             if context.clock.monotonic() - started_at > timeout:
                 return TransientError(
-                    "vault", f"read {folder}", "timed out before all ledgers were read"
+                    STORE, f"read {folder}", "timed out before all ledgers were read"
                 )
             try:
                 _read_peer_ledger(context, name)

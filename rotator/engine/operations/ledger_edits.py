@@ -11,7 +11,7 @@ from rotator.engine.actions.execute import execute_plan
 from rotator.engine.context import Context
 from rotator.engine.observation.observe import Observation, observe
 from rotator.engine.observation.resolve_plan import resolve_plan
-from rotator.errors import RejectedError
+from rotator.errors import STORE, RejectedError
 
 _MAX_ATTEMPTS = 5
 
@@ -30,12 +30,12 @@ def observe_with_ledger(context: Context, target: Target) -> Observation:
             return observation
         if stored.error is not None:
             raise RejectedError(
-                "vault", f"change {target.name}", stored.error.describe(stored.error_detail)
+                STORE, f"change {target.name}", stored.error.describe(stored.error_detail)
             )
         plan = resolve_plan(context, observation)
         if isinstance(plan.action, UpdateLedger):
             execute_plan(context, observation, plan)
-    raise RejectedError("vault", f"change {target.name}", "its first ledger cannot be written")
+    raise RejectedError(STORE, f"change {target.name}", "its first ledger cannot be written")
 
 
 def edit_ledger(context: Context, target: Target, edit: edits.LedgerEdit) -> None:

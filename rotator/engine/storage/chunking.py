@@ -19,7 +19,7 @@ from rotator.core.secret_size import (
 )
 from rotator.engine.context import Context
 from rotator.engine.storage.documents import write_document
-from rotator.errors import TooLargeError, TransientError
+from rotator.errors import STORE, TooLargeError, TransientError
 from rotator.ports import LedgerRecord, LedgerStore
 
 _PART_INDEX_BYTES = 1000
@@ -107,5 +107,5 @@ def _write_part(context: Context, name: str, part: Mapping[str, Any], operation:
     """Write one part over its current version, and return the new version."""
     written = write_document(context, name, part, context.ledgers.read(name).version, operation)
     if written is None:
-        raise TransientError("vault", f"write {name}", "another process is writing it")
+        raise TransientError(STORE, f"write {name}", "another process is writing it")
     return written.version

@@ -14,7 +14,7 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.engine.context import Context, ledger_document_name
 from rotator.engine.storage.documents import write_document
 from rotator.engine.storage.usage_reports import spend_document_name
-from rotator.errors import TransientError
+from rotator.errors import STORE, TransientError
 from rotator.ports import LedgerRecord
 
 CHANGE_INDEX_DOCUMENT = spend_document_name("changed")
@@ -51,9 +51,7 @@ def record_ledger_changes(context: Context, names: Iterable[str]) -> None:
             context, CHANGE_INDEX_DOCUMENT, {"targets": targets}, record.version, "changed"
         ):
             return
-    raise TransientError(
-        "vault", f"write {CHANGE_INDEX_DOCUMENT}", "other commands keep writing it"
-    )
+    raise TransientError(STORE, f"write {CHANGE_INDEX_DOCUMENT}", "other commands keep writing it")
 
 
 def read_ledger_changes(context: Context) -> LedgerChanges:

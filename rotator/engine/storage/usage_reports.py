@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from rotator.core.spending.usage import PeriodLength, PeriodUsage, UsageSnapshot, format_period_name
 from rotator.engine.context import Context, log
 from rotator.engine.storage.chunking import read_chunked_document
-from rotator.errors import RejectedError
+from rotator.errors import STORE, RejectedError
 from rotator.ports import LedgerRecord, LedgerStore
 
 CURRENT_REPORT_NAME = "so-far"
@@ -46,7 +46,7 @@ def read_period_usage(ledgers: LedgerStore, name: str) -> PeriodUsage | None:
         return PeriodUsage.from_json(record.document) if record.document is not None else None
     except (ValueError, TypeError, KeyError, AttributeError):
         cause = "the document is damaged: restore an older version"
-    raise RejectedError("vault", f"read {spend_document_name(name)}", cause)
+    raise RejectedError(STORE, f"read {spend_document_name(name)}", cause)
 
 
 def read_stored_usage(ledgers: LedgerStore) -> tuple[LedgerRecord, UsageSnapshot | None]:

@@ -178,9 +178,9 @@ def _check_audit_file(runtime: Runtime) -> CheckResult:
 
 def _check_vault_health(runtime: Runtime) -> CheckResult:
     """Check that Vault is reachable and unsealed."""
-    address = runtime.config.vault.address
+    address = runtime.config.require_vault().address
     try:
-        health = runtime.vault.check()
+        health = runtime.require_vault().check()
     except ServiceError as error:
         return CheckResult("Vault", False, error.detail, suggest_fix(error))
     if health.sealed:
@@ -199,15 +199,15 @@ def _check_vault_health(runtime: Runtime) -> CheckResult:
 def _check_vault_token(runtime: Runtime) -> CheckResult:
     """Check that rotator can log in to Vault, and warn about a login that will stop working."""
     try:
-        token = runtime.vault.token()
+        token = runtime.require_vault().token()
     except ServiceError as error:
         return CheckResult("Vault token", False, error.detail, suggest_fix(error))
     lifetime = (
         "does not expire" if token.ttl is None else f"{format_age(token.ttl.total_seconds())} left"
     )
     policies = ", ".join(sorted(token.policies)) or "none"
-    detail = f"by {runtime.config.vault.auth.method}: {lifetime}, policies: {policies}"
-    hint, auth = "", runtime.config.vault.auth
+    detail = f"by {runtime.config.require_vault().auth.method}: {lifetime}, policies: {policies}"
+    hint, auth = "", runtime.config.require_vault().auth
     if getattr(auth, "wrapped", False):
         hint = "this check used up the wrapped secret id: provide a new one before the next start"
     if "root" in token.policies:
@@ -234,7 +234,7 @@ def _check_vault_token(runtime: Runtime) -> CheckResult:
 def _check_vault_capabilities(runtime: Runtime) -> list[CheckResult]:
     """Compare the token's capabilities with the least-privilege policy, path by path."""
     try:
-        all_rules = required_rules(runtime.config, runtime.vault.locate)
+        all_rules = required_rules(runtime.config, runtime.require_vault().locate)
         rules = [
             rule
             for rule in all_rules
@@ -243,7 +243,9 @@ def _check_vault_capabilities(runtime: Runtime) -> list[CheckResult]:
         paths = list(dict.fromkeys(rule.path for rule in rules))
         capabilities: dict[str, frozenset[str]] = {}
         for index in range(0, len(paths), _CAPABILITY_BATCH_SIZE):
-            granted = runtime.vault.capabilities(paths[index : index + _CAPABILITY_BATCH_SIZE])
+            granted = runtime.require_vault().capabilities(
+                paths[index : index + _CAPABILITY_BATCH_SIZE]
+            )
             if granted is None:
                 hint = 'allow "update" on sys/capabilities-self to enable this check'
                 detail = "not checked: the token may not look up its own capabilities"
@@ -259,7 +261,7 @@ def _check_vault_capabilities(runtime: Runtime) -> list[CheckResult]:
             return [CheckResult("Vault rights", True, detail, warning=True)]
         hint = "each path must be in a KV version 2 engine that the token may use"
         return [CheckResult("Vault rights", False, error.summary, error.advice or hint)]
-    locate, state = runtime.vault.locate, runtime.config.vault.state
+    locate, state = runtime.require_vault().locate, runtime.config.require_vault().state
     optional = {
         locate(target.secret.path).data: _NEEDED_IF_SECRET_MISSING
         for target in runtime.config.targets
@@ -474,8 +476,8 @@ def _check_peer_ledger_access(runtime: Runtime, listing: AccountListing) -> Iter
     )
     if not names:
         return
-    rules = peer_ledger_rules(runtime.config, runtime.vault.locate)
-    capabilities = runtime.vault.capabilities([rule.path for rule in rules]) or {}
+    rules = peer_ledger_rules(runtime.config, runtime.require_vault().locate)
+    capabilities = runtime.require_vault().capabilities([rule.path for rule in rules]) or {}
     if all(
         capabilities.get(rule.path, frozenset()) & {*rule.capabilities, "root"} for rule in rules
     ):

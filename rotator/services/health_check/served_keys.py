@@ -336,7 +336,7 @@ def _probe_keys(context: Context, rows: Iterable[StatusRow]) -> Iterator[CheckRe
             )
             return
         except RejectedError as error:
-            if error.service == "vault":
+            if error.is_store_error:
                 yield CheckResult(
                     _CHECK_NAME, True, f"failed to test the key of {name}: {error}", warning=True
                 )

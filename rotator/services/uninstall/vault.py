@@ -33,14 +33,15 @@ def find_vault_leftovers(runtime: Runtime) -> VaultLeftovers:
     Only objects that this installation uses are included, because an object with the default name
     may belong to another installation.
     """
-    config, token = runtime.config, runtime.vault.token()
+    config, token = runtime.config, runtime.require_vault().token()
     empty_mount = role_path = None
-    if config.vault.state.startswith(f"{DEFAULT_MOUNT}/"):
+    if config.require_vault().state.startswith(f"{DEFAULT_MOUNT}/"):
         with suppress(RejectedError):
-            if not VaultLedgerStore(runtime.vault, DEFAULT_MOUNT).names(""):
+            if not VaultLedgerStore(runtime.require_vault(), DEFAULT_MOUNT).names(""):
                 empty_mount = DEFAULT_MOUNT
-    if config.vault.auth.method == "approle" and token.role is not None:
-        role_path = f"auth/{config.vault.auth.mount}/role/{token.role}"
+    auth = config.require_vault().auth
+    if auth.method == "approle" and token.role is not None:
+        role_path = f"auth/{auth.mount}/role/{token.role}"
     policies: tuple[str, ...] = ()
     if "rotator" in token.policies:
         policies = ("rotator", "sign-up") if config.groups else ("rotator",)

@@ -1,0 +1,223 @@
+"""The SQLite database: its schema, its connections, and transactions across processes."""
+
+from __future__ import annotations
+
+import sqlite3
+import stat
+import threading
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from rotator.adapters.embedded.errors import (
+    damaged_error,
+    locked_error,
+    translate_os_error,
+    translate_sqlite_error,
+)
+from rotator.adapters.embedded.files import StoreDirectory
+from rotator.errors import STORE, RejectedError
+from rotator.wait_budget import WaitBudget
+
+DATABASE_NAME = "rotator.db"
+
+SCHEMA_VERSION = 1
+"""Stored as SQLite's ``user_version``. A database with a higher one is left untouched."""
+
+_APPLICATION_ID = int.from_bytes(b"rota")
+
+_SCHEMA = (
+    """
+    CREATE TABLE versions (
+        kind TEXT NOT NULL,        -- 'secret' or 'state'
+        path TEXT NOT NULL,
+        number INTEGER NOT NULL,
+        created_at TEXT NOT NULL,  -- RFC 3339
+        document TEXT,             -- a JSON object, or NULL if the version was deleted
+        PRIMARY KEY (kind, path, number)
+    )
+    """,
+    """
+    CREATE TABLE files (
+        -- NOCASE, because paths that differ only in case are one file on macOS.
+        path TEXT PRIMARY KEY COLLATE NOCASE,
+        content BLOB NOT NULL,     -- what the file must contain
+        replaces BLOB              -- what it contained before, until it has been replaced
+    )
+    """,
+    f"PRAGMA application_id = {_APPLICATION_ID}",
+    f"PRAGMA user_version = {SCHEMA_VERSION}",
+)
+
+
+@dataclass(slots=True)
+class _SharedConnection:
+    """A connection that is opened on first use, and the lock that threads take to use it."""
+
+    lock: threading.Lock = field(default_factory=threading.Lock)
+    connection: sqlite3.Connection | None = None
+
+    def close(self) -> None:
+        if self.connection is not None:
+            self.connection.close()
+            self.connection = None
+
+
+class Database:
+    """The store's database. Safe to use from several threads and several processes.
+
+    SQLite's write lock serializes the writers of all processes. Readers have their own connection
+    and use the write-ahead log, so they continue while a stuck process holds that lock.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        timeout: float,
+        may_create: bool = True,
+        wait_budget: WaitBudget | None = None,
+    ) -> None:
+        """Remember the settings. Nothing is opened yet.
+
+        Args:
+            directory: the store's directory.
+            timeout: seconds to wait for a lock.
+            may_create: whether to create a missing database. If not, the store appears empty, so
+                that a command such as `status` leaves nothing behind at a misspelled path.
+            wait_budget: shortens the wait for a lock in an emergency.
+        """
+        self.directory = StoreDirectory(directory)
+        self.path = directory / DATABASE_NAME
+        self._timeout = timeout
+        self._may_create = may_create
+        self._wait_budget = wait_budget or WaitBudget()
+        self._reader, self._writer = _SharedConnection(), _SharedConnection()
+
+    def reading(self, operation: str) -> AbstractContextManager[sqlite3.Connection]:
+        """Return a transaction that sees one consistent state. `operation` names it in errors."""
+        return self._transaction(self._reader, "BEGIN", operation)
+
+    def writing(self, operation: str) -> AbstractContextManager[sqlite3.Connection]:
+        """Return a transaction that holds the write lock from its start to its commit."""
+        return self._transaction(self._writer, "BEGIN IMMEDIATE", operation)
+
+    def verify(self) -> None:
+        """Check every page of the database, and that the write lock can be taken.
+
+        Raises:
+            ServiceError: the database is damaged, locked or cannot be opened.
+        """
+        operation = "verify the database"
+        with self.reading(operation) as connection:
+            (result,) = connection.execute("PRAGMA quick_check(1)").fetchone()
+        if result != "ok":
+            raise damaged_error(operation, self.path, " ".join(result.split()))
+        with self.writing(operation):
+            pass
+
+    def close(self) -> None:
+        """Close the connections that are idle. The next transaction would open them again."""
+        for shared in (self._reader, self._writer):
+            if shared.lock.acquire(blocking=False):
+                shared.close()
+                shared.lock.release()
+
+    @contextmanager
+    def _transaction(
+        self, shared: _SharedConnection, begin: str, operation: str
+    ) -> Iterator[sqlite3.Connection]:
+        """Commit the block if it ends normally, and roll it back otherwise."""
+        seconds = self._wait_budget.attempt_timeout(self._timeout)
+        with self._wait_budget.charge_wait(only_on_error=True):
+            if not shared.lock.acquire(timeout=seconds):
+                raise locked_error(operation, self.path, seconds)
+        try:
+            with self._wait_budget.charge_wait(only_on_error=True):
+                connection = shared.connection or self._connect(operation, seconds)
+                shared.connection = connection
+                connection.execute(f"PRAGMA busy_timeout = {seconds * 1000:.0f}")
+                connection.execute(begin)
+            with connection:
+                yield connection
+        except sqlite3.Error as error:
+            # Reconnect next time, so that a database that was restored meanwhile is picked up.
+            shared.close()
+            if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY:
+                raise locked_error(operation, self.path, seconds) from None
+            raise translate_sqlite_error(operation, self.path, error) from None
+        finally:
+            shared.lock.release()
+
+    def _connect(self, operation: str, timeout: float) -> sqlite3.Connection:
+        """Open the database, and create its tables if it has none."""
+        try:
+            location = self._prepare_file(operation)
+        except OSError as error:
+            raise translate_os_error(operation, self.path, error) from None
+        connection = sqlite3.connect(
+            location, timeout, isolation_level=None, check_same_thread=False
+        )
+        try:
+            # Overwrite deleted rows, because old versions contain old keys.
+            connection.execute("PRAGMA secure_delete = ON")
+            # A commit must survive a power failure: rotator disables keys because of it.
+            connection.execute("PRAGMA synchronous = FULL")
+            if not self._has_schema(connection, operation):
+                self._create_schema(connection, operation)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def _prepare_file(self, operation: str) -> Path | str:
+        """Return what to open, after creating the database file with the right owner and mode."""
+        if self._may_create:
+            self.directory.create_file_if_missing(DATABASE_NAME)
+        try:
+            file_mode = self.path.lstat().st_mode
+            directory_mode = self.path.parent.stat().st_mode
+        except FileNotFoundError:
+            return ":memory:"
+        if directory_mode & stat.S_IWOTH:
+            detail = (
+                f"every user can write to {self.path.parent}, so its content cannot be trusted\n"
+                f"run `chmod 700 {self.path.parent}`, or use a directory of its own for the store"
+            )
+            raise RejectedError(STORE, operation, detail)
+        if not stat.S_ISREG(file_mode):
+            raise RejectedError(STORE, operation, f"{self.path} is not a regular file")
+        return self.path
+
+    def _has_schema(self, connection: sqlite3.Connection, operation: str) -> bool:
+        """Return whether the database has this version's tables, or False if it is empty.
+
+        Raises:
+            RejectedError: it belongs to a newer rotator or to another program.
+        """
+        version, application, tables = connection.execute(
+            "SELECT user_version, application_id, (SELECT count(*) FROM sqlite_master)"
+            " FROM pragma_user_version, pragma_application_id"
+        ).fetchone()
+        if tables and application != _APPLICATION_ID:
+            detail = (
+                f"{self.path} is not a rotator database\nchoose another directory for the store"
+            )
+            raise RejectedError(STORE, operation, detail)
+        if version > SCHEMA_VERSION:
+            detail = (
+                f"{self.path} has schema version {version}, but this rotator supports only "
+                f"{SCHEMA_VERSION}\nupgrade rotator"
+            )
+            raise RejectedError(STORE, operation, detail)
+        return bool(tables)
+
+    def _create_schema(self, connection: sqlite3.Connection, operation: str) -> None:
+        connection.execute("PRAGMA journal_mode = WAL")
+        connection.execute("BEGIN IMMEDIATE")
+        with connection:
+            # Check again under the write lock: another process may have been faster.
+            if not self._has_schema(connection, operation):
+                for statement in _SCHEMA:
+                    connection.execute(statement)

@@ -1,0 +1,83 @@
+"""Translates errors of SQLite and of the file system into `rotator.errors`."""
+
+from __future__ import annotations
+
+import errno
+import sqlite3
+from pathlib import Path
+
+from rotator.errors import STORE, RejectedError, ServiceError, TransientError
+
+_NO_SPACE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+
+_KEYS_KEEP_WORKING = "the keys in the store's files keep working"
+
+
+def locked_error(operation: str, database: Path, seconds: float) -> TransientError:
+    """Return the error for a lock that was not released in time."""
+    return TransientError(
+        STORE,
+        operation,
+        f"the database has been locked by another process for {seconds:.3g} s\n"
+        f"find that process with `fuser {database}`, and stop it if it is stuck",
+    )
+
+
+def translate_sqlite_error(operation: str, database: Path, error: sqlite3.Error) -> ServiceError:
+    """Return the error for a failed statement. SQLite's own texts never contain stored values."""
+    match getattr(error, "sqlite_errorcode", 0) & 0xFF:
+        case sqlite3.SQLITE_FULL:
+            return _disk_full_error(operation, database)
+        case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_NOTADB:
+            return damaged_error(operation, database, str(error))
+        case sqlite3.SQLITE_CANTOPEN | sqlite3.SQLITE_READONLY | sqlite3.SQLITE_PERM:
+            detail = (
+                f"cannot use {database}: {error}\nrun the command as the owner of "
+                f"{database.parent} or as root, and check that its file system is writable"
+            )
+        case _:
+            detail = (
+                f"cannot use {database}: {error}\n"
+                f"check that its disk is healthy and not full; {_KEYS_KEEP_WORKING}"
+            )
+    return TransientError(STORE, operation, detail)
+
+
+def damaged_error(operation: str, database: Path, cause: str) -> TransientError:
+    """Return the error for a database whose content cannot be read."""
+    return TransientError(
+        STORE,
+        operation,
+        f"{database} is damaged ({cause})\n{_KEYS_KEEP_WORKING}. Stop rotator, and restore that "
+        "file from a backup, or move it away so that rotator starts again from the files",
+    )
+
+
+def translate_os_error(operation: str, path: Path, error: OSError) -> ServiceError:
+    """Return the error for a failed file operation.
+
+    A problem of one file is a rejection, so that the daemon does not take it for an outage of the
+    whole store.
+    """
+    if error.errno in _NO_SPACE_ERRNOS:
+        return _disk_full_error(operation, path)
+    if error.errno in (errno.EIO, errno.EROFS, errno.EMFILE, errno.ENFILE):
+        return TransientError(STORE, operation, f"cannot use {path}: {error.strerror}")
+    if error.errno in (errno.ELOOP, errno.ENOTDIR):
+        detail = (
+            f"{path} or a directory above it is a symbolic link or of the wrong type\n"
+            "the store must contain only its own files and directories"
+        )
+    elif isinstance(error, PermissionError):
+        detail = (
+            f"cannot use {path}: {error.strerror}\nrun the command as the owner of the store or "
+            "as root, and check that the store's owner also owns this path"
+        )
+    else:
+        detail = f"cannot use {path}: {error.strerror or type(error).__name__}"
+    return RejectedError(STORE, operation, detail)
+
+
+def _disk_full_error(operation: str, path: Path) -> TransientError:
+    detail = f"the disk of {path} is full\nfree some space; {_KEYS_KEEP_WORKING}"
+    return TransientError(STORE, operation, detail)

@@ -1,0 +1,161 @@
+"""File operations inside the store's directory: private, atomic, and safe to run as root.
+
+Everything below the directory is opened without following symbolic links. Otherwise the daemon's
+user could make a command that runs as root read or replace a file elsewhere.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+MAX_FILE_BYTES = 4 * 1024 * 1024
+"""Larger files are not read. This leaves room for the largest secret with its quoting."""
+
+_PRIVATE_DIRECTORY = 0o700
+_PRIVATE_FILE = 0o600
+_OPEN_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
+
+
+class FileContent(NamedTuple):
+    """The bytes of a file, and the time of its last change as a Unix timestamp."""
+
+    data: bytes
+    modified_at: float
+
+
+class StoreDirectory:
+    """The store's directory. Names are relative to it, and all methods raise `OSError`."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    def create_file_if_missing(self, name: str) -> None:
+        """Create the directory and an empty private file in it, unless they exist."""
+        self.path.mkdir(_PRIVATE_DIRECTORY, parents=True, exist_ok=True)
+        with self._open_parent(name, create=True) as (parent, leaf), suppress(FileExistsError):
+            os.close(_create_file(parent, leaf))
+            os.fsync(parent)
+
+    def read(self, name: str) -> FileContent | None:
+        """Return a file's content, or None if the file does not exist."""
+        try:
+            with self._open_parent(name) as (parent, leaf):
+                # O_NONBLOCK, because opening a named pipe would otherwise wait for a writer.
+                flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+                descriptor = os.open(leaf, flags, dir_fd=parent)
+        except FileNotFoundError:
+            return None
+        try:
+            status = os.fstat(descriptor)
+            if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_FILE_BYTES:
+                raise OSError(
+                    errno.EINVAL, f"not a regular file of at most {MAX_FILE_BYTES:,} bytes"
+                )
+            with open(descriptor, "rb", closefd=False) as file:
+                return FileContent(file.read(MAX_FILE_BYTES), status.st_mtime)
+        finally:
+            os.close(descriptor)
+
+    def stage(self, name: str, data: bytes) -> None:
+        """Write the next content of a file to disk, beside the file. `install` activates it.
+
+        The staged file gets the mode and the group of the current one, so that read access that an
+        operator has granted survives a rotation.
+        """
+        with self._open_parent(name, create=True) as (parent, leaf):
+            staged = _staged_name(leaf)
+            with suppress(FileNotFoundError):
+                os.unlink(staged, dir_fd=parent)
+            try:
+                with open(_create_file(parent, staged), "wb") as file:
+                    _copy_read_access(parent, leaf, file.fileno())
+                    file.write(data)
+                    file.flush()
+                    os.fsync(file.fileno())
+            except OSError:
+                with suppress(OSError):
+                    os.unlink(staged, dir_fd=parent)
+                raise
+
+    def install(self, name: str, data: bytes) -> None:
+        """Replace a file atomically, with the staged file if that has the right content."""
+        folder, slash, leaf = name.rpartition("/")
+        staged = self.read(folder + slash + _staged_name(leaf))
+        if staged is None or staged.data != data:
+            self.stage(name, data)
+        with self._open_parent(name) as (parent, leaf):
+            os.replace(_staged_name(leaf), leaf, src_dir_fd=parent, dst_dir_fd=parent)
+            os.fsync(parent)
+
+    @contextmanager
+    def _open_parent(self, name: str, *, create: bool = False) -> Iterator[tuple[int, str]]:
+        """Yield the descriptor of the directory that contains a file, and the file's name in it."""
+        *folders, leaf = parts = name.split("/")
+        if not {"", ".", ".."}.isdisjoint(parts) or "\0" in name:
+            raise OSError(errno.EINVAL, "not a path inside the store")
+        with ExitStack() as opened:
+            # The directory itself may be a link: systemd makes one for a dynamic user.
+            parent = os.open(self.path, _OPEN_DIRECTORY)
+            opened.callback(os.close, parent)
+            for folder in folders:
+                if create:
+                    _create_directory(parent, folder)
+                parent = os.open(folder, _OPEN_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+                opened.callback(os.close, parent)
+            yield parent, leaf
+
+
+def _staged_name(leaf: str) -> str:
+    return f".{leaf}.new"
+
+
+def _create_directory(parent: int, name: str) -> None:
+    with suppress(FileExistsError):
+        os.mkdir(name, _PRIVATE_DIRECTORY, dir_fd=parent)
+        if owner := _owner_to_inherit(parent):
+            os.chown(name, *owner, dir_fd=parent, follow_symlinks=False)
+        os.fsync(parent)
+
+
+def _create_file(parent: int, name: str) -> int:
+    """Create a private file that does not exist yet, and return its descriptor."""
+    descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _PRIVATE_FILE, dir_fd=parent)
+    try:
+        if owner := _owner_to_inherit(parent):
+            os.fchown(descriptor, *owner)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
+def _owner_to_inherit(parent: int) -> tuple[int, int] | None:
+    """Return the user and group of a directory, if root creates something in another user's.
+
+    A file that belonged to root would lock the daemon out of its own store.
+    """
+    status = os.fstat(parent)
+    return (status.st_uid, status.st_gid) if os.geteuid() == 0 != status.st_uid else None
+
+
+def _copy_read_access(parent: int, leaf: str, descriptor: int) -> None:
+    """Give a new file the group and the read permissions of the file that it will replace."""
+    try:
+        current = os.stat(leaf, dir_fd=parent, follow_symlinks=False)
+    except FileNotFoundError:
+        return
+    readers = current.st_mode & (stat.S_IRGRP | stat.S_IROTH)
+    if readers == stat.S_IRGRP and current.st_gid != os.fstat(descriptor).st_gid:
+        try:
+            os.fchown(descriptor, -1, current.st_gid)
+        except PermissionError:
+            # Publishing a key that the application cannot read would break the application.
+            cause = f"its group {current.st_gid} cannot be kept: add rotator's user to that group"
+            raise OSError(errno.EINVAL, cause) from None
+    os.fchmod(descriptor, _PRIVATE_FILE | readers)

@@ -1,0 +1,230 @@
+"""Secrets in the embedded store: versions in the database, and the current one in a file.
+
+A database and a file cannot be changed in one atomic step, so a write has three:
+
+1. Stage the new file on disk. If the disk is full, the write fails here, and nothing has changed.
+2. Commit the new version, together with the file's new and previous content.
+3. Rename the staged file, and forget the previous content.
+
+Every read first compares the file with the database, and completes step 3 if a crash prevented it.
+So rotator never sees a version before applications can read it, and never disables the key that is
+still in the file. A file that has neither content was edited by an operator, and becomes the next
+version, like a write to Vault from outside. Files are only changed under the database's write lock.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from rotator.adapters.embedded.database import Database
+from rotator.adapters.embedded.errors import translate_os_error
+from rotator.adapters.embedded.files import FileContent
+from rotator.adapters.embedded.versions import Versions
+from rotator.env_file import can_represent, parse_env_file, update_env_file
+from rotator.errors import (
+    STORE,
+    OutcomeUnknownError,
+    RejectedError,
+    ServiceError,
+    TransientError,
+)
+from rotator.ports import Clock, LedgerRecord, SecretMetadata, SecretVersion, WrittenVersion
+from rotator.secret import SecretFields
+
+FILE_SUFFIX = ".env"
+
+_EDITOR_SECONDS = 2.0
+"""For this long, an empty file is taken for one that an editor has truncated and not yet written."""
+
+
+class _ExpectedFile(NamedTuple):
+    """A row of the table `files`.
+
+    Attributes:
+        content: what the file must contain.
+        replaces: what it contained before, if step 3 of a write may be outstanding.
+    """
+
+    content: bytes
+    replaces: bytes | None
+
+
+class EmbeddedSecretStore:
+    """Implements `rotator.ports.SecretStore`."""
+
+    def __init__(
+        self,
+        database: Database,
+        now: Callable[[], datetime],
+        clock: Clock,
+        has_file: Callable[[str], bool] = lambda _: True,
+    ) -> None:
+        """Use a database and its directory.
+
+        Args:
+            now: the store's clock.
+            clock: this machine's clock, which the timestamps of files follow.
+            has_file: takes a secret's path, and returns whether applications read that secret.
+                Customer lists exist only in the database.
+        """
+        self._database = database
+        self._directory = database.directory
+        self._versions = Versions("secret", now)
+        self._clock = clock
+        self._has_file = has_file
+
+    def locate_file(self, path: str) -> Path:
+        """Return the file from which applications read a secret."""
+        return self._directory.path / f"{path}{FILE_SUFFIX}"
+
+    def list_paths(self) -> tuple[str, ...]:
+        """Return the paths of all secrets."""
+        with self._database.reading("list the secrets") as connection:
+            return self._versions.list_paths(connection)
+
+    def metadata(self, path: str) -> SecretMetadata:
+        """Return the number and the time of the current version."""
+        record = self._read(path, None)
+        is_live = record.document is not None
+        return SecretMetadata(record.version, record.created_time, record.vault_time, live=is_live)
+
+    def read(self, path: str, version: int | None = None) -> SecretVersion:
+        """Return the current version with its fields, or the given one."""
+        record = self._read(path, version)
+        fields = None if record.document is None else SecretFields(record.document)
+        return SecretVersion(record.version, record.created_time, record.vault_time, fields=fields)
+
+    def write(self, path: str, fields: SecretFields, cas: int) -> WrittenVersion:
+        """Write all fields if the current version is `cas`, and replace the file.
+
+        Raises:
+            CheckAndSetConflictError: another version is current, or the file was edited.
+            OutcomeUnknownError: the version is committed, but the file is not replaced yet.
+        """
+        operation = f"write {path}"
+        with self._writing(operation, path) as connection:
+            # An edit that is found here makes `cas` stale, so that the edit is not overwritten.
+            current = self._synchronize(connection, path) if self._has_file(path) else None
+            written = self._versions.append(connection, path, fields.reveal(), cas)
+            if not self._has_file(path) or not self._stage(connection, path, current, fields):
+                return written
+        try:
+            with self._writing(operation, path) as connection:
+                self._synchronize(connection, path)
+        except ServiceError as error:
+            detail = f"the new version is saved, but its file is not replaced yet: {error.detail}"
+            raise OutcomeUnknownError(STORE, operation, detail) from None
+        return written
+
+    def _read(self, path: str, version: int | None) -> LedgerRecord:
+        """Read a version, and take the write lock only if file and database disagree."""
+        operation = f"read {path}"
+        with self._translating_os_errors(operation, path):
+            with self._database.reading(operation) as connection:
+                record = self._versions.read(connection, path, version)
+                if not self._has_file(path):
+                    return record
+                expected = _read_expected_file(connection, path)
+            file = self._directory.read(f"{path}{FILE_SUFFIX}")
+        if expected == (None if file is None else (file.data, None)):
+            return record
+        with self._writing(operation, path) as connection:
+            self._synchronize(connection, path)
+            return self._versions.read(connection, path, version)
+
+    def _synchronize(self, connection: sqlite3.Connection, path: str) -> bytes | None:
+        """Make file and database agree. Return the file's content, or None if there is no file."""
+        expected = _read_expected_file(connection, path)
+        file = self._directory.read(f"{path}{FILE_SUFFIX}")
+        if file is not None and (expected is None or file.data not in expected):
+            return self._import_edit(connection, path, file, expected)
+        if expected is None:
+            return None
+        if file is None or file.data != expected.content:  # It was deleted, or is outdated.
+            self._directory.install(f"{path}{FILE_SUFFIX}", expected.content)
+        if expected.replaces is not None:
+            _write_expected_file(connection, path, _ExpectedFile(expected.content, None))
+        return expected.content
+
+    def _import_edit(
+        self,
+        connection: sqlite3.Connection,
+        path: str,
+        file: FileContent,
+        expected: _ExpectedFile | None,
+    ) -> bytes:
+        """Record an edited file as the next version, and return its content."""
+        operation, location = f"read {path}", self.locate_file(path)
+        age = self._clock.now().timestamp() - file.modified_at
+        if expected is not None and not file.data and abs(age) < _EDITOR_SECONDS:
+            raise TransientError(STORE, operation, f"{location} is being written")
+        text = file.data.decode(errors="replace")
+        if "\0" in text or text.encode() != file.data:
+            detail = f"{location} is not UTF-8 text\nsave it as UTF-8, or delete it to restore it"
+            raise RejectedError(STORE, operation, detail)
+        current = self._versions.read(connection, path)
+        # Fields that a file cannot represent were never in it, so the edit did not remove them.
+        in_file = parse_env_file(expected.content.decode()) if expected is not None else {}
+        document: dict[str, Any] = {
+            name: value
+            for name, value in (current.document or {}).items()
+            if name not in in_file and not can_represent(name, value)
+        }
+        document |= parse_env_file(text)
+        if document != current.document:
+            self._versions.append(connection, path, document, current.version)
+        _write_expected_file(connection, path, _ExpectedFile(file.data, None))
+        return file.data
+
+    def _stage(
+        self, connection: sqlite3.Connection, path: str, current: bytes | None, fields: SecretFields
+    ) -> bool:
+        """Stage the file for new fields, and return whether it differs from the current one.
+
+        An unchanged file is left alone, so that a fence does not restart whatever watches the file.
+        """
+        content = update_env_file((current or b"").decode(), fields.reveal()).encode()
+        if content == current:
+            return False
+        self._directory.stage(f"{path}{FILE_SUFFIX}", content)
+        _write_expected_file(connection, path, _ExpectedFile(content, current or b""))
+        return True
+
+    @contextmanager
+    def _writing(self, operation: str, path: str) -> Iterator[sqlite3.Connection]:
+        with (
+            self._translating_os_errors(operation, path),
+            self._database.writing(operation) as connection,
+        ):
+            yield connection
+
+    @contextmanager
+    def _translating_os_errors(self, operation: str, path: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise translate_os_error(operation, self.locate_file(path), error) from None
+
+
+def _read_expected_file(connection: sqlite3.Connection, path: str) -> _ExpectedFile | None:
+    row = connection.execute(
+        "SELECT path, content, replaces FROM files WHERE path = ?", (path,)
+    ).fetchone()
+    if row is None:
+        return None
+    if row[0] != path:
+        detail = (
+            f"the secret {row[0]} exists, and some file systems would give both the same file\n"
+            "choose a name that differs in more than upper and lower case"
+        )
+        raise RejectedError(STORE, f"use {path}", detail)
+    return _ExpectedFile(*row[1:])
+
+
+def _write_expected_file(connection: sqlite3.Connection, path: str, file: _ExpectedFile) -> None:
+    connection.execute("INSERT OR REPLACE INTO files VALUES (?, ?, ?)", (path, *file))

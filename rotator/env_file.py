@@ -1,0 +1,87 @@
+"""Files of ``NAME=value`` lines, as systemd, Docker Compose and dotenv libraries read them."""
+
+from __future__ import annotations
+
+import io
+import os
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from dotenv.parser import Binding, parse_stream
+
+from rotator.core.target import ENV_NAME_PATTERN
+
+_BARE_VALUE = re.compile(r"[A-Za-z0-9_@%+=:,./-]*")
+_QUOTABLE_VALUE = re.compile(r"[^'\\$\x00-\x1f\x7f]*")
+"""Text between single quotes that all three readers take literally."""
+
+
+def parse_env_file(text: str) -> dict[str, str]:
+    """Return the variables of a file, without expanding references. The last assignment wins."""
+    return {
+        line.key: line.value
+        for line in _parse_lines(text)
+        if line.key is not None and line.value is not None
+    }
+
+
+def can_represent(name: str, value: Any) -> bool:
+    """Return whether a field can be written so that every reader gets the same name and value."""
+    return (
+        isinstance(value, str)
+        and re.fullmatch(ENV_NAME_PATTERN, name) is not None
+        and _QUOTABLE_VALUE.fullmatch(value) is not None
+    )
+
+
+def update_env_file(text: str, fields: Mapping[str, Any]) -> str:
+    """Return the text of a file after setting its variables to `fields`.
+
+    Comments and unchanged assignments are kept byte for byte, because quoting them differently could
+    change what an application reads. New fields that a file cannot represent are left out.
+    """
+    current = parse_env_file(text)
+    changed = {name: value for name, value in fields.items() if current.get(name, ...) != value}
+    lines = []
+    for line in _parse_lines(text):
+        original = line.original.string
+        if line.key is None or line.value is None:
+            lines.append(original)
+        elif line.key in changed:
+            lines.append(_rewrite_assignment(line, changed[line.key]))
+        elif line.key in fields:
+            lines.append(original)
+    kept = "".join(lines)
+    added = "".join(
+        _format_assignment(name, changed[name]) for name in changed if name not in current
+    )
+    return f"{kept}\n{added}" if added and kept and not kept.endswith("\n") else kept + added
+
+
+def _rewrite_assignment(line: Binding, value: Any) -> str:
+    """Return an assignment with a new value, and with its original layout if possible."""
+    assert line.key is not None
+    if isinstance(value, str) and line.value:
+        # A rotation changes only the key inside the value, so only that part needs replacing.
+        start = _count_common_prefix(line.value, value)
+        end = _count_common_prefix(line.value[start:][::-1], value[start:][::-1])
+        old, new = line.value[start : len(line.value) - end], value[start : len(value) - end]
+        edited = line.original.string.replace(old, new) if old else ""
+        if _BARE_VALUE.fullmatch(new) and parse_env_file(edited) == {line.key: value}:
+            return edited
+    return _format_assignment(line.key, value)
+
+
+def _count_common_prefix(first: str, second: str) -> int:
+    return len(os.path.commonprefix([first, second]))  # noqa: RUF071 - these are not paths
+
+
+def _format_assignment(name: str, value: Any) -> str:
+    if not can_represent(name, value):
+        return ""
+    return f"{name}={value}\n" if _BARE_VALUE.fullmatch(value) else f"{name}='{value}'\n"
+
+
+def _parse_lines(text: str) -> Iterator[Binding]:
+    return parse_stream(io.StringIO(text.removeprefix("\ufeff"), newline=""))

@@ -1,0 +1,64 @@
+"""The embedded store keeps the contracts of both store ports."""
+
+from __future__ import annotations
+
+import uuid
+
+import pytest
+
+from rotator.adapters.clock import SystemClock
+from rotator.adapters.embedded.database import Database
+from rotator.adapters.embedded.ledger_store import EmbeddedLedgerStore
+from rotator.adapters.embedded.secret_store import EmbeddedSecretStore
+from tests.contract.ledger_store_contract import LedgerStoreContract
+from tests.contract.secret_store_contract import SecretStoreContract
+
+
+class EmbeddedBench:
+    """A store, and the changes that an operator could make with `sqlite3`."""
+
+    def __init__(self, database, store):
+        self._database, self.store = database, store
+
+    def path(self):
+        return f"secret/apps/{uuid.uuid4().hex}"
+
+    def name(self):
+        return f"targets/{uuid.uuid4().hex}"
+
+    def delete(self, path):
+        self.destroy(path, self.store.read(path).version)
+
+    def destroy(self, path, version):
+        self._change(
+            path, f"UPDATE versions SET document = NULL WHERE number = {version} AND path = ?"
+        )  # noqa: S608
+
+    def forget(self, path):
+        self._change(path, "DELETE FROM versions WHERE path = ?")
+
+    def _change(self, path, statement):
+        with self._database.writing("change") as connection:
+            connection.execute(statement, (path,))
+            connection.execute("DELETE FROM files WHERE path = ?", (path,))
+            (self._database.directory.path / f"{path}.env").unlink(missing_ok=True)
+
+
+@pytest.fixture
+def database(tmp_path):
+    database = Database(tmp_path / "store", timeout=30)
+    yield database
+    database.close()
+
+
+class TestEmbeddedSecrets(SecretStoreContract):
+    @pytest.fixture
+    def bench(self, database):
+        clock = SystemClock()
+        return EmbeddedBench(database, EmbeddedSecretStore(database, clock.now, clock))
+
+
+class TestEmbeddedLedgers(LedgerStoreContract):
+    @pytest.fixture
+    def bench(self, database):
+        return EmbeddedBench(database, EmbeddedLedgerStore(database, SystemClock().now))
