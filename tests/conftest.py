@@ -16,6 +16,7 @@ from rotator.adapters.clock import SystemClock
 from sandbox.server import Sandbox
 from tests.compatibility.history import unpack
 from tests.support import tiers
+from tests.support.embedded import EmbeddedStand
 from tests.support.programs import find_program, path_with
 from tests.support.servers.vault_server import VaultServer
 from tests.support.stand import ShiftedClock, Stand
@@ -120,6 +121,18 @@ def stand(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stand]:
     times = ShiftedClock()
     with Sandbox(now=times, seed=7) as sandbox:
         stand = Stand(tmp_path, sandbox, times)
+        for name, value in stand.environment.items():
+            monkeypatch.setenv(name, value)
+        yield stand
+        stand.close()
+
+
+@pytest.fixture
+def embedded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[EmbeddedStand]:
+    """Like `stand`, with the embedded store instead of Vault."""
+    times = ShiftedClock()
+    with Sandbox(now=times, seed=7) as sandbox:
+        stand = EmbeddedStand(tmp_path, sandbox, times)
         for name, value in stand.environment.items():
             monkeypatch.setenv(name, value)
         yield stand

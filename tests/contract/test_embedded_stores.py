@@ -32,7 +32,7 @@ class EmbeddedBench:
     def destroy(self, path, version):
         self._change(
             path, f"UPDATE versions SET document = NULL WHERE number = {version} AND path = ?"
-        )  # noqa: S608
+        )
 
     def forget(self, path):
         self._change(path, "DELETE FROM versions WHERE path = ?")
