@@ -1,4 +1,9 @@
-"""Builder of the claim that every planned change to a key or a secret runs under."""
+"""Construction of claims.
+
+A claim is a lock on one target with a timeout, and a record of the action that its holder intends.
+The planner only builds the claim. The engine acquires it by writing it to the ledger with
+check-and-set, before the action's first side effect. `recovery` handles claims that expire.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +14,24 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.reasons import EMERGENCY_REASONS, Reason
 
 EMERGENCY_CLAIM_TIMEOUT = timedelta(seconds=90)
-"""The longest claim in an emergency: if the command dies, another process soon goes on."""
+"""Maximum timeout of an emergency's claim. If the command is killed, another process can soon take
+over and disable the leaked key."""
 
 
 def build_claim(
     snapshot: Snapshot, kind: ClaimKind, reason: Reason, key: str | None = None
 ) -> Claim:
-    """Return a claim on the target, based on the secret as it was observed."""
+    """Return a new claim for this process, based on the observed version of the secret.
+
+    The engine and recovery compare that version with the secret's current one to detect writes that
+    happened after the action was planned.
+
+    Args:
+        key: hash of the key to disable, delete or roll back to.
+    """
     timeout, ledger = snapshot.settings.claim_timeout, snapshot.ledger
-    if (
-        reason in EMERGENCY_REASONS and ledger.failure is None
-    ):  # after a failure, slow services get time
+    # After a failure, an emergency gets the full timeout, because slow services may be the cause.
+    if reason in EMERGENCY_REASONS and ledger.failure is None:
         timeout = min(timeout, EMERGENCY_CLAIM_TIMEOUT)
     return Claim(
         kind=kind,

@@ -1,9 +1,12 @@
-"""Targets whose keys may not work: a suspended customer, one that has left, or a spent limit.
+"""Planning for deactivated targets: suspended, ended, or disabled because of an exhausted limit.
 
-The ledger says so before the first key is disabled, and from then on nothing enables, makes or
-publishes one. Once the keys may work again, the served key is enabled as one that rotator itself
-had disabled; old keys stay off. A spent limit is soon over, so old keys in their grace period are
-not disabled for it: their limit stops them.
+The deactivation is written to the ledger (`Ledger.paused`) before the first key is disabled. From
+then on, no process enables, creates or publishes a key for the target, so none can mistake the
+disabled key for a fault and replace it.
+
+When the target is resumed, `drift.plan_reenable_served_key` enables the served key, and old keys
+stay disabled. An exhausted limit is temporary, so it disables only the served key. Old keys keep
+their grace period then, and their own limits stop them from spending.
 """
 
 from __future__ import annotations
@@ -30,85 +33,110 @@ from rotator.core.spending.limits import plan_limits
 
 
 def plan_deactivation(snapshot: Snapshot) -> Plan | None:
-    """Plan what a paused target needs, or the begin and end of that; None if its keys may work."""
-    ledger, paused = snapshot.ledger, compute_deactivation(snapshot)
-    if paused != ledger.paused:
-        why = paused.why if paused is not None else Reason.RESUMED
-        return Plan(why, UpdateLedger(edits.SetDeactivation(paused)), urgent=True)
+    """Plan to record a deactivation or its end, or plan the next step for a deactivated target.
+
+    Returns None only for an active target, so a deactivated target never reaches rotation.
+    """
+    ledger, deactivation = snapshot.ledger, compute_deactivation(snapshot)
+    if deactivation != ledger.paused:
+        reason = deactivation.why if deactivation is not None else Reason.RESUMED
+        return Plan(reason, UpdateLedger(edits.SetDeactivation(deactivation)), urgent=True)
     if ledger.paused is None:
         return None
     finding = Finding(ledger.paused.why, _describe_deactivation_source(snapshot, ledger.paused))
     if not snapshot.may_read_values:
         return Plan.from_blocker(finding)
-    if (demand := snapshot.request) is not None and demand.compromised:
-        concerned, served = ledger.list_tracked_keys(), ledger.served
-        if demand.single_key:  # one key leaked, and it may be an old one
-            concerned = (served,) if served and not demand.is_rotation_done(ledger) else ()
-        if any(not each.compromised and not _is_left_behind(each) for each in concerned):
-            leaked = edits.MarkCompromised(all_keys=not demand.single_key)
-            return Plan(Reason.COMPROMISED, UpdateLedger(leaked), urgent=True)
+    # A leaked key cannot be replaced now. Mark it, so that resuming the target does not enable it.
+    if (request := snapshot.request) is not None and request.compromised:
+        leaked_keys, served = ledger.list_tracked_keys(), ledger.served
+        if request.single_key:  # the leaked key may be an old key instead of the served key
+            leaked_keys = (served,) if served and not request.is_rotation_done(ledger) else ()
+        if any(not key.compromised and not _is_left_behind(key) for key in leaked_keys):
+            edit = edits.MarkCompromised(all_keys=not request.single_key)
+            return Plan(Reason.COMPROMISED, UpdateLedger(edit), urgent=True)
     findings = [finding]
     for key in ledger.list_tracked_keys():
         if compute_desired_state(snapshot, key).why is ledger.paused.why:
-            answer = _plan_key_deactivation(snapshot, ledger.paused, key)
-            if answer.action or answer.needs:
-                return answer
-            findings += answer.findings
-    if ledger.paused.why is Reason.OVER_LIMIT and (limits := plan_limits(snapshot)):
-        return limits
+            key_plan = _plan_key_deactivation(snapshot, ledger.paused, key)
+            if key_plan.action or key_plan.needs:
+                return key_plan
+            findings += key_plan.findings
+    if ledger.paused.why is Reason.OVER_LIMIT and (limits_plan := plan_limits(snapshot)):
+        return limits_plan
     return _plan_cleanup(snapshot, ledger.paused, findings)
 
 
-def _describe_deactivation_source(snapshot: Snapshot, paused: Deactivation) -> str:
-    if paused.why is Reason.ENDED and snapshot.target.key.ends is not None:
+def _describe_deactivation_source(snapshot: Snapshot, deactivation: Deactivation) -> str:
+    """Return which end date or operator deactivated the target and how to undo that, or ""."""
+    if deactivation.why is Reason.ENDED and snapshot.target.key.ends is not None:
         return "Its `ends` says so: a later day, or none, gives it a key again."
-    if not paused.by:
+    if not deactivation.by:
         return ""
-    ends = f"`rotator member resume {snapshot.target.name}` ends that."
-    if paused.locked:
-        return f"{paused.by} locked it, whatever its settings say: {ends}"
-    return f"{paused.by} did it by hand, and its settings do not say so yet: {ends}"
+    resume_hint = f"`rotator member resume {snapshot.target.name}` ends that."
+    if deactivation.locked:
+        return f"{deactivation.by} locked it, whatever its settings say: {resume_hint}"
+    return f"{deactivation.by} did it by hand, and its settings do not say so yet: {resume_hint}"
 
 
 def _is_left_behind(key: ServedKey | RetiringKey) -> bool:
+    """Return whether the key is still served at a path that is no longer configured."""
     return isinstance(key, RetiringKey) and key.removal is RemovalMode.NEVER
 
 
 def _plan_key_deactivation(
-    snapshot: Snapshot, paused: Deactivation, key: ServedKey | RetiringKey
+    snapshot: Snapshot, deactivation: Deactivation, key: ServedKey | RetiringKey
 ) -> Plan:
-    """Plan to disable one key, or to record that an old one is off, unless another target serves it."""
-    look = snapshot.find_lookup(key.hash)
-    if look is None:
-        return Plan(paused.why, needs=(NeedKeyLookup(key.hash),))
+    """Plan to disable one key of a deactivated target, unless another field uses the key.
+
+    An old key that is already disabled or has expired is only recorded as disabled.
+    """
+    lookup = snapshot.find_lookup(key.hash)
+    if lookup is None:
+        return Plan(deactivation.why, needs=(NeedKeyLookup(key.hash),))
     if snapshot.is_key_valid(key.hash):
-        if used := check_key_used_elsewhere(snapshot, key):
-            return Plan.from_blocker(used)
-        claim = build_claim(snapshot, ClaimKind.DISABLE, paused.why, key.hash)
-        is_urgent = paused.why is not Reason.ENDED  # thousands may end at one midnight
-        return Plan(paused.why, DeactivateKey(claim), urgent=is_urgent)
-    if look.key is None or isinstance(key, ServedKey):
-        # The removal makes sure that an old one is gone. A served one may have been disabled by a person.
-        return Plan(paused.why)
-    return Plan(paused.why, UpdateLedger(edits.RecordKeyDisabled(key.hash, snapshot.latest_now)))
+        if used_elsewhere := check_key_used_elsewhere(snapshot, key):
+            return Plan.from_blocker(used_elsewhere)
+        claim = build_claim(snapshot, ClaimKind.DISABLE, deactivation.why, key.hash)
+        # Thousands of customers may end at the same midnight, and must not delay urgent work.
+        is_urgent = deactivation.why is not Reason.ENDED
+        return Plan(deactivation.why, DeactivateKey(claim), urgent=is_urgent)
+    if lookup.key is None or isinstance(key, ServedKey):
+        # Retirement confirms that a missing old key was deleted. A served key may have been
+        # disabled manually, and recording that as rotator's disable would enable it on resume.
+        return Plan(deactivation.why)
+    return Plan(
+        deactivation.why, UpdateLedger(edits.RecordKeyDisabled(key.hash, snapshot.latest_now))
+    )
 
 
-def _plan_cleanup(snapshot: Snapshot, paused: Deactivation, found: list[Finding]) -> Plan:
-    """Plan the end of what is left: old keys, and after the quarantine also the served one."""
-    removal = plan_retirement(snapshot)
-    if removal.action is not None or removal.needs:
-        return removal
-    wakes = [removal.wake_at] if removal.wake_at is not None else []
-    if paused.why is Reason.ENDED and snapshot.ledger.served is not None:
-        ends = paused.at + get_retirement_policy(snapshot).quarantine
-        if snapshot.earliest_now < ends:
-            wakes.append(snapshot.now + (ends - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION)
+def _plan_cleanup(
+    snapshot: Snapshot, deactivation: Deactivation, key_findings: list[Finding]
+) -> Plan:
+    """Plan to retire a deactivated target's old keys, and to remove an ended target's field.
+
+    The field is removed after the quarantine. That turns the served key into a retiring key, which
+    a later plan deletes.
+
+    Args:
+        key_findings: the findings collected so far, which an idle plan includes.
+    """
+    retirement = plan_retirement(snapshot)
+    if retirement.action is not None or retirement.needs:
+        return retirement
+    wake_times = [retirement.wake_at] if retirement.wake_at is not None else []
+    if deactivation.why is Reason.ENDED and snapshot.ledger.served is not None:
+        quarantine_ends = deactivation.at + get_retirement_policy(snapshot).quarantine
+        if snapshot.earliest_now < quarantine_ends:
+            wake_times.append(
+                snapshot.now + (quarantine_ends - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION
+            )
         elif snapshot.secret.live and snapshot.target.is_configured:
             if (value := snapshot.secret.value) is None:
-                return Plan(paused.why, needs=(NeedSecretValue(),))
-            if not value.has_surrounding_text:  # else the text would be lost, and it is not ours
+                return Plan(deactivation.why, needs=(NeedSecretValue(),))
+            if not value.has_surrounding_text:  # rotator must not delete text that it did not write
                 return Plan(
-                    paused.why, WithdrawField(build_claim(snapshot, ClaimKind.FENCE, paused.why))
+                    deactivation.why,
+                    WithdrawField(build_claim(snapshot, ClaimKind.FENCE, deactivation.why)),
                 )
-    findings = tuple(dict.fromkeys((*found, *removal.findings)))
-    return Plan(paused.why, findings=findings, wake_at=min(wakes, default=None))
+    findings = tuple(dict.fromkeys((*key_findings, *retirement.findings)))
+    return Plan(deactivation.why, findings=findings, wake_at=min(wake_times, default=None))

@@ -1,8 +1,12 @@
-"""Which key a target serves: a fact that is read from the secret, not remembered.
+"""Drift detection: keeping the ledger's served key in line with the secret and with OpenRouter.
 
-`plan_first_ledger` rebuilds a missing ledger from the two other sources; `plan_secret_drift` brings the
-ledger up to date when somebody else changed the secret; `diagnose_served_key` decides what it means that
-OpenRouter no longer accepts a served key.
+The secret is the source of truth for which key is served, because a ledger can be lost, restored
+from a backup or out of date.
+
+* `plan_first_ledger` builds a missing ledger from the secret and OpenRouter.
+* `plan_path_change` and `plan_secret_drift` record changes of the configured path and of the
+  secret's content.
+* `plan_reenable_served_key` and `diagnose_served_key` handle a served key that does not work.
 """
 
 from __future__ import annotations
@@ -51,10 +55,11 @@ from rotator.core.target import AccessState, OnDisabledAction
 
 
 def plan_first_ledger(snapshot: Snapshot) -> Plan | None:
-    """Plan the first ledger of a target, or a new one if it was lost.
+    """Plan to create the ledger of a new target, or to replace a lost one; None if one exists.
 
-    Nothing is remembered then, so every grace starts afresh. The next listing finds predecessors
-    that are marked as ours.
+    A key of the account that is in the field is adopted, and any other value is recorded as
+    foreign. After a loss, the next key listing finds the old keys by their markers, and each gets a
+    full grace period.
     """
     if snapshot.observed_ledger.ledger is not None:
         return None
@@ -68,14 +73,18 @@ def plan_first_ledger(snapshot: Snapshot) -> Plan | None:
         return Plan(
             Reason.FIRST_SEEN, UpdateLedger(edits.CreateLedger(replace(ledger, whole_life=True)))
         )
-    look = snapshot.find_lookup(value.sha256)
-    if look is None:
+    lookup = snapshot.find_lookup(value.sha256)
+    if lookup is None:
         return Plan(Reason.FIRST_SEEN, needs=(NeedKeyLookup(value.sha256),))
-    if look.key is not None:
-        served = _build_adopted_key(snapshot, look.key)
-        if look.key.disabled and snapshot.access is not AccessState.ACTIVE:
-            # The ledger was lost while the target was off: rotator disabled its own key.
-            served = replace(served, disable_claimed=snapshot.find_own_marker(look.key) is not None)
+    if lookup.key is not None:
+        served = _build_adopted_key(snapshot, lookup.key)
+        if lookup.key.disabled and snapshot.access is not AccessState.ACTIVE:
+            # The ledger was lost while the target was deactivated. Assume that rotator disabled
+            # its own key, so that resuming the target enables it.
+            served = replace(
+                served, disable_claimed=snapshot.find_own_marker(lookup.key) is not None
+            )
+        # Applications already have this key, so the hooks do not run for it.
         ledger = replace(ledger, served=served, announced=served.hash)
         return Plan(Reason.FIRST_SEEN, UpdateLedger(edits.CreateLedger(ledger)))
     foreign = _build_foreign_value(snapshot, snapshot.now)
@@ -85,18 +94,22 @@ def plan_first_ledger(snapshot: Snapshot) -> Plan | None:
 
 
 def _build_foreign_value(snapshot: Snapshot, since: datetime) -> ForeignValue:
-    """Return the record of a value that is not a key of the account."""
+    """Return the ledger record for the field's value, which is not a key of the account."""
     secret = snapshot.secret
     assert secret.value is not None
-    look = snapshot.find_lookup(secret.value.sha256 or "")
-    manages = look is not None and look.is_management_key
+    lookup = snapshot.find_lookup(secret.value.sha256 or "")
+    is_management_key = lookup is not None and lookup.is_management_key
     return ForeignValue(
-        secret.version, secret.created_time, since, secret.value.has_multiple_keys, manages
+        secret.version,
+        secret.created_time,
+        since,
+        secret.value.has_multiple_keys,
+        is_management_key,
     )
 
 
 def build_empty_ledger(snapshot: Snapshot) -> Ledger:
-    """Return the ledger of a target of which nothing is known."""
+    """Return a new ledger for the target, with no keys and no claim."""
     return Ledger(
         secret=snapshot.target.secret,
         policy=RetirementPolicy.from_policy(snapshot.target.policy),
@@ -108,7 +121,11 @@ def build_empty_ledger(snapshot: Snapshot) -> Ledger:
 
 
 def plan_path_change(snapshot: Snapshot) -> Plan | None:
-    """Plan the change of path or field: the new path starts as a first key."""
+    """Plan to record that the configuration names a different path or field than the ledger.
+
+    The served key is left behind at the old path, where it keeps working. Later plans adopt the key
+    at the new path, or create a first key there.
+    """
     if not snapshot.target.is_configured or snapshot.ledger.secret == snapshot.target.secret:
         return None
     return Plan(
@@ -118,112 +135,131 @@ def plan_path_change(snapshot: Snapshot) -> Plan | None:
 
 
 def plan_secret_drift(snapshot: Snapshot) -> Plan | None:
-    """Plan what follows if the secret has another version than the ledger last saw.
+    """Plan to record an out-of-band change of the secret in the ledger.
 
-    If it has not, plan what follows from the served key's own limit.
+    The field may now be empty, or hold the same key, an old key that was put back, another key of
+    the account, or a foreign value. A retiring key's grace period restarts if a skipped version may
+    have held that key. If the secret is unchanged, this checks the served key's own limit instead.
     """
     ledger = snapshot.ledger
-    explained = _should_recheck_foreign_value(snapshot)
-    purged = bool(ledger.vacant) and snapshot.secret.version == 0  # after the field was emptied
+    recheck_foreign = _should_recheck_foreign_value(snapshot)
+    # The field was already empty, and now the secret was deleted with all its versions.
+    was_purged = bool(ledger.vacant) and snapshot.secret.version == 0
     if not snapshot.target.is_configured:
         return None
-    if not (has_secret_drifted(snapshot) or explained or purged):
+    if not (has_secret_drifted(snapshot) or recheck_foreign or was_purged):
         return plan_key_limit_drift(snapshot)
     if not snapshot.may_read_values:
         if ledger.served is None and ledger.foreign is None:
-            return None  # the version may well be the one in which rotator emptied the field
+            return None  # this may be the version in which rotator itself removed the field
         return Plan.from_blocker(_build_unread_change_finding(snapshot))
     if needs := request_value_if_unread(snapshot):
         return Plan(Reason.VALUE_MOVED, needs=needs)
-    if between := _find_unread_versions(snapshot):
-        return Plan(Reason.VALUE_MOVED, needs=(NeedSecretVersions(between),))
+    if unread_versions := _find_unread_versions(snapshot):
+        return Plan(Reason.VALUE_MOVED, needs=(NeedSecretVersions(unread_versions),))
     value = snapshot.secret.value
     if value is None or value.sha256 is None:
-        recorded = ledger.served.secret_version if ledger.served and snapshot.secret.live else 0
-        if 0 < recorded < snapshot.secret.version and recorded not in snapshot.version_digests:
-            return Plan(Reason.VALUE_MOVED, needs=(NeedSecretVersions((recorded,)),))
+        # The version that held the served key shows whether the secret was deleted and recreated.
+        recorded_version = (
+            ledger.served.secret_version if ledger.served and snapshot.secret.live else 0
+        )
+        if (
+            0 < recorded_version < snapshot.secret.version
+            and recorded_version not in snapshot.version_digests
+        ):
+            return Plan(Reason.VALUE_MOVED, needs=(NeedSecretVersions((recorded_version,)),))
         return _plan_record_value(snapshot, None, Reason.WITHDRAWN)
     if ledger.served is not None and value.sha256 == ledger.served.value_sha256:
-        same = replace(
+        same_key = replace(
             ledger.served,
             secret_version=snapshot.secret.version,
             secret_created_time=snapshot.secret.created_time,
         )
-        return _plan_record_value(snapshot, same, Reason.VALUE_MOVED)
+        return _plan_record_value(snapshot, same_key, Reason.VALUE_MOVED)
     for entry in ledger.retiring:
         if entry.value_sha256 == value.sha256:
             return _plan_record_put_back(snapshot, build_restored_key(snapshot, entry))
-    look = snapshot.find_lookup(value.sha256)
-    if look is None:
+    lookup = snapshot.find_lookup(value.sha256)
+    if lookup is None:
         return Plan(Reason.VALUE_MOVED, needs=(NeedKeyLookup(value.sha256),))
-    if look.key is not None:
-        return _plan_adopt_new_value(snapshot, look.key)
+    if lookup.key is not None:
+        return _plan_adopt_new_value(snapshot, lookup.key)
     for entry in ledger.deleted:
         if entry.value_sha256 == value.sha256:
-            # Put back while it was being deleted, or later from an old version: a dead key.
+            # The key was put back during or after its deletion. As an invalid served key it gets
+            # replaced, whereas a foreign value would stay and keep applications failing.
             return _plan_record_put_back(snapshot, build_restored_key(snapshot, entry))
     return _plan_record_foreign_value(snapshot)
 
 
 def _build_unread_change_finding(snapshot: Snapshot) -> Finding:
-    """Return what a person should see of a change that this process may not read."""
+    """Return the finding for a changed or deleted secret that a read-only command may not read."""
     secret = snapshot.secret
     if not secret.live and snapshot.ledger.paused is None:
         return Finding(Reason.SECRET_DELETED, "`rotator run --once` does it now.")
     age = snapshot.vault_now - (secret.created_time or snapshot.vault_now)
     if age > snapshot.settings.resync:
         return Finding(Reason.LEFT_UNREAD, f"Version {secret.version} of {snapshot.target.secret}.")
-    look = f"Version {secret.version}: `rotator run --once` looks now."
-    return Finding(Reason.CHANGED_NOT_READ, look)
+    detail = f"Version {secret.version}: `rotator run --once` looks now."
+    return Finding(Reason.CHANGED_NOT_READ, detail)
 
 
 def has_secret_drifted(snapshot: Snapshot) -> bool:
-    """Tell whether the secret moved, or vanished under a value that was served.
+    """Return whether the secret was, or may have been, changed or deleted since it was recorded.
 
-    Only for a target that has a ledger.
+    The target must have a ledger.
     """
     ledger = snapshot.ledger
     if not snapshot.secret.live:
         return ledger.served is not None or ledger.foreign is not None
     if ledger.served is None and ledger.foreign is None:
-        # Nothing is served as far as the ledger knows: only a value in the field is news.
+        # The ledger says that the field is empty, so only a value, or an unread field, is drift.
         value = snapshot.secret.value
         return value is None or value.sha256 is not None
     return snapshot.has_version_changed()
 
 
 def _should_recheck_foreign_value(snapshot: Snapshot) -> bool:
-    """Tell whether to compare a foreign value with the account's keys once more."""
-    asked = snapshot.request is not None and snapshot.request.adopt
+    """Return whether to check again if a recorded foreign value is a key of the account.
+
+    This happens with every key listing, and when an operator runs `rotator adopt`.
+    """
+    is_requested = snapshot.request is not None and snapshot.request.adopt
     may_compare = snapshot.listing is not None and snapshot.may_read_values
-    return snapshot.ledger.foreign is not None and (may_compare or asked)
+    return snapshot.ledger.foreign is not None and (may_compare or is_requested)
 
 
 def _find_unread_versions(snapshot: Snapshot) -> tuple[int, ...]:
-    """Return the versions in between that still have to be read."""
-    version = snapshot.ledger.get_last_observed_version()
-    if not snapshot.ledger.retiring or version is None:
+    """Return the skipped versions that must still be read to see if they held a retiring key."""
+    last_version = snapshot.ledger.get_last_observed_version()
+    if not snapshot.ledger.retiring or last_version is None:
         return ()
-    between = list_intermediate_versions(snapshot, version) or ()
-    return tuple(each for each in between if each not in snapshot.version_digests)
+    skipped = list_intermediate_versions(snapshot, last_version) or ()
+    return tuple(version for version in skipped if version not in snapshot.version_digests)
 
 
 def _find_keys_needing_grace_restart(snapshot: Snapshot) -> frozenset[str]:
-    """Return the retiring keys that were, or may have been, served in between."""
-    ledger, version = snapshot.ledger, snapshot.ledger.get_last_observed_version()
-    between = list_intermediate_versions(snapshot, version) if version is not None else None
-    digests = [snapshot.version_digests.get(each) for each in between or ()]
-    unknown = between is None or None in digests or not snapshot.secret.live
+    """Return the hashes of retiring keys that a skipped version of the secret may have held.
+
+    An application may have read such a key just now, so the key needs a full grace period again. If
+    any skipped version is unreadable or the secret is deleted, all retiring keys qualify.
+    """
+    ledger, last_version = snapshot.ledger, snapshot.ledger.get_last_observed_version()
+    skipped = (
+        list_intermediate_versions(snapshot, last_version) if last_version is not None else None
+    )
+    digests = [snapshot.version_digests.get(version) for version in skipped or ()]
+    is_history_unknown = skipped is None or None in digests or not snapshot.secret.live
     return frozenset(
         entry.hash
         for entry in ledger.retiring
-        if unknown or entry.value_sha256 in digests
+        if is_history_unknown or entry.value_sha256 in digests
         if not _is_quarantine_extension_exhausted(snapshot, entry)
     )
 
 
 def _is_quarantine_extension_exhausted(snapshot: Snapshot, entry: RetiringKey) -> bool:
-    """Return whether restarts have already doubled a disabled key's quarantine.
+    """Return whether grace period restarts have already doubled a disabled key's quarantine.
 
     Without this bound, a secret that is rewritten continually would keep the key forever.
     """
@@ -248,76 +284,91 @@ def _was_secret_history_deleted(snapshot: Snapshot) -> bool:
 
 
 def _plan_record_value(
-    snapshot: Snapshot, served: ServedKey | None, why: Reason, nonce: str | None = None
+    snapshot: Snapshot, served: ServedKey | None, reason: Reason, nonce: str | None = None
 ) -> Plan:
-    """Plan the record of what the secret now holds."""
-    removed = served is None and snapshot.access is AccessState.ACTIVE
-    # Only until the next key, so not for one that has ended: earlier releases stop at that word.
-    fresh, vacant = (
+    """Plan to record which key the field holds now, or that the field is empty.
+
+    Args:
+        served: the record of the key in the field; None if the field is empty.
+        reason: the plan's reason, and why the previously served key retires if it was replaced.
+        nonce: the nonce in the key's marker, if the marker names this target.
+    """
+    is_key_missing = served is None and snapshot.access is AccessState.ACTIVE
+    # Set `vacant` only for an active target. Older releases reject a ledger with that field, and an
+    # ended target never gets the new key that clears it.
+    restart_grace_for, vacant = (
         _find_keys_needing_grace_restart(snapshot),
-        snapshot.secret.version if removed else None,
+        snapshot.secret.version if is_key_missing else None,
     )
-    lost = detect_lost_limit(snapshot, served) if served is not None else None
+    lost_limit = detect_lost_limit(snapshot, served) if served is not None else None
     edit = edits.RecordSecretDrift(
         served,
         None,
-        why,
+        reason,
         snapshot.latest_now,
-        fresh,
+        restart_grace_for,
         nonce=nonce,
         empty_version=vacant,
-        secret_recreated=removed and _was_secret_history_deleted(snapshot),
-        lost_limit=lost,
+        secret_recreated=is_key_missing and _was_secret_history_deleted(snapshot),
+        lost_limit=lost_limit,
     )
-    found = (Finding(why, "To change one field, use `vault kv patch`."),) if removed else ()
-    return Plan(why, UpdateLedger(edit), findings=found)
+    findings = (
+        (Finding(reason, "To change one field, use `vault kv patch`."),) if is_key_missing else ()
+    )
+    return Plan(reason, UpdateLedger(edit), findings=findings)
 
 
 def _plan_record_foreign_value(snapshot: Snapshot) -> Plan | None:
-    """Plan the record of a value that is not a key of the account."""
-    known = snapshot.ledger.foreign
-    foreign = _build_foreign_value(snapshot, known.since if known is not None else snapshot.now)
-    if foreign == known:
+    """Plan to record that the field holds a foreign value; None if the record is up to date."""
+    recorded = snapshot.ledger.foreign
+    foreign = _build_foreign_value(
+        snapshot, recorded.since if recorded is not None else snapshot.now
+    )
+    if foreign == recorded:
         return None
-    why, fresh = Reason.FOREIGN_REPLACED, _find_keys_needing_grace_restart(snapshot)
-    edit = edits.RecordSecretDrift(None, foreign, why, snapshot.latest_now, fresh)
+    reason, restart_grace_for = Reason.FOREIGN_REPLACED, _find_keys_needing_grace_restart(snapshot)
+    edit = edits.RecordSecretDrift(None, foreign, reason, snapshot.latest_now, restart_grace_for)
     return Plan(Reason.FOREIGN_VALUE, UpdateLedger(edit))
 
 
 def _plan_record_put_back(snapshot: Snapshot, served: ServedKey) -> Plan:
-    """Plan the record of a known key put back by hand; a second time in a period is contested.
+    """Plan to record that another writer put an old key back into the field.
 
-    Not if it was served last, and a foreign value came between: that undoes nothing of ours.
+    The second time within one rotation period, the field is marked as contested, which stops
+    scheduled rotations. Restoring the last served key after the field was empty or foreign does not
+    count, because that undoes no rotation.
     """
     ledger, now, hold = snapshot.ledger, snapshot.now, None
-    before, last = ledger.put_back, ledger.find_last_retired_key()
-    restored = ledger.served is None and last is not None and last.hash == served.hash
+    previous_put_back, last_retired = ledger.put_back, ledger.find_last_retired_key()
+    restores_last_key = (
+        ledger.served is None and last_retired is not None and last_retired.hash == served.hash
+    )
     if (
-        not restored
-        and before is not None
-        and now - before.at < get_rotation_period(snapshot.target.policy)
+        not restores_last_key
+        and previous_put_back is not None
+        and now - previous_put_back.at < get_rotation_period(snapshot.target.policy)
     ):
-        why = "known keys were put back twice within one period"
-        hold = Hold(Reason.CONTESTED, why, "rotator", now)
+        explanation = "known keys were put back twice within one period"
+        hold = Hold(Reason.CONTESTED, explanation, "rotator", now)
     edit = edits.RecordSecretDrift(
         served,
         None,
         Reason.PUT_ASIDE,
         snapshot.latest_now,
         _find_keys_needing_grace_restart(snapshot) - {served.hash},
-        None if restored else PutBackRecord(served.hash, now),
+        None if restores_last_key else PutBackRecord(served.hash, now),
         hold,
         lost_limit=detect_lost_limit(snapshot, served),
     )
-    leaked = Finding(Reason.PUT_BACK_COMPROMISED, "", served.hash)
-    found = (leaked,) if is_compromised(snapshot, served.hash) else ()
-    return Plan(Reason.PUT_BACK, UpdateLedger(edit), findings=found)
+    compromised = Finding(Reason.PUT_BACK_COMPROMISED, "", served.hash)
+    findings = (compromised,) if is_compromised(snapshot, served.hash) else ()
+    return Plan(Reason.PUT_BACK, UpdateLedger(edit), findings=findings)
 
 
 def _plan_adopt_new_value(snapshot: Snapshot, key: IssuedKey) -> Plan:
-    """Plan the record of a key of the account that no ledger entry knew.
+    """Plan to adopt a key of the account that is in the field but not in the ledger.
 
-    If it replaces a served key its age counts from now, else from its making.
+    If it replaces a served key, its schedule starts now. Otherwise it starts at the key's creation.
     """
     served = _build_adopted_key(snapshot, key)
     if needs := request_lost_limit_lookups(snapshot, served):
@@ -329,20 +380,21 @@ def _plan_adopt_new_value(snapshot: Snapshot, key: IssuedKey) -> Plan:
 
 
 def _build_adopted_key(snapshot: Snapshot, key: IssuedKey) -> ServedKey:
-    """Return the record of a key that no ledger entry knew.
+    """Return the served record for a key that rotator found in the field.
 
-    If somebody else made it, and it has spent the target's limit already, it keeps its own until it
-    is replaced: taking a key over must not cut applications off.
+    If rotator did not create the key and the key has already spent the target's limit, it keeps its
+    own limit until it is replaced, because adopting a key must not cut off applications.
     """
     served = build_served_key(snapshot, key)
-    keeps = not served.minted_by_us and has_spent_limit(snapshot.target.key, key)
-    return replace(served, limit_kept=keeps)
+    keeps_own_limit = not served.minted_by_us and has_spent_limit(snapshot.target.key, key)
+    return replace(served, limit_kept=keeps_own_limit)
 
 
 def plan_reenable_served_key(snapshot: Snapshot) -> Plan | None:
-    """Plan to enable a served key that rotator had disabled; this needs no claim.
+    """Plan to enable a served key that rotator itself disabled. The action needs no claim.
 
-    Not one that leaked: it is replaced, and works no more until then.
+    This happens when a target is resumed, and when an old key is put back around the time at which
+    rotator disables it. A compromised key stays disabled, and is replaced instead.
     """
     ledger = snapshot.observed_ledger.ledger
     if ledger is None or ledger.served is None or not snapshot.target.is_configured:
@@ -352,73 +404,89 @@ def plan_reenable_served_key(snapshot: Snapshot) -> Plan | None:
         or compute_desired_state(snapshot, ledger.served).why is not Reason.DISABLED_BY_US
     ):
         return None
+    # This step runs before drift is recorded, so check that the secret still holds this key.
     if not snapshot.secret.live or snapshot.has_version_changed():
         return None
     return Plan(Reason.DISABLED_BY_US, EnableServedKey(ledger.served.hash), urgent=True)
 
 
 def diagnose_served_key(snapshot: Snapshot) -> tuple[Reason | None, Plan | None]:
-    """Tell whether the served key is dead, or must go at once: compromised, and put back.
+    """Decide whether the served key must be replaced because it is invalid or compromised.
 
     Returns:
-        The reason for which it must be replaced at once, or None; and a plan if more must be
-        observed first, or if a dead key is left as it is.
+        One of three pairs:
+
+        * `(reason, None)`: the key must be replaced now.
+        * `(None, plan)`: the plan needs more observations, or has a finding that says why an
+          invalid key is not replaced automatically.
+        * `(None, None)`: no problem is known.
     """
     served = snapshot.ledger.served
+    # A key that came with a copied ledger is replaced regardless of its state.
     if served is None or (served.borrowed and served.claimed_at is not None):
         return None, None
-    look = snapshot.find_lookup(served.hash)
-    if look is None:
-        # A key that a listing leaves out may be in a workspace that nobody named: ask for it.
-        # So is one that was put back after a disable or delete was claimed: it may be off.
-        asked = served.has_removal_claim or snapshot.listing is not None
-        asks = (NeedKeyLookup(served.hash),) if asked else ()
-        return None, Plan(Reason.GONE, needs=asks) if asks else None
-    # An operator who says so just now does not know whether this is the right account.
-    if look.key is not None and is_compromised(replace(snapshot, request=None), served.hash):
+    lookup = snapshot.find_lookup(served.hash)
+    if lookup is None:
+        # Look the key up only if there is cause. A key that the listing lacks may be deleted, or
+        # just in an unlisted workspace. A key that was put back after rotator claimed its removal
+        # may be disabled or deleted.
+        needs_lookup = served.has_removal_claim or snapshot.listing is not None
+        needs = (NeedKeyLookup(served.hash),) if needs_lookup else ()
+        return None, Plan(Reason.GONE, needs=needs) if needs else None
+    # Only ledgers count here. A leak that an operator is reporting now must still pass the check
+    # below that the management key belongs to the right account.
+    if lookup.key is not None and is_compromised(replace(snapshot, request=None), served.hash):
         return Reason.PUT_BACK_COMPROMISED, None
-    if look.key is not None and look.key.disabled:
-        others = [each.served for each in snapshot.sibling_ledgers if each.served is not None]
-        if any(each.hash == served.hash and each.disable_claimed for each in others):
-            return Reason.DISABLED, None  # rotator did it while the customer was in another group
-    if over := check_access_expired(snapshot):
-        return None, Plan.from_blocker(over)
-    reason = find_invalid_reason(look.key, snapshot.earliest_now)
+    if lookup.key is not None and lookup.key.disabled:
+        sibling_keys = [
+            sibling.served for sibling in snapshot.sibling_ledgers if sibling.served is not None
+        ]
+        if any(key.hash == served.hash and key.disable_claimed for key in sibling_keys):
+            # rotator disabled the key while the customer was in another group.
+            return Reason.DISABLED, None
+    if access_expired := check_access_expired(snapshot):
+        return None, Plan.from_blocker(access_expired)
+    reason = find_invalid_reason(lookup.key, snapshot.earliest_now)
     if reason is None:
         return None, None
+    # To a management key of the wrong account, every key looks deleted. So test the served key
+    # itself before replacing it.
     if snapshot.may_read_values and snapshot.secret.value is None:
         return None, Plan(reason, needs=(NeedSecretValue(),))
     if snapshot.may_read_values and snapshot.served_key_accepted is None:
         return None, Plan(reason, needs=(NeedServedKeyProbe(),))
     if snapshot.served_key_accepted:
         return None, Plan.from_blocker(Finding(Reason.WRONG_ACCOUNT, "", served.hash))
-    if crowd := check_too_many_invalid_keys(snapshot):
-        return None, Plan.from_blocker(crowd)
-    left_alone = snapshot.target.policy.on_disabled is OnDisabledAction.HOLD
+    if too_many := check_too_many_invalid_keys(snapshot):
+        return None, Plan.from_blocker(too_many)
+    waits_for_operator = snapshot.target.policy.on_disabled is OnDisabledAction.HOLD
     if (
         reason is Reason.DISABLED
-        and left_alone
+        and waits_for_operator
         and not _was_replaced_before_restore(snapshot, served)
     ):
         name = snapshot.target.name
-        marker = parse_marker(look.key.name) if look.key is not None else None
+        marker = parse_marker(lookup.key.name) if lookup.key is not None else None
         detail = (
             f"Replace it: `rotator rotate {name}`. Or enable it at OpenRouter, if it did not leak."
         )
         if marker is not None and marker.target != name:
-            why = f"It is an old key of {marker.target}, which may have leaked"
-            detail = f"{why}: replace it with `rotator rotate {name}`."
+            origin = f"It is an old key of {marker.target}, which may have leaked"
+            detail = f"{origin}: replace it with `rotator rotate {name}`."
         return None, Plan.from_blocker(Finding(Reason.DISABLED_BY_HAND, detail, served.hash))
     return reason, None
 
 
 def _was_replaced_before_restore(snapshot: Snapshot, served: ServedKey) -> bool:
-    """Tell whether rotator once replaced the served key, and Vault was restored from a backup since.
+    """Return whether rotator had replaced the served key before a backup restored it.
 
-    Then a newer key of the target exists that the ledger did not know. So the served one was
-    disabled by rotator, for whatever reason: it may have leaked, and is not enabled.
+    The evidence is a newer key of the target that the ledger did not know. In that case it was
+    rotator that disabled the served key, possibly after a leak that the backup does not record, so
+    the key is replaced instead of being enabled or left to an operator.
     """
-    listed = snapshot.listing.keys.values() if snapshot.listing is not None else ()
-    made = [each.created_at for each in listed if is_untracked(snapshot, each)]
-    made += [each.minted_at for each in snapshot.ledger.retiring if each.why is Reason.ORPHANED]
-    return any(each is not None and each > served.minted_at for each in made)
+    listed_keys = snapshot.listing.keys.values() if snapshot.listing is not None else ()
+    created_times = [key.created_at for key in listed_keys if is_untracked(snapshot, key)]
+    created_times += [
+        entry.minted_at for entry in snapshot.ledger.retiring if entry.why is Reason.ORPHANED
+    ]
+    return any(created is not None and created > served.minted_at for created in created_times)

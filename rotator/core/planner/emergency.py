@@ -1,7 +1,7 @@
-"""What an emergency may conclude from a ledger, which can lag behind the secret.
+"""Queries for an emergency rotation that allow for a ledger that lags behind the secret.
 
-The ledger lags if a rotation crashed between its publish and its record, and after an out-of-band
-write to the secret.
+The ledger lags if a rotation crashed after publishing its key but before recording it, and after an
+out-of-band write to the secret.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from rotator.core.reasons import EMERGENCY_REASONS
 
 
 def is_ledger_stale(snapshot: Snapshot) -> bool:
-    """Return whether Vault may serve another key than the one that the ledger records."""
+    """Return whether the secret may hold a different key than the ledger records as served."""
     served, value = snapshot.ledger.served, snapshot.secret.value
     if served is not None and value is not None:
         return value.sha256 != served.value_sha256
@@ -21,18 +21,20 @@ def is_ledger_stale(snapshot: Snapshot) -> bool:
 
 
 def find_replaced_key(ledger: Ledger, recorded: str | None) -> str | None:
-    """Return the hash of the key that Vault served until the ledger's served key was published.
+    """Return the hash of the key that was served until the ledger's served key was published.
 
     Args:
-        recorded: the key that the ledger recorded as served when the emergency began.
+        recorded: the key that the ledger recorded as served when the emergency began. It is the
+            result unless the ledger was stale then, and has since recorded another predecessor.
     """
     published_at = ledger.served.published_at if ledger.served is not None else None
+    # A predecessor's grace period starts exactly when its successor is published.
     replaced = [key.hash for key in ledger.retiring if key.since == published_at]
     return replaced[0] if replaced and recorded not in replaced else recorded
 
 
 def has_unrecorded_replacement(snapshot: Snapshot) -> bool:
-    """Return whether this process published a replacement in an emergency, but could not record it."""
+    """Return whether this process published an emergency replacement but could not record it."""
     claim, value = snapshot.claim, snapshot.secret.value
     if claim is None or value is None or value.sha256 is None:
         return False
@@ -42,7 +44,11 @@ def has_unrecorded_replacement(snapshot: Snapshot) -> bool:
 
 
 def find_exposed_keys(snapshot: Snapshot) -> tuple[str, ...]:
-    """Return the hashes of the target's keys that may have leaked and are not disabled, the served key first."""
+    """Return the hashes of the target's keys that may have leaked and may still be enabled.
+
+    The key in the secret comes first, unless it is this process's replacement or a known foreign
+    value. Keys that were left behind at a former path are excluded.
+    """
     ledger, value = snapshot.observed_ledger.ledger, snapshot.secret.value
     hashes = [value.sha256] if value is not None and value.sha256 is not None else []
     if has_unrecorded_replacement(snapshot):

@@ -1,4 +1,4 @@
-"""When services are told that they have a new key."""
+"""Planning of the `published` hooks, which notify applications of a new key."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from rotator.core.target import HookEvent
 
 
 def plan_publish_hooks(snapshot: Snapshot) -> Plan | None:
-    """Plan to run the hooks for a published key, once for each key.
+    """Plan to run the `published` hooks if they have not yet succeeded for the served key.
 
-    A key that was served before there were hooks is old news. Leaked keys are disabled first, and a
-    hook that failed waits its time, in which no old key goes.
+    The ledger records the key only after the hooks have succeeded, so they run at least once for
+    each key, and may run again after a crash. They wait while the target is backing off; the same
+    backoff keeps old keys from being disabled before applications were notified.
     """
     ledger = snapshot.ledger
     served, failure = ledger.served, ledger.failure
@@ -23,9 +24,11 @@ def plan_publish_hooks(snapshot: Snapshot) -> Plan | None:
     if ledger.announced == served.hash or not snapshot.target.is_configured:
         return None
     if ledger.announced is None:
+        # The key was published before the target had hooks, so it is not new to applications.
         return Plan(Reason.NOT_ANNOUNCED, UpdateLedger(edits.RecordHooksRun(served.hash)))
+    # A slow hook must not delay the disabling of a leaked key.
     if any(
-        each.removal is RemovalMode.AT_ONCE and not each.disabled_at for each in ledger.retiring
+        entry.removal is RemovalMode.AT_ONCE and not entry.disabled_at for entry in ledger.retiring
     ):
         return None
     if failure is not None and failure.next_try > snapshot.now:

@@ -1,27 +1,36 @@
-"""The promises, checked against every plan, independently of how it was made.
+"""Safety invariants that every planned action must satisfy, as a defense against planner bugs.
 
-The planner may be wrong. This module is written against the promises, not against the planner,
-and looks at nothing but the snapshot and the change. In short:
+These checks see only the snapshot and the action, and deliberately repeat conditions that the
+planner has already checked. The invariants are:
 
-* a change begins only if no other is in progress, and ends another's claim only once that is over;
-* only a retiring key is served again, from a version seen to hold it, whose delete was never
-  claimed, and which no other target serves; besides that only served keys are enabled;
-* a key that leaked is enabled only by a rollback, and if no other ledger says that it leaked;
-* no key is disabled or deleted that its own or another target serves, that no ledger entry names,
-  whose grace, drain or quarantine is not over, while the value is foreign, while there is no live
-  version (unless the target has ended), while the clocks disagree, or while a key is unexplained;
-  nor the old key of a recreated secret, until an operator retires it; but one that leaked is disabled at once, unless it is served;
-* a key whose spending differs from the last reading is not disabled as unused;
-* a key is deleted only if a look shows it disabled;
-* a key is recorded as served only if the secret was seen to hold it;
-* a key's limit is set only if it is the target's, and never above what is configured;
-* of a paused target no key is made, served again or enabled; and a served key is disabled only then;
-* no schedule replaces a key that rotator has only just published, whatever the clocks say;
-* an attempt to make a key is given up only behind a fence;
-* a ledger that cannot be used is left as it is.
+* An unusable ledger is never changed.
+* An action takes a claim, edits the ledger or sets a limit only if the target has no claim. A claim
+  is recovered only after it has expired or an emergency has preempted it.
+* A key is recorded as served only if the secret was observed to hold it.
+* An attempt to create a key is abandoned only after a fence.
+* No schedule replaces a key that rotator has only just published, even if clocks are wrong.
+* A rollback serves only a retiring key, from a version that was observed to hold it. No delete of
+  that key was ever claimed, and no other target serves it.
+* Apart from a rollback, only the served key is enabled. A compromised key is enabled only by a
+  rollback, and only if no other ledger marks it as compromised.
+* No key of a deactivated target is created, enabled or served again. A served key is disabled only
+  if its target is deactivated.
+* Otherwise, only a retiring key that no target serves is disabled or deleted. Except for disabling
+  a compromised key, that also requires that:
 
-The order within a change (verify before publish, publish before record) is the order of the lines
-of its function in `rotator.engine`; planted bugs prove that the tests see a wrong one.
+  - the field has no foreign value, and the secret is live or the target has ended;
+  - the clocks agree;
+  - for a routine removal, the target has no untracked keys;
+  - for a routine disable, the grace period is over and the secret was not recreated. The key is
+    drained and its spending equals the last reading, unless the policy disables it at the deadline;
+  - for a delete, the quarantine is over and a lookup shows that the key is disabled.
+
+* A limit is set only on the target's own keys, and never above the configured limit.
+
+The order of steps within an action (verify, then publish, then record) is not checked here. Each
+action's function in `rotator.engine.actions` fixes that order, and mutation tests guard it.
+
+Each `_check_*` function returns a description of the violated invariant, or None.
 """
 
 from __future__ import annotations
@@ -58,23 +67,25 @@ from rotator.errors import InvariantViolationError
 
 
 def assert_invariants(snapshot: Snapshot, action: Action | None) -> None:
-    """Check a change against the promises.
+    """Check that a planned action is safe for the observed state.
 
     Raises:
-        InvariantViolation: it would break one; names target, change and promise.
+        InvariantViolationError: it is not. The message names the target, action and invariant.
     """
-    if action is not None and (broken := _find_violation(snapshot, action)) is not None:
-        raise InvariantViolationError(f"{snapshot.target.name}: {action.code}: {broken}")
+    if action is not None and (violation := _find_violation(snapshot, action)) is not None:
+        raise InvariantViolationError(f"{snapshot.target.name}: {action.code}: {violation}")
 
 
-def _find_violation(snapshot: Snapshot, change: Action) -> str | None:
-    """Return the promise that a change would break, or None."""
+def _find_violation(snapshot: Snapshot, action: Action) -> str | None:
+    """Return a description of the first invariant that the action would violate, or None."""
     if snapshot.observed_ledger.error is not None:
         return "the ledger cannot be used"
-    paused = snapshot.observed_ledger.ledger is not None and snapshot.ledger.paused is not None
-    if paused and isinstance(change, RotateKey | RollBackKey | EnableServedKey):
+    is_deactivated = (
+        snapshot.observed_ledger.ledger is not None and snapshot.ledger.paused is not None
+    )
+    if is_deactivated and isinstance(action, RotateKey | RollBackKey | EnableServedKey):
         return "no key of a paused target may work"
-    match change:
+    match action:
         case UpdateLedger(edit):
             in_progress = "another change is in progress" if snapshot.claim is not None else None
             return in_progress or _check_ledger_edit(snapshot, edit)
@@ -82,35 +93,35 @@ def _find_violation(snapshot: Snapshot, change: Action) -> str | None:
             served = (
                 snapshot.observed_ledger.ledger.served if snapshot.observed_ledger.ledger else None
             )
-            known = served is not None and served.hash == key
-            leaked = known and served is not None and served.compromised
-            if leaked or _is_compromised_in_peer_ledger(snapshot, key):
+            is_served = served is not None and served.hash == key
+            is_compromised = is_served and served is not None and served.compromised
+            if is_compromised or _is_compromised_in_peer_ledger(snapshot, key):
                 return "a key that leaked is not enabled"
-            return None if known else "only a served key is enabled"
+            return None if is_served else "only a served key is enabled"
         case SetKeyLimit():
-            return _check_limit_change(snapshot, change)
+            return _check_limit_change(snapshot, action)
         case RunHooks(key):
             served = snapshot.ledger.served
-            known = served is not None and served.hash == key
-            return None if known else "only a served key is announced"
+            is_served = served is not None and served.hash == key
+            return None if is_served else "only a served key is announced"
         case RecoverClaim():
-            return _check_claim_recovery(snapshot, change)
+            return _check_claim_recovery(snapshot, action)
         case RotateKey(claim):
             return _check_new_claim(snapshot, claim, ClaimKind.ROTATE) or _check_rotation(
                 snapshot, claim.reason
             )
         case RollBackKey(claim):
             return _check_new_claim(snapshot, claim, ClaimKind.ROLLBACK) or _check_rollback(
-                snapshot, change
+                snapshot, action
             )
         case DeactivateKey(claim):
             return _check_new_claim(snapshot, claim, ClaimKind.DISABLE) or _check_deactivation(
                 snapshot, claim
             )
         case WithdrawField(claim):
-            ended = paused and snapshot.access is AccessState.ENDED
+            has_ended = is_deactivated and snapshot.access is AccessState.ENDED
             return _check_new_claim(snapshot, claim, ClaimKind.FENCE) or (
-                None if ended else "only the field of a target that has ended is removed"
+                None if has_ended else "only the field of a target that has ended is removed"
             )
         case FenceSecret(claim):
             if not snapshot.secret.live:
@@ -118,30 +129,33 @@ def _find_violation(snapshot: Snapshot, change: Action) -> str | None:
             return _check_new_claim(snapshot, claim, ClaimKind.FENCE)
         case DisableOldKey(claim):
             return _check_new_claim(snapshot, claim, ClaimKind.DISABLE) or _check_removal(
-                snapshot, change
+                snapshot, action
             )
         case DeleteOldKey(claim):
             return _check_new_claim(snapshot, claim, ClaimKind.DELETE) or _check_removal(
-                snapshot, change
+                snapshot, action
             )
 
 
 def _check_rotation(snapshot: Snapshot, reason: Reason) -> str | None:
+    """Check that a scheduled rotation does not replace a key that rotator has just published."""
     served = snapshot.ledger.served
     if reason not in SCHEDULED_REASONS or served is None or served.claimed_at is None:
         return None
     age = snapshot.vault_now - served.published_at
-    young = -VAULT_CLOCK_RESOLUTION <= age < get_min_rotation_age(snapshot.target.policy)
-    return "the served key is younger than any schedule allows" if young else None
+    is_too_young = -VAULT_CLOCK_RESOLUTION <= age < get_min_rotation_age(snapshot.target.policy)
+    return "the served key is younger than any schedule allows" if is_too_young else None
 
 
 def _check_new_claim(snapshot: Snapshot, claim: Claim, kind: ClaimKind) -> str | None:
+    """Check that the target is unclaimed, and that the new claim is of the expected kind."""
     if snapshot.claim is not None:
         return "another change is in progress"
     return None if claim.kind is kind else f"a {claim.kind} cannot claim it"
 
 
 def _check_ledger_edit(snapshot: Snapshot, edit: LedgerEdit) -> str | None:
+    """Check the preconditions of creating a ledger, abandoning an attempt and promoting a key."""
     match edit:
         case CreateLedger():
             return (
@@ -156,40 +170,46 @@ def _check_ledger_edit(snapshot: Snapshot, edit: LedgerEdit) -> str | None:
     return None
 
 
-def _check_claim_recovery(snapshot: Snapshot, change: RecoverClaim) -> str | None:
+def _check_claim_recovery(snapshot: Snapshot, action: RecoverClaim) -> str | None:
+    """Check that the claim may be recovered, and that the recovery's fence and edit are valid."""
     if not snapshot.is_claim_recoverable():
         return "the claim is not over"
-    if change.fence and not snapshot.secret.live:
+    if action.fence and not snapshot.secret.live:
         return "there is no live version to write again"
-    if isinstance(change.edit, AbandonAttempt) and change.fence:
+    if isinstance(action.edit, AbandonAttempt) and action.fence:
         return None
-    return _check_ledger_edit(snapshot, change.edit)
+    return _check_ledger_edit(snapshot, action.edit)
 
 
-def _check_limit_change(snapshot: Snapshot, change: SetKeyLimit) -> str | None:
-    ledger, most = snapshot.observed_ledger.ledger, snapshot.target.key.limit
+def _check_limit_change(snapshot: Snapshot, action: SetKeyLimit) -> str | None:
+    """Check that the target alone controls the key's limit, and stays within the configured one."""
+    ledger, configured_limit = snapshot.observed_ledger.ledger, snapshot.target.key.limit
     if snapshot.claim is not None:
         return "another change is in progress"
     if (
         ledger is None
-        or not ledger.tracks_key(change.key)
-        or snapshot.served_by_peers.get(change.key)
+        or not ledger.tracks_key(action.key)
+        or snapshot.served_by_peers.get(action.key)
     ):
         return "only the limit of the target's own keys is set"
-    if any(each.hash == change.key and each.limit_kept for each in ledger.list_tracked_keys()):
+    if any(key.hash == action.key and key.limit_kept for key in ledger.list_tracked_keys()):
         return "a key of release 1 keeps its limit"
-    amount = inf if change.limit.amount is None else change.limit.amount
-    return None if most is not None and amount <= most else "a limit above the configured one"
+    amount = inf if action.limit.amount is None else action.limit.amount
+    return (
+        None
+        if configured_limit is not None and amount <= configured_limit
+        else "a limit above the configured one"
+    )
 
 
-def _check_rollback(snapshot: Snapshot, change: RollBackKey) -> str | None:
+def _check_rollback(snapshot: Snapshot, action: RollBackKey) -> str | None:
     """Check that an old key may be served again."""
-    key = change.claim.key
+    key = action.claim.key
     entry = snapshot.ledger.find_retiring_key(key) if key is not None else None
-    look = snapshot.lookups.get(key) if key is not None else None
+    lookup = snapshot.lookups.get(key) if key is not None else None
     if entry is None or key is None:
         return "only a retiring key is served again"
-    if snapshot.version_digests.get(change.version) != entry.value_sha256:
+    if snapshot.version_digests.get(action.version) != entry.value_sha256:
         return "the version was not seen to hold the key"
     if entry.delete_claimed:
         return "a delete of this key was claimed once"
@@ -199,17 +219,18 @@ def _check_rollback(snapshot: Snapshot, change: RollBackKey) -> str | None:
         return "another ledger says that this key leaked"
     if snapshot.ledger.foreign is not None or not snapshot.secret.live:
         return "nothing is served over a foreign value or without a live version"
-    if look is None or look.key is None or (look.key.disabled and not change.enable):
+    if lookup is None or lookup.key is None or (lookup.key.disabled and not action.enable):
         return "only an enabled key is published"
     return None
 
 
 def _is_compromised_in_peer_ledger(snapshot: Snapshot, key: str) -> bool:
-    return any(each.key.compromised for each in snapshot.peer_entries.get(key, ()))
+    """Return whether another target's ledger marks the key with this hash as compromised."""
+    return any(peer.key.compromised for peer in snapshot.peer_entries.get(key, ()))
 
 
 def _check_deactivation(snapshot: Snapshot, claim: Claim) -> str | None:
-    """Check that a key may be disabled although its target may serve it."""
+    """Check that the target is deactivated, and that the key is its own and used nowhere else."""
     if snapshot.ledger.paused is None:
         return "a served key is disabled only if the target is paused"
     if claim.key is None or not snapshot.ledger.tracks_key(claim.key):
@@ -220,18 +241,23 @@ def _check_deactivation(snapshot: Snapshot, claim: Claim) -> str | None:
 
 
 def _is_used_by_other_field(snapshot: Snapshot, key: str) -> bool:
-    """Tell whether others use a key. If it leaked, only those count that get another one."""
-    leaked = any(
-        each.hash == key and each.compromised for each in snapshot.ledger.list_tracked_keys()
+    """Return whether another target or an unmanaged field holds the key with this hash.
+
+    Unmanaged fields do not count for a compromised key, because rotator cannot give them a new key.
+    """
+    is_compromised = any(
+        tracked.hash == key and tracked.compromised
+        for tracked in snapshot.ledger.list_tracked_keys()
     )
     return bool(
-        snapshot.served_by_peers.get(key) or (snapshot.unmanaged_refs.get(key) and not leaked)
+        snapshot.served_by_peers.get(key)
+        or (snapshot.unmanaged_refs.get(key) and not is_compromised)
     )
 
 
-def _check_removal(snapshot: Snapshot, change: DisableOldKey | DeleteOldKey) -> str | None:
-    """Check that a key may be disabled or deleted."""
-    key, ledger = change.claim.key, snapshot.ledger
+def _check_removal(snapshot: Snapshot, action: DisableOldKey | DeleteOldKey) -> str | None:
+    """Check that a retiring key may be disabled or deleted."""
+    key, ledger = action.claim.key, snapshot.ledger
     entry = ledger.find_retiring_key(key) if key is not None else None
     if entry is None or key is None or (ledger.served is not None and ledger.served.hash == key):
         return "only a retiring key is removed"
@@ -240,7 +266,7 @@ def _check_removal(snapshot: Snapshot, change: DisableOldKey | DeleteOldKey) -> 
         return "the target serves this key"
     if _is_used_by_other_field(snapshot, key):
         return "another target serves this key"
-    if entry.compromised and isinstance(change, DisableOldKey):
+    if entry.compromised and isinstance(action, DisableOldKey):
         return None
     if ledger.foreign is not None or not (snapshot.secret.live or ledger.has_ended()):
         return "nothing is removed under a foreign value or without a live version"
@@ -248,33 +274,35 @@ def _check_removal(snapshot: Snapshot, change: DisableOldKey | DeleteOldKey) -> 
         return "nothing is removed while the clocks disagree"
     if ledger.unexplained and entry.removal is RemovalMode.AFTER_GRACE:
         return "nothing is removed while a copy of the ledger may know the key"
-    return _check_removal_timing(snapshot, entry, change)
+    return _check_removal_timing(snapshot, entry, action)
 
 
 def _check_removal_timing(
-    snapshot: Snapshot, entry: RetiringKey, change: DisableOldKey | DeleteOldKey
+    snapshot: Snapshot, entry: RetiringKey, action: DisableOldKey | DeleteOldKey
 ) -> str | None:
-    """Check that the rules of grace, drain and quarantine allow a removal."""
-    policy, safe = get_retirement_policy(snapshot), snapshot.earliest_now
-    asked = snapshot.lookups.get(entry.hash)
-    key = asked.key if asked is not None else None
-    if isinstance(change, DeleteOldKey):
+    """Check that the grace period and drain allow a disable, or the quarantine a delete."""
+    policy, now = get_retirement_policy(snapshot), snapshot.earliest_now
+    lookup = snapshot.lookups.get(entry.hash)
+    key = lookup.key if lookup is not None else None
+    if isinstance(action, DeleteOldKey):
         if key is None or not key.disabled:
             return "only a key that a look shows disabled is deleted"
         if entry.disabled_at is None or entry.enabled_by_hand:
             return "its quarantine has not begun"
-        over = compute_stage_with_peers(snapshot, entry).stage is RetirementStage.DELETE
-        return None if over else "its quarantine is not over"
+        is_quarantine_over = (
+            compute_stage_with_peers(snapshot, entry).stage is RetirementStage.DELETE
+        )
+        return None if is_quarantine_over else "its quarantine is not over"
     if entry.removal is RemovalMode.AT_ONCE:
         return None
-    if safe < entry.since + policy.grace:
+    if now < entry.since + policy.grace:
         return "its grace period is not over"
     if entry.secret_recreated:
         return "its secret was recreated, and no operator has retired it"
     if compute_stage_with_peers(snapshot, entry, key).stage is not RetirementStage.DISABLE:
         return "there is no proof that it is no longer used"
-    spends = (
+    is_spending = (
         key is not None and snapshot.is_key_valid(key.hash) and key.usage not in (0, entry.usage)
     )
-    forced = policy.then is DeadlineAction.DISABLE and safe >= entry.get_drain_deadline(policy)
-    return "its spending differs from the last reading" if spends and not forced else None
+    is_forced = policy.then is DeadlineAction.DISABLE and now >= entry.get_drain_deadline(policy)
+    return "its spending differs from the last reading" if is_spending and not is_forced else None

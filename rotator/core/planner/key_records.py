@@ -21,11 +21,11 @@ from rotator.core.target import SecretRef
 
 
 def extract_key_terms(key: IssuedKey) -> KeyTerms | None:
-    """Return what a key was made with, as far as OpenRouter says."""
+    """Return a key's limit, creator and tags, or None if OpenRouter did not report its limit."""
     if not key.limits_known:
         return None
-    byok = key.include_byok_in_limit
-    return KeyTerms(key.limit, key.limit_reset, byok, key.creator_user_id, key.tags)
+    include_byok = key.include_byok_in_limit
+    return KeyTerms(key.limit, key.limit_reset, include_byok, key.creator_user_id, key.tags)
 
 
 def build_served_key(
@@ -35,16 +35,18 @@ def build_served_key(
     value_sha256: str | None = None,
     claimed_at: datetime | None = None,
 ) -> ServedKey:
-    """Return the record of a key that the secret's current version serves.
+    """Return the ledger record of a key that the secret's current version holds.
 
-    Ours by its marker, whatever target or path that names: a renamed target changes
-    nothing for a key that it serves.
+    The key counts as created by rotator if its marker names this installation. The marker's target
+    is ignored, so that renaming a target changes nothing for its served key.
 
-    The age of a key that was claimed here counts from its publication, by Vault's clock. OpenRouter's
-    may be hours behind, and then each new key would be due at once.
+    Args:
+        value_sha256: the SHA-256 of the key's plaintext, if it differs from the key's hash.
+        claimed_at: when the rotation that created the key was claimed; None for an adopted key.
     """
     now = snapshot.now
-    minted_at = min(key.created_at or now, now)  # made in the future, it would never be due
+    # With a creation time in the future, the key would never become due.
+    minted_at = min(key.created_at or now, now)
     published_at, marker = snapshot.secret.created_time or now, parse_marker(key.name)
     return ServedKey(
         hash=key.hash,
@@ -57,6 +59,8 @@ def build_served_key(
         lifetime_kept=should_inherit_lifetime(snapshot.target, key),
         claimed_at=claimed_at,
         published_at=published_at,
+        # A rotated key ages from its publication, by Vault's clock. If it aged from its creation
+        # and OpenRouter's clock were hours behind, every new key would be due immediately.
         due_from=minted_at if claimed_at is None else min(published_at, now),
         secret_version=snapshot.secret.version,
         secret_created_time=snapshot.secret.created_time,
@@ -65,17 +69,19 @@ def build_served_key(
 
 
 def keep_last_observed_version(ledger: Ledger, served: ServedKey) -> ServedKey:
-    """Return the record with the version that the ledger last saw, if others came in between.
+    """Set a new record's secret version back to the ledger's, if versions were skipped.
 
-    The next plan then reads those, in which an old key may have been served. Do not use the
-    claim's version. It follows other writers, and nobody has read the versions it skipped.
+    A retiring key may have been served in a version that another writer added before the publish.
+    With the older version in the record, the next reconcile detects drift, reads the skipped
+    versions and restarts that key's grace period. The claim's base version is no substitute,
+    because the claim is rebased past other writers' versions without reading them.
     """
-    seen = ledger.served or ledger.foreign
+    last_observed = ledger.served or ledger.foreign
     version = ledger.get_last_observed_version() or 0
     if served.secret_version == version + 1 or not ledger.retiring:
         return served
-    created = seen.secret_created_time if seen is not None else None
-    return replace(served, secret_version=version, secret_created_time=created)
+    created_time = last_observed.secret_created_time if last_observed is not None else None
+    return replace(served, secret_version=version, secret_created_time=created_time)
 
 
 def build_retiring_key(
@@ -86,7 +92,14 @@ def build_retiring_key(
     why: Reason,
     value_sha256: str | None = None,
 ) -> RetiringKey:
-    """Return the retiring entry of a key that no ledger entry knew."""
+    """Return a retiring record for a key that rotator created but the ledger does not track yet.
+
+    Args:
+        secret: the field for which the key was created.
+        since: when its grace period begins.
+        why: why it retires. With `NEVER_SERVED`, it gets neither a grace period nor a quarantine.
+        value_sha256: the SHA-256 of the key's plaintext, if it differs from the key's hash.
+    """
     never_served = why is Reason.NEVER_SERVED
     return RetiringKey(
         hash=key.hash,
@@ -106,17 +119,20 @@ def build_retiring_key(
 
 
 def build_restored_key(snapshot: Snapshot, entry: RetiringKey) -> ServedKey:
-    """Return the record of a retiring key that the current version serves once more.
+    """Return the served record for an old key that the secret's current version holds again.
 
-    Its schedule starts afresh, else the next heartbeat would rotate it away.
+    The key's schedule restarts now, because otherwise the next reconcile would rotate it away. The
+    key is marked `unguarded` if its removal may already have detached it.
     """
-    left_lists = entry.has_removal_claim and any(
-        place.kind.is_allowlist for place in entry.attached
+    # The engine removes a key from its allowlists after the disable, and from its guardrail just
+    # before the delete.
+    may_lack_allowlists = entry.has_removal_claim and any(
+        attachment.kind.is_allowlist for attachment in entry.attached
     )
-    left_guardrail = entry.delete_claimed and bool(entry.attached)
+    may_lack_guardrail = entry.delete_claimed and bool(entry.attached)
     return ServedKey(
         **{**entry.get_common_fields(), "minted_at": entry.minted_at or entry.since},
-        unguarded=left_lists or left_guardrail,
+        unguarded=may_lack_allowlists or may_lack_guardrail,
         claimed_at=None,
         published_at=snapshot.secret.created_time or snapshot.now,
         due_from=snapshot.now,

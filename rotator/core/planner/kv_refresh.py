@@ -1,7 +1,7 @@
-"""What Vault is going to delete by itself is written again before, unchanged.
+"""Rewriting of secrets and ledgers before Vault deletes them because of their age.
 
-A secret or its engine may say `delete_version_after`: then applications would lose a key that still
-works, and rotator its ledger.
+A KV secret or its mount can have `delete_version_after` set. Without a refresh, applications would
+lose a key that still works, and rotator would lose its ledger.
 """
 
 from __future__ import annotations
@@ -17,56 +17,65 @@ from rotator.core.planner.claims import build_claim
 from rotator.core.reasons import Reason
 
 _REFRESH_AT_LIFETIME_FRACTION = 0.75
-"""The share of its life after which a version is written again. Each write pushes out an old
-version, which a rollback may need."""
+"""The fraction of a version's lifetime after which it is rewritten. It is high because each write
+evicts an old version, which a rollback may need."""
 
 
 def compute_refresh_time(
     created_time: datetime | None, deletion_time: datetime | None
 ) -> datetime | None:
-    """Return when a version should be written again, by Vault's clock, or None for never."""
+    """Return when to rewrite a version, by Vault's clock, or None if Vault will not delete it."""
     if created_time is None or deletion_time is None:
         return None
     return created_time + (deletion_time - created_time) * _REFRESH_AT_LIFETIME_FRACTION
 
 
 def was_auto_deleted(created_time: datetime | None, deletion_time: datetime | None) -> bool:
-    """Tell whether Vault deleted a version because of its age: then it lived for whole seconds."""
+    """Return whether a deleted version was deleted by `delete_version_after` and not manually.
+
+    That setting gives a lifetime of whole seconds, which a manual deletion almost never does.
+    """
     if created_time is None or deletion_time is None:
         return False
     return not (deletion_time - created_time).microseconds
 
 
-def add_kv_refresh(snapshot: Snapshot, chosen: Plan) -> Plan:
-    """Let a target with nothing else to do write again what Vault is going to delete."""
-    busy = chosen.action is not None or chosen.needs or snapshot.claim is not None
-    if busy or snapshot.observed_ledger.ledger is None or snapshot.request is not None:
-        return chosen
-    stored, secret = snapshot.observed_ledger, snapshot.secret
-    at = (
+def add_kv_refresh(snapshot: Snapshot, plan: Plan) -> Plan:
+    """Add an action to an idle plan that rewrites the secret or the ledger, if either is due.
+
+    If neither is due yet, the returned plan wakes no later than the next refresh. The plan is
+    returned unchanged if it has other work, or if there is a claim or an operator's request.
+    """
+    is_busy = plan.action is not None or plan.needs or snapshot.claim is not None
+    if is_busy or snapshot.observed_ledger.ledger is None or snapshot.request is not None:
+        return plan
+    observed_ledger, secret = snapshot.observed_ledger, snapshot.secret
+    secret_due = (
         compute_refresh_time(secret.created_time, secret.deletion_time)
         if _holds_active_served_key(snapshot)
         else None
     )
-    if at is not None and at <= snapshot.vault_now:
-        # The second release does not know the new reason, and would call the ledger damaged.
+    if secret_due is not None and secret_due <= snapshot.vault_now:
+        # The claim is stored, and release 2 would reject a ledger with the reason `VERSION_ENDS`.
         claim = build_claim(snapshot, ClaimKind.FENCE, Reason.VALUE_MOVED)
         return replace(
-            chosen, reason=Reason.VERSION_ENDS, action=FenceSecret(claim, edits.ReleaseClaim())
+            plan, reason=Reason.VERSION_ENDS, action=FenceSecret(claim, edits.ReleaseClaim())
         )
-    ledger_at = compute_refresh_time(stored.created_time, stored.deletion_time)
-    if ledger_at is not None and ledger_at <= snapshot.vault_now:
+    ledger_due = compute_refresh_time(observed_ledger.created_time, observed_ledger.deletion_time)
+    if ledger_due is not None and ledger_due <= snapshot.vault_now:
         return replace(
-            chosen, reason=Reason.VERSION_ENDS, action=UpdateLedger(edits.REWRITE_UNCHANGED)
+            plan, reason=Reason.VERSION_ENDS, action=UpdateLedger(edits.REWRITE_UNCHANGED)
         )
-    waits = [each - snapshot.vault_now for each in (at, ledger_at) if each is not None]
-    wakes = [snapshot.now + each + VAULT_CLOCK_RESOLUTION for each in waits]
-    wakes += [chosen.wake_at] if chosen.wake_at is not None else []
-    return replace(chosen, wake_at=min(wakes, default=None))
+    waits = [due - snapshot.vault_now for due in (secret_due, ledger_due) if due is not None]
+    wake_times = [snapshot.now + wait + VAULT_CLOCK_RESOLUTION for wait in waits]
+    wake_times += [plan.wake_at] if plan.wake_at is not None else []
+    return replace(plan, wake_at=min(wake_times, default=None))
 
 
 def _holds_active_served_key(snapshot: Snapshot) -> bool:
-    """Tell whether the secret holds what rotator serves, and shall go on to."""
+    """Return whether the secret's current version holds the served key of an active target."""
     ledger = snapshot.ledger
-    served = snapshot.target.is_configured and ledger.served is not None and ledger.paused is None
-    return served and snapshot.secret.live and not snapshot.has_version_changed()
+    is_active = (
+        snapshot.target.is_configured and ledger.served is not None and ledger.paused is None
+    )
+    return is_active and snapshot.secret.live and not snapshot.has_version_changed()

@@ -1,8 +1,8 @@
 """Detection of a spending limit that is lost when another key is served.
 
 A target without a configured limit is bounded only by its served key's own limit, for example one
-from OpenRouter's console. A loss is written to the ledger together with the change of the served key,
-so that a crash cannot drop it, and a later plan reports it once. Nothing changes at OpenRouter.
+set in OpenRouter's console. A loss is written to the ledger together with the change of the served
+key, so that a crash cannot drop it, and a later plan reports it once. The limit is not restored.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def detect_lost_limit(snapshot: Snapshot, successor: TrackedKey | None = None) -
 def request_lost_limit_lookups(
     snapshot: Snapshot, successor: TrackedKey
 ) -> tuple[NeedKeyLookup, ...]:
-    """Return the lookup that shows whether the previous key's limit changed since the last listing."""
+    """Return a need to look up the previous key, if it is unobserved and its limit may be lost."""
     previous = _find_previous_key(snapshot, successor)
     if previous is None or snapshot.find_lookup(previous.hash) is not None:
         return ()
@@ -61,37 +61,43 @@ def _find_previous_key(snapshot: Snapshot, successor: TrackedKey | None) -> Trac
 
 
 def _get_latest_terms(snapshot: Snapshot, key: TrackedKey) -> KeyTerms | None:
-    """Return a key's terms as OpenRouter shows them, or else as the ledger remembers them."""
-    look = snapshot.find_lookup(key.hash)
-    shown = extract_key_terms(look.key) if look is not None and look.key is not None else None
-    return shown or key.terms
+    """Return a key's terms as OpenRouter reports them, or else as the ledger records them."""
+    lookup = snapshot.find_lookup(key.hash)
+    observed = (
+        extract_key_terms(lookup.key) if lookup is not None and lookup.key is not None else None
+    )
+    return observed or key.terms
 
 
 def _is_unlimited(snapshot: Snapshot, key: TrackedKey) -> bool:
+    """Return whether the key is known to have no limit."""
     terms = _get_latest_terms(snapshot, key)
     return terms is not None and terms.limit is None
 
 
 def plan_key_limit_drift(snapshot: Snapshot) -> Plan | None:
-    """Plan to remember the served key's own limit, or to report or forget a lost one."""
+    """Plan to record a change of the served key's own limit, or to report or clear a lost limit."""
     if not snapshot.may_read_values or snapshot.request is not None:
-        return None  # commands do not wait for this
+        return None  # this bookkeeping must not delay a command
     return _plan_record_terms(snapshot) or _plan_report_or_clear(snapshot)
 
 
 def _plan_record_terms(snapshot: Snapshot) -> Plan | None:
-    """Plan to record a change made in the console, so that a deleted key's replacement inherits it."""
+    """Plan to record a change of the served key's limit that was made in OpenRouter's console.
+
+    If the key is deleted later, its replacement inherits the limit from this record.
+    """
     served, listing = snapshot.ledger.served, snapshot.listing
     if served is None or listing is None or snapshot.target.key.limit is not None:
         return None
     if served.is_read_only:
         return None
-    # Only the listing counts: it is constant during a pass, so the ledger cannot flip back and forth.
+    # Use only the listing. It is constant during a reconcile, so the ledger cannot oscillate.
     key = listing.keys.get(served.hash)
     terms = extract_key_terms(key) if key is not None else None
     if terms is None or served.terms is None:
         return None
-    # Tags alone are no reason to write: release 4 would stop managing the target.
+    # Do not write for tags alone, because release 4 stops managing a target whose ledger has tags.
     terms = replace(terms, creator_user_id=served.terms.creator_user_id, tags=served.terms.tags)
     if terms == served.terms:
         return None
@@ -99,19 +105,21 @@ def _plan_record_terms(snapshot: Snapshot) -> Plan | None:
 
 
 def _plan_report_or_clear(snapshot: Snapshot) -> Plan | None:
+    """Plan to report a recorded lost limit once, or to clear it if it is obsolete."""
     lost, served = snapshot.ledger.lost_limit, snapshot.ledger.served
     if lost is None:
         return None
-    expired = (
+    is_expired = (
         lost.reported_at is not None
         and snapshot.earliest_now - lost.reported_at > LOST_LIMIT_RETENTION
     )
-    limited = served is not None and not _is_unlimited(snapshot, served)
-    if expired or limited or snapshot.target.key.limit is not None:
+    is_limited = served is not None and not _is_unlimited(snapshot, served)
+    if is_expired or is_limited or snapshot.target.key.limit is not None:
         return Plan(Reason.LIMIT_DIFFERS, UpdateLedger(edits.CLEAR_LOST_LIMIT))
     if lost.reported_at is not None or served is None:
         return None
-    # The loss may rest on remembered terms, and either limit may have changed in the console since.
+    # Confirm the loss first: it may be based on recorded terms, and either key's limit may have
+    # been changed in the console since.
     previous = snapshot.find_lookup(lost.key)
     if previous is None or snapshot.find_lookup(served.hash) is None:
         return Plan(
@@ -125,7 +133,7 @@ def _plan_report_or_clear(snapshot: Snapshot) -> Plan | None:
 
 
 def describe_lost_limit(lost: LostLimit, served: TrackedKey) -> str:
-    """Return the text of the log line, the audit event and the notification."""
+    """Return the message about a lost limit for the log, the audit trail and notifications."""
     limit = format_limit(lost.limit, lost.reset)
     return (
         f"The served key {served.hash[:12]} has no limit, but the earlier key {lost.key[:12]} had a "
@@ -135,7 +143,7 @@ def describe_lost_limit(lost: LostLimit, served: TrackedKey) -> str:
 
 
 def build_lost_limit_alerts(snapshot: Snapshot) -> dict[str, str]:
-    """Return the notification about a reported loss, under a name that is stable while it lasts."""
+    """Return the alert for a reported lost limit as `{stable name: text}`, or no alerts."""
     ledger = snapshot.observed_ledger.ledger
     lost = ledger.lost_limit if ledger is not None else None
     if lost is None or lost.reported_at is None or snapshot.served is None:

@@ -1,20 +1,53 @@
-"""The planner: one snapshot in, the next change of one target out.
+"""Entry point of the planner: `plan_target` turns a snapshot into a plan with at most one action.
 
-`plan` asks its questions in a fixed order, healing before adding and adding before removing, and
-takes the first that has an answer:
+The planner is pure. The engine observes a target, calls `plan_target`, and either fetches the
+observations that the plan needs and plans again, or executes the plan's action. The next action is
+planned from a new snapshot, so an interrupted reconcile needs no cleanup of its own.
 
-1. can the ledger be used at all, and is there one;
-2. did rotator disable a served key (it is enabled at once, claim or no claim);
-3. is another change in progress, or was one interrupted;
-4. did somebody else move or change the secret;
-5. are there keys of ours that no ledger knows;
-6. does it near its limit, may its keys work at all, and does each have the right limit;
-7. does an operator want an older key back, or this one kept (then nothing further is asked);
-8. is the served key dead, or due;
-9. may a retiring key be looked at, disabled or deleted.
+Order of the steps
+------------------
 
-A plan makes at most one change; the next pass plans the next one. Every plan is checked against
-the promises (`rotator.core.planner.invariants`).
+The first step that returns a plan wins. Repairs come before a key is added, and a key is added
+before one is removed.
+
+1. Stop if the ledger is damaged or was written by a newer release.
+2. Re-enable a served key that rotator disabled, even while the target is claimed (`drift`).
+3. Wait if the target has a claim that is still valid, whichever process holds it.
+4. Create the ledger if there is none (`drift`).
+5. Recover a claim that has expired, or that an emergency preempts (`recovery`).
+6. Record out-of-band changes: a new path in the configuration, a new version of the secret, or a
+   change of the served key's own limit (`drift`, `lost_limit`).
+7. Record that the secret is readable again, and which other fields hold the target's keys.
+8. Record keys that have this target's marker but are missing from the ledger.
+9. Record warnings about the spending limit and about BYOK spending.
+10. Deactivate or resume the target (`deactivation`). A deactivated target stops here.
+11. Correct the limits of the target's keys.
+12. Run the hooks for a newly published key (`hooks`).
+13. Handle an operator's rollback (`rollback`) or adoption. Such a request stops here.
+14. Rotate if the served key is invalid, compromised or due (`rotation`).
+15. Look up, disable or delete a retiring key (`retirement`).
+16. Clear a recorded failure that has nothing left to retry.
+17. Repair the served key's guardrail, policies and allowlist entries.
+
+If the resulting plan has no action and needs no observation, `kv_refresh` may add an action that
+rewrites a version which Vault is about to delete. Finally, `invariants` checks the action.
+
+Concurrency
+-----------
+
+There is no leader, so several processes may plan the same target at the same time. These mechanisms
+keep them apart:
+
+* Every write to a ledger or a secret uses check-and-set, so of two processes that act on the same
+  version, only one succeeds.
+* An action with several steps first writes a *claim* to the ledger (`claims`). The claim is a lock
+  with a timeout, and also tells another process what to recover after a crash.
+* A process whose claim has expired may only be stalled, and its write to the secret may still
+  arrive. A *fence* rewrites the secret unchanged, so that the late write fails its check-and-set.
+* The ledger can lag behind the secret, so only the secret decides which key is served.
+
+A snapshot is already old when its action starts, so the engine checks the preconditions of
+destructive calls again after it has acquired the claim.
 """
 
 from __future__ import annotations
@@ -85,103 +118,130 @@ from rotator.core.spending.limits import plan_limits, request_budget_lookups
 from rotator.core.spending.thresholds import check_limit_exhausted, plan_limit_warning
 
 _REQUESTED_REASONS = EMERGENCY_REASONS | {Reason.REQUESTED, Reason.OVERWRITE_FOREIGN}
+"""Reasons for a rotation that come from an operator's request."""
 
 _RETIREMENT_BLOCKING_REASONS = frozenset(
     {Reason.DISABLED_BY_HAND, Reason.WRONG_ACCOUNT, Reason.TOO_MANY_DEAD}
 )
-# With one of these about the served key, no old key goes either, unless an operator says so.
+"""Problems with the served key that also block the routine removal of old keys.
+
+Applications may have fallen back to an old key while the served key does not work.
+"""
 
 _MAX_DISABLE_IN_FLIGHT = timedelta(days=2)
-"""A process may be paused for a day between its last look and its call."""
+"""How long a claimed disable may still reach OpenRouter.
+
+A process can be suspended for a day between its last check and its request.
+"""
 
 
 def plan_target(snapshot: Snapshot) -> Plan:
-    """Return what to do about one target now.
+    """Return the next action for a target, the observations needed first, or why nothing is done.
 
     Raises:
-        InvariantViolation: the plan would break a promise; a defect of rotator.
+        InvariantViolationError: the planned action is unsafe, which is a bug in rotator.
     """
-    chosen = add_kv_refresh(snapshot, _choose_plan(snapshot))
-    assert_invariants(snapshot, chosen.action)
+    plan = add_kv_refresh(snapshot, _choose_plan(snapshot))
+    assert_invariants(snapshot, plan.action)
     return replace(
-        chosen, findings=_merge_findings(chosen.findings, _collect_account_findings(snapshot))
+        plan, findings=_merge_findings(plan.findings, _collect_account_findings(snapshot))
     )
 
 
-def preview_ledger_update(snapshot: Snapshot, change: UpdateLedger) -> Snapshot:
-    """Return what will be seen once a change of the ledger is made."""
-    stored = snapshot.observed_ledger
-    edit = change.edit
-    ledger = edit.apply(stored.ledger)  # type: ignore[arg-type] # the first one needs none
-    created_time = stored.created_time or snapshot.vault_now
+def preview_ledger_update(snapshot: Snapshot, action: UpdateLedger) -> Snapshot:
+    """Return the snapshot as it would be after a ledger update, without writing anything.
+
+    Read-only commands use this to plan past updates that they may not perform.
+    """
+    observed = snapshot.observed_ledger
+    edit = action.edit
+    ledger = edit.apply(observed.ledger)  # type: ignore[arg-type] # `CreateLedger` accepts None
+    created_time = observed.created_time or snapshot.vault_now
     return replace(
-        snapshot, observed_ledger=ObservedLedger(stored.version + 1, created_time, ledger)
+        snapshot, observed_ledger=ObservedLedger(observed.version + 1, created_time, ledger)
     )
 
 
 def _collect_account_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
-    """Report workspaces of the target that the account lacks, and keys that another state made.
+    """Return findings for the target's unknown workspaces and its untracked keys.
 
-    This stops nothing. A command would end with it, so it is not reported to one.
+    They are left out for an operator's request: they do not prevent the request, but the command
+    would treat them as a reason to give up.
     """
     if snapshot.request is not None:
         return ()
     unknown = ", ".join(sorted(snapshot.unknown_workspaces & snapshot.list_workspaces()))
-    lacking = (Finding(Reason.WORKSPACE_UNKNOWN, f"It is {unknown}."),) if unknown else ()
-    return (*lacking, *check_untracked_keys(snapshot))
+    findings = (Finding(Reason.WORKSPACE_UNKNOWN, f"It is {unknown}."),) if unknown else ()
+    return (*findings, *check_untracked_keys(snapshot))
 
 
 def _choose_plan(snapshot: Snapshot) -> Plan:
-    """Ask the questions in order and take the first answer."""
-    if trouble := check_ledger_unusable(snapshot):
-        return Plan.from_blocker(trouble)
-    if healing := plan_reenable_served_key(snapshot):
-        return healing
+    """Run the steps that the module docstring lists, and return the first plan."""
+    if unusable := check_ledger_unusable(snapshot):
+        return Plan.from_blocker(unusable)
+    # This precedes the claim check because applications may be failing. The process that disabled
+    # the key may have crashed with the claim, and waiting for its timeout would prolong the outage.
+    if reenable := plan_reenable_served_key(snapshot):
+        return reenable
     if claimed := check_claim_in_progress(snapshot):
-        left = snapshot.observed_ledger.claim_expires_at() - snapshot.vault_now
-        return Plan.from_blocker(claimed, wake_at=snapshot.now + left + VAULT_CLOCK_RESOLUTION)
+        remaining = snapshot.observed_ledger.claim_expires_at() - snapshot.vault_now
+        return Plan.from_blocker(claimed, wake_at=snapshot.now + remaining + VAULT_CLOCK_RESOLUTION)
     if snapshot.observed_ledger.ledger is None and not snapshot.target.is_configured:
         return Plan(Reason.NOT_DUE)
-    if first := plan_first_ledger(snapshot):
-        return first
+    if first_ledger := plan_first_ledger(snapshot):
+        return first_ledger
+    # Recovery precedes drift detection, which would take a key that the crashed process published
+    # for an out-of-band write. Every later step can assume a ledger without a claim.
     if snapshot.claim is not None:
         return _plan_expired_claim(snapshot)
-    asked = (
+    # The ledger must match the secret before any step decides which key to replace or remove.
+    sync_steps = (
         plan_path_change,
         plan_secret_drift,
         _plan_clear_unreadable,
         plan_record_other_refs,
         _plan_orphaned_keys,
     )
-    for ask in (*asked, plan_limit_warning, plan_byok_warning, plan_deactivation):
-        if answer := ask(snapshot):
-            return _plan_clear_failure(snapshot, answer) if ask is plan_deactivation else answer
-    if answer := plan_limits(snapshot) or plan_publish_hooks(snapshot):
+    for step in (*sync_steps, plan_limit_warning, plan_byok_warning, plan_deactivation):
+        if step_plan := step(snapshot):
+            # A deactivated target never reaches the later step that clears failures.
+            return (
+                _plan_clear_failure(snapshot, step_plan) if step is plan_deactivation else step_plan
+            )
+    if step_plan := plan_limits(snapshot) or plan_publish_hooks(snapshot):
         return replace(
-            answer, findings=_merge_findings(answer.findings, _collect_standing_findings(snapshot))
+            step_plan,
+            findings=_merge_findings(step_plan.findings, _collect_standing_findings(snapshot)),
         )
     if snapshot.request is not None and snapshot.request.rollback is not None:
         return plan_rollback(snapshot, snapshot.request.rollback)
     if snapshot.request is not None and snapshot.request.adopt:
         return _plan_requested_adoption(snapshot)
-    chosen = _plan_rotation_or_retirement(snapshot)
-    return chosen if chosen.action or chosen.needs else _plan_missing_attachments(snapshot, chosen)
+    plan = _plan_rotation_or_retirement(snapshot)
+    return plan if plan.action or plan.needs else _plan_missing_attachments(snapshot, plan)
 
 
-def _plan_missing_attachments(snapshot: Snapshot, chosen: Plan) -> Plan:
-    """Plan to give the served key the guardrail that it lacks. Nothing else waits for that."""
-    found, late = check_missing_attachments(snapshot), check_backoff(snapshot)
-    asked = snapshot.request is not None or not snapshot.may_read_values
-    if found is None or found.key is None or asked:
-        return chosen
-    if late:
-        wakes = (chosen.wake_at, compute_blocker_expiry(snapshot, late))
-        return replace(chosen, wake_at=min(each for each in wakes if each is not None))
-    return Plan(found.reason, UpdateLedger(edits.RecordAttachments(found.key)), findings=(found,))
+def _plan_missing_attachments(snapshot: Snapshot, idle_plan: Plan) -> Plan:
+    """Plan to repair the served key's guardrail, policies or allowlist entries.
+
+    This step is last, so that a repair that keeps failing delays nothing else. Returns `idle_plan`
+    if no repair is needed or possible now, with an earlier wake time if the repair is backing off.
+    """
+    missing, backoff = check_missing_attachments(snapshot), check_backoff(snapshot)
+    is_command = snapshot.request is not None or not snapshot.may_read_values
+    if missing is None or missing.key is None or is_command:
+        return idle_plan
+    if backoff:
+        wake_times = (idle_plan.wake_at, compute_blocker_expiry(snapshot, backoff))
+        return replace(idle_plan, wake_at=min(time for time in wake_times if time is not None))
+    # The engine treats this edit specially: it attaches the key at OpenRouter before it records it.
+    return Plan(
+        missing.reason, UpdateLedger(edits.RecordAttachments(missing.key)), findings=(missing,)
+    )
 
 
 def _plan_expired_claim(snapshot: Snapshot) -> Plan:
-    """Plan the end of an interrupted change, or only report it if no value may be read."""
+    """Plan the recovery of an interrupted action. A read-only command only gets a finding."""
     if not snapshot.may_read_values:
         claim = snapshot.claim
         assert claim is not None
@@ -191,70 +251,83 @@ def _plan_expired_claim(snapshot: Snapshot) -> Plan:
 
 
 def _plan_clear_unreadable(snapshot: Snapshot) -> Plan | None:
-    """Plan to forget that the secret did not answer."""
+    """Plan to clear the ledger's record that the secret was unreadable, now that it was read."""
     if snapshot.ledger.unread_since is None or not snapshot.may_read_values:
         return None
     return Plan(Reason.FAILURE_OVER, UpdateLedger(edits.set_unreadable_since(None)))
 
 
 def _plan_orphaned_keys(snapshot: Snapshot) -> Plan | None:
-    """Plan entries for keys that are marked as ours, yet neither served nor in the ledger.
+    """Plan to record listed keys that have this target's marker but are not in the ledger.
 
-    If another state made them, they are only noted, until a person says whose they are.
+    There are three kinds:
+
+    * A key of an abandoned attempt was never served, so it retires without a grace period.
+    * An orphan may have been served, so it retires with a full grace period. Its attempt had an
+      unknown outcome, or the ledger that tracked it was lost.
+    * An untracked key was created from a copy of this ledger, or after the backup from which the
+      ledger was restored. It is only reported, until an operator says which of the two happened.
     """
     if snapshot.listing is None or not snapshot.may_read_values:
         return None
-    ledger, configured = snapshot.ledger, snapshot.target.is_configured
-    tried = {each.removeprefix("?") for each in ledger.abandoned}
-    born_late: list[IssuedKey] = []
+    ledger, is_configured = snapshot.ledger, snapshot.target.is_configured
+    # A "?" marks the nonce of an attempt whose key may have been served.
+    attempted_nonces = {nonce.removeprefix("?") for nonce in ledger.abandoned}
+    never_served: list[IssuedKey] = []
     orphaned: list[IssuedKey] = []
     for key in snapshot.listing.keys.values():
         marker = snapshot.find_own_marker(key)
         if marker is None or ledger.tracks_key(key.hash) or snapshot.served_by_peers.get(key.hash):
             continue
-        if not configured and marker.nonce not in tried:
-            continue  # of a target that was let go, only what an interrupted change made
+        if not is_configured and marker.nonce not in attempted_nonces:
+            continue  # for an unconfigured target, only clean up after interrupted attempts
         if not is_untracked(snapshot, key):
-            (born_late if marker.nonce in ledger.abandoned else orphaned).append(key)
-    unexplained = find_untracked_keys(snapshot) if configured else ledger.unexplained
-    if not born_late and not orphaned and unexplained == ledger.unexplained:
+            (never_served if marker.nonce in ledger.abandoned else orphaned).append(key)
+    untracked = find_untracked_keys(snapshot) if is_configured else ledger.unexplained
+    if not never_served and not orphaned and untracked == ledger.unexplained:
         return None
-    found = {*unexplained, *(each.hash for each in (*born_late, *orphaned))}
-    if found != {*ledger.unexplained} and not snapshot.listing.is_fresh:
+    hashes = {*untracked, *(key.hash for key in (*never_served, *orphaned))}
+    # A listing that is older than the ledger can show keys that were deleted since, and can lack
+    # keys that were created since. Only a fresh listing may change the ledger.
+    if hashes != {*ledger.unexplained} and not snapshot.listing.is_fresh:
         return Plan(Reason.ORPHANED, needs=(NeedKeyListing(),))
-    if not born_late and not orphaned:
-        return Plan(Reason.UNEXPLAINED_KEY, UpdateLedger(edits.set_untracked_keys(unexplained)))
+    if not never_served and not orphaned:
+        return Plan(Reason.UNEXPLAINED_KEY, UpdateLedger(edits.set_untracked_keys(untracked)))
+    # If the secret holds one of these keys, reading it makes the drift step record it as served.
     if needs := request_value_if_unread(snapshot):
         return Plan(Reason.ORPHANED, needs=needs)
-    why, keys = (Reason.NEVER_SERVED, born_late) if born_late else (Reason.ORPHANED, orphaned)
-    since = snapshot.latest_now
-    retire = edits.AddRetiringKeys(
-        tuple(build_retiring_key(key, ledger.secret, since=since, why=why) for key in keys)
+    reason, keys = (
+        (Reason.NEVER_SERVED, never_served) if never_served else (Reason.ORPHANED, orphaned)
     )
-    if born_late or not snapshot.secret.live:
-        return Plan(why, UpdateLedger(retire))
-    # An orphan's publish may still be under way: it must fail before the key goes.
-    return Plan(why, FenceSecret(build_claim(snapshot, ClaimKind.FENCE, why), retire))
+    since = snapshot.latest_now
+    edit = edits.AddRetiringKeys(
+        tuple(build_retiring_key(key, ledger.secret, since=since, why=reason) for key in keys)
+    )
+    if never_served or not snapshot.secret.live:
+        return Plan(reason, UpdateLedger(edit))
+    # The process that created an orphan may still be about to publish it. The fence makes that
+    # write fail, so that the key cannot become served after it was recorded as retiring.
+    return Plan(reason, FenceSecret(build_claim(snapshot, ClaimKind.FENCE, reason), edit))
 
 
 def _plan_requested_adoption(snapshot: Snapshot) -> Plan:
-    """Take the key that is served under management as it is, because an operator says so.
+    """Plan `rotator adopt`: keep the served key, and restart its schedule if it is overdue.
 
-    Keys of the account are taken over by themselves, as soon as they are seen. What `adopt` adds
-    is a second look at a foreign value, and a schedule that begins now if the key would be
-    replaced at once for its age. A finding says why there is no key to be taken.
+    The drift step adopts every key of the account automatically, and for this request it has also
+    checked a foreign value again. What remains is to keep a key that rotator did not create from
+    being rotated immediately because of its age. If no key can be adopted, a finding says why.
     """
     served = snapshot.ledger.served
     if foreign := check_foreign_value(snapshot):
         return Plan.from_blocker(foreign)
     if served is None:
         return Plan.from_blocker(Finding(Reason.NOTHING_TO_ADOPT))
-    if twice := check_key_served_twice(snapshot):
-        return Plan.from_blocker(twice)
-    when = compute_rotation_due(snapshot)
-    aged = when is not None and when.reason in SCHEDULED_REASONS
-    overdue = when is not None and (when.at <= snapshot.now or when.reason is Reason.ADOPTED)
-    if served.minted_by_us or not (aged and overdue):
+    if shared := check_key_served_twice(snapshot):
+        return Plan.from_blocker(shared)
+    due = compute_rotation_due(snapshot)
+    is_scheduled = due is not None and due.reason in SCHEDULED_REASONS
+    is_overdue = due is not None and (due.at <= snapshot.now or due.reason is Reason.ADOPTED)
+    if served.minted_by_us or not (is_scheduled and is_overdue):
         return Plan(Reason.NOT_DUE)
     return Plan(
         Reason.NOT_DUE, UpdateLedger(edits.AdoptServedKey(served.hash, snapshot.latest_now))
@@ -262,144 +335,163 @@ def _plan_requested_adoption(snapshot: Snapshot) -> Plan:
 
 
 def _plan_rotation_or_retirement(snapshot: Snapshot) -> Plan:
-    """Plan a rotation, or else the next thing for a retiring key."""
-    rotating = _plan_rotation(snapshot) if snapshot.target.is_configured else None
-    if rotating is not None and (rotating.action is not None or rotating.needs):
-        return rotating
-    stop = (
-        rotating.findings[0]
-        if rotating is not None and rotating.reason in _RETIREMENT_BLOCKING_REASONS
+    """Plan a rotation if one can start, and otherwise the next step for a retiring key.
+
+    Without a rotation, the plan has the findings of both steps and the earlier of their wake times.
+    A target that is no longer configured is never rotated.
+    """
+    rotation = _plan_rotation(snapshot) if snapshot.target.is_configured else None
+    if rotation is not None and (rotation.action is not None or rotation.needs):
+        return rotation
+    blocker = (
+        rotation.findings[0]
+        if rotation is not None and rotation.reason in _RETIREMENT_BLOCKING_REASONS
         else None
     )
-    removal = plan_retirement(snapshot, stop)
-    if rotating is None:
+    retirement = plan_retirement(snapshot, blocker)
+    if rotation is None:
         served = snapshot.ledger.served
-        left = (
+        left_behind = (
             (Finding(Reason.LEFT_BEHIND, "", served.hash, is_expected=True),)
             if served is not None
             else ()
         )
-        return replace(removal, findings=_merge_findings(left, removal.findings))
-    wakes = tuple(each for each in (rotating.wake_at, removal.wake_at) if each is not None)
-    removes = removal.action is not None or bool(removal.needs)
-    both = replace(
-        removal,
-        reason=removal.reason if removes else rotating.reason,
-        findings=_merge_findings(rotating.findings, removal.findings),
-        wake_at=min(wakes, default=None),
+        return replace(retirement, findings=_merge_findings(left_behind, retirement.findings))
+    wake_times = tuple(time for time in (rotation.wake_at, retirement.wake_at) if time is not None)
+    has_retirement_work = retirement.action is not None or bool(retirement.needs)
+    combined = replace(
+        retirement,
+        reason=retirement.reason if has_retirement_work else rotation.reason,
+        findings=_merge_findings(rotation.findings, retirement.findings),
+        wake_at=min(wake_times, default=None),
     )
-    return _plan_clear_failure(snapshot, both)
+    return _plan_clear_failure(snapshot, combined)
 
 
-def _plan_clear_failure(snapshot: Snapshot, chosen: Plan) -> Plan:
-    """Forget a failure once its time to retry has come and there is nothing left to retry.
+def _plan_clear_failure(snapshot: Snapshot, plan: Plan) -> Plan:
+    """Add an action that clears the recorded failure if its retry is due but nothing is left to do.
 
-    A failed look, for instance, succeeds the next time and leaves nothing to record. A limit is
-    tried again once nothing else is left to do, so that it holds nothing up.
+    Most actions clear the failure when they succeed, but a retried lookup, for example, writes
+    nothing. A failure to set a limit is cleared even if the target is blocked: clearing it is what
+    lets `plan_limits` retry, after all other work has had its turn. Otherwise returns `plan`.
     """
     failure = snapshot.ledger.failure
     if (
         failure is None
-        or chosen.action is not None
-        or chosen.needs
+        or plan.action is not None
+        or plan.needs
         or check_missing_attachments(snapshot)
     ):
-        return chosen
-    at_rest = chosen.reason is Reason.NOT_DUE or snapshot.ledger.paused is not None
-    if not at_rest and failure.reason is not Reason.LIMIT_NOT_SET:
-        return chosen
+        return plan
+    is_idle = plan.reason is Reason.NOT_DUE or snapshot.ledger.paused is not None
+    if not is_idle and failure.reason is not Reason.LIMIT_NOT_SET:
+        return plan
     if failure.next_try > snapshot.now or not snapshot.may_read_values:
-        return chosen
-    return replace(chosen, reason=Reason.FAILURE_OVER, action=UpdateLedger(edits.CLEAR_FAILURE))
+        return plan
+    return replace(plan, reason=Reason.FAILURE_OVER, action=UpdateLedger(edits.CLEAR_FAILURE))
 
 
-def _merge_findings(one: tuple[Finding, ...], two: tuple[Finding, ...]) -> tuple[Finding, ...]:
-    """Return both, each finding once."""
-    return tuple(dict.fromkeys((*one, *two)))
+def _merge_findings(first: tuple[Finding, ...], second: tuple[Finding, ...]) -> tuple[Finding, ...]:
+    """Concatenate findings in order, without duplicates."""
+    return tuple(dict.fromkeys((*first, *second)))
 
 
 def _plan_rotation(snapshot: Snapshot) -> Plan:
-    """Plan a rotation if the served key is dead or due, and nothing stops it."""
-    dead, left_alone = diagnose_served_key(snapshot)
-    when = compute_rotation_due(snapshot)
-    due_now = when.reason if when is not None and when.at <= snapshot.now else None
-    asked = due_now in _REQUESTED_REASONS
-    if left_alone is not None and not (asked and _is_overridden_by_request(snapshot, left_alone)):
-        return left_alone
-    if dead is None and left_alone is None and _has_pending_disable_expired(snapshot):
+    """Plan a rotation if the served key is invalid, compromised or due, and nothing blocks it.
+
+    Otherwise the plan says what blocks the rotation, or when it is due. If an invalid or
+    compromised key has displaced a working key, this plans a rollback to that key instead.
+    """
+    replace_reason, diagnosis_plan = diagnose_served_key(snapshot)
+    due = compute_rotation_due(snapshot)
+    due_reason = due.reason if due is not None and due.at <= snapshot.now else None
+    is_requested = due_reason in _REQUESTED_REASONS
+    if diagnosis_plan is not None and not (
+        is_requested and _is_overridden_by_request(snapshot, diagnosis_plan)
+    ):
+        return diagnosis_plan
+    if replace_reason is None and diagnosis_plan is None and _has_pending_disable_expired(snapshot):
         return Plan(Reason.DISABLED_BY_US, UpdateLedger(edits.ClearPendingDisable()))
-    # What an operator asked for weighs more than a death: it passes holds and back-off.
-    reason = due_now if asked else dead or due_now
+    # An operator's request takes precedence, because its reason can bypass holds and backoff.
+    reason = due_reason if is_requested else replace_reason or due_reason
     if reason is None:
-        wake, ends = when.at if when is not None else None, snapshot.target.key.ends
-        if wake is None and ends is not None:
-            wake = snapshot.now + (ends - snapshot.earliest_now)
-        wake = wake + VAULT_CLOCK_RESOLUTION if wake is not None else None
-        return Plan(Reason.NOT_DUE, findings=_collect_standing_findings(snapshot), wake_at=wake)
-    if stop := _find_rotation_blocker(snapshot, reason):
-        findings = _merge_findings((stop,), _collect_standing_findings(snapshot))
-        return Plan(stop.reason, findings=findings, wake_at=compute_blocker_expiry(snapshot, stop))
-    if (dead or reason is Reason.PUT_BACK_COMPROMISED) and not asked:
-        right = _plan_auto_rollback(snapshot)
-        if right is not None:
-            return replace(right, reason=reason)
-    before = find_predecessor(snapshot)
-    look = snapshot.lookups.get(before.hash) if before is not None else None
-    if before is not None and look is None:
-        return Plan(reason, needs=(NeedKeyLookup(before.hash),))
-    old = look.key if look is not None else None
-    if needs := request_budget_lookups(snapshot, old):
+        wake_at, access_ends = due.at if due is not None else None, snapshot.target.key.ends
+        if wake_at is None and access_ends is not None:
+            wake_at = snapshot.now + (access_ends - snapshot.earliest_now)
+        wake_at = wake_at + VAULT_CLOCK_RESOLUTION if wake_at is not None else None
+        return Plan(Reason.NOT_DUE, findings=_collect_standing_findings(snapshot), wake_at=wake_at)
+    if blocker := _find_rotation_blocker(snapshot, reason):
+        findings = _merge_findings((blocker,), _collect_standing_findings(snapshot))
+        return Plan(
+            blocker.reason, findings=findings, wake_at=compute_blocker_expiry(snapshot, blocker)
+        )
+    if (replace_reason or reason is Reason.PUT_BACK_COMPROMISED) and not is_requested:
+        rollback = _plan_auto_rollback(snapshot)
+        if rollback is not None:
+            return replace(rollback, reason=reason)
+    # The new key inherits its settings, so they come from a lookup and not from an older listing.
+    predecessor = find_predecessor(snapshot)
+    lookup = snapshot.lookups.get(predecessor.hash) if predecessor is not None else None
+    if predecessor is not None and lookup is None:
+        return Plan(reason, needs=(NeedKeyLookup(predecessor.hash),))
+    old_key = lookup.key if lookup is not None else None
+    if needs := request_budget_lookups(snapshot, old_key):
         return Plan(reason, needs=needs)
-    new = build_new_key_spec(snapshot, old)
-    if new is None:
+    spec = build_new_key_spec(snapshot, old_key)
+    if spec is None:
         return Plan.from_blocker(Finding(Reason.LIMIT_UNKNOWN))
-    urgent = dead is not None or reason in EMERGENCY_REASONS or reason is Reason.EXPIRING
-    return Plan(reason, build_rotate_action(snapshot, new, reason), urgent=urgent)
+    urgent = replace_reason is not None or reason in EMERGENCY_REASONS or reason is Reason.EXPIRING
+    return Plan(reason, build_rotate_action(snapshot, spec, reason), urgent=urgent)
 
 
 def _plan_auto_rollback(snapshot: Snapshot) -> Plan | None:
-    """Plan to serve the key again that a dead or leaked one has pushed aside, if it still works.
+    """Plan a rollback to the working key that an invalid or compromised key has displaced.
 
-    So a pipeline that writes an old value again and again costs no new key each time.
+    Without this, a pipeline that keeps writing an old value would cause a new key on every run.
+    Returns None if no such key can be served without enabling it, so that the caller rotates.
     """
-    aside = [
-        each
-        for each in snapshot.ledger.retiring
-        if each.why is Reason.PUT_ASIDE and not each.has_removal_claim
-        if not is_compromised(snapshot, each.hash)
+    displaced = [
+        entry
+        for entry in snapshot.ledger.retiring
+        if entry.why is Reason.PUT_ASIDE and not entry.has_removal_claim
+        if not is_compromised(snapshot, entry.hash)
     ]
-    if not aside or not snapshot.may_read_values or snapshot.ledger.failure is not None:
-        return None  # what failed once is not tried again
-    back = plan_rollback(snapshot, RollbackSelection(max(aside, key=lambda each: each.since).hash))
-    disabled = isinstance(back.action, RollBackKey) and back.action.enable
-    return back if (back.action or back.needs) and not disabled else None
+    if not displaced or not snapshot.may_read_values or snapshot.ledger.failure is not None:
+        return None  # the failure may be this rollback's, so rotate instead of repeating it
+    rollback = plan_rollback(
+        snapshot, RollbackSelection(max(displaced, key=lambda entry: entry.since).hash)
+    )
+    is_disabled = isinstance(rollback.action, RollBackKey) and rollback.action.enable
+    return rollback if (rollback.action or rollback.needs) and not is_disabled else None
 
 
 def _has_pending_disable_expired(snapshot: Snapshot) -> bool:
-    """Tell whether a disable that rotator once sent for the served key cannot land any more.
+    """Return whether a disable that rotator claimed for the served key can no longer arrive.
 
-    From then on, a disable is somebody's who meant it, and is not undone.
+    While `disable_claimed` is set, rotator treats a disabled served key as its own doing and
+    enables it. Clearing the flag makes rotator respect a later manual disable. The wait counts from
+    the ledger's last write, which cannot be earlier than the claim.
     """
-    served, written = snapshot.ledger.served, snapshot.observed_ledger.created_time
-    if served is None or written is None or not served.disable_claimed or snapshot.request:
+    served, written_at = snapshot.ledger.served, snapshot.observed_ledger.created_time
+    if served is None or written_at is None or not served.disable_claimed or snapshot.request:
         return False
-    return snapshot.vault_now - written >= _MAX_DISABLE_IN_FLIGHT
+    return snapshot.vault_now - written_at >= _MAX_DISABLE_IN_FLIGHT
 
 
-def _is_overridden_by_request(snapshot: Snapshot, left_alone: Plan) -> bool:
-    """Tell whether an operator wants a dead key replaced that is left alone otherwise.
+def _is_overridden_by_request(snapshot: Snapshot, diagnosis_plan: Plan) -> bool:
+    """Return whether the operator's request replaces an invalid key that rotator would leave alone.
 
-    He must have named the target, or called its key compromised. Not if the management key seems
-    to belong to another account: a key made there would be charged to somebody else.
+    The operator must have named the target or reported it as compromised. `WRONG_ACCOUNT` cannot be
+    overridden, because the new key would be created in, and billed to, another account.
     """
-    demand = snapshot.request
-    meant = demand is not None and (demand.names_target or demand.compromised)
+    request = snapshot.request
+    is_explicit = request is not None and (request.names_target or request.compromised)
     overridable = {Reason.DISABLED_BY_HAND, Reason.TOO_MANY_DEAD, Reason.ACCESS_OVER}
-    return meant and not left_alone.needs and left_alone.reason in overridable
+    return is_explicit and not diagnosis_plan.needs and diagnosis_plan.reason in overridable
 
 
 def _collect_standing_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
-    """Return what a person should see of a target that is not due."""
+    """Return the findings for lasting conditions, which are reported even if no rotation is due."""
     checks = (
         check_foreign_value,
         check_key_served_twice,
@@ -410,35 +502,43 @@ def _collect_standing_findings(snapshot: Snapshot) -> tuple[Finding, ...]:
         check_access_ending,
         check_limit_exhausted,
     )
-    found = (check(snapshot) for check in checks)
-    return tuple(each for each in found if each is not None)
+    findings = (check(snapshot) for check in checks)
+    return tuple(finding for finding in findings if finding is not None)
 
 
 def _find_rotation_blocker(snapshot: Snapshot, reason: Reason) -> Finding | None:
-    """Return what keeps a due rotation from starting, or None.
+    """Return the finding that keeps a rotation for the given reason from starting, or None.
 
-    A compromised key is replaced whatever the case. A key that two targets serve waits for a person who
-    names them, since both would get its limit; but not if applications would be refused. A hold gives
-    way only to a request that names the target; a back-off to any request.
+    * Nothing blocks an emergency.
+    * A key that several targets share blocks scheduled rotations and `rotate --all`, because each
+      target's new key would get the whole limit. It does not block the replacement of a key that is
+      invalid or about to expire.
+    * A contested field blocks only scheduled rotations.
+    * A hold blocks everything else, except a request that names the target, and the replacement of
+      a compromised key that still works or that rotator has not yet tried to disable.
+    * A foreign value and backoff block only rotations that no operator requested.
     """
     if reason in EMERGENCY_REASONS:
         return None
     held, served = check_target_held(snapshot), snapshot.ledger.served
     if reason is Reason.PUT_BACK_COMPROMISED:
-        # One that works never waits. Without a claimed disable, the emergency itself was cut off.
+        # A hold must not keep a leaked key working. If no disable was ever claimed for the key, the
+        # emergency rotation was interrupted and must be finished.
         urgent = served is not None and (
             snapshot.is_key_valid(served.hash) or not served.disable_claimed
         )
-        passes = urgent and held is not None and held.reason is Reason.HELD
-        return (None if passes else held) or check_backoff(snapshot)
-    named = (
+        bypasses_hold = urgent and held is not None and held.reason is Reason.HELD
+        return (None if bypasses_hold else held) or check_backoff(snapshot)
+    is_requested_by_name = (
         snapshot.request is not None
         and snapshot.request.names_target
         and reason in _REQUESTED_REASONS
     )
-    can_wait = reason in SCHEDULED_REASONS or (reason in _REQUESTED_REASONS and not named)
-    if can_wait and (twice := check_key_served_twice(snapshot)):
-        return twice
+    can_wait = reason in SCHEDULED_REASONS or (
+        reason in _REQUESTED_REASONS and not is_requested_by_name
+    )
+    if can_wait and (shared := check_key_served_twice(snapshot)):
+        return shared
     if reason in SCHEDULED_REASONS and (contested := check_field_contested(snapshot)):
         return contested
     if reason not in _REQUESTED_REASONS:

@@ -1,16 +1,16 @@
-"""What to do about a claim whose holder died or hangs.
+"""Recovery of a claim whose holder crashed or stalled, or that an emergency preempts.
 
-How far it came is not reconstructed. What is served is read from the secret, and which keys there
-are is seen in the next listing, by the same rules as what people do (`rotator.core.planner.drift`,
-`rotator.core.planner.plan`). Three things are left to do here:
+Recovery does not reconstruct how far the holder got. The secret shows which key is served, and the
+next key listing shows which keys exist; `drift` and `plan` handle both like out-of-band changes.
+That leaves three jobs for this module:
 
-* a key of the claim that the secret serves is recorded as such, since only the claim says when it
-  was made;
-* a write to the secret that may still land must fail, so the secret is written again unchanged (a
-  *fence*), if it has a live version at the path that the claim is about;
-* the nonce is remembered, by which a key that was made is recognised later. Only if the secret did
-  not move, or in an emergency, that key gets no grace period: then it was never served, or may have
-  leaked.
+* If the secret holds the claim's key, record the key as served. Only the claim shows that the key
+  comes from a rotation, and when that rotation began.
+* Otherwise, *fence* the secret: rewrite it unchanged, so that a stalled holder's late write fails
+  its check-and-set. This needs a live version at the path that the claim refers to.
+* Record the nonce of a rotation, so that its key is recognized if a listing shows it later. That
+  key gets a full grace period, unless the fence proves that it was never served, or an emergency
+  suggests that it may have leaked.
 """
 
 from __future__ import annotations
@@ -41,37 +41,40 @@ from rotator.core.planner.key_records import (
 from rotator.core.reasons import Reason
 
 MAX_VERSIONS_PER_POLL = 20
-"""How many older versions of a secret are read at most; more count as unreadable."""
+"""Maximum number of skipped versions of a secret to read. With more, all count as unreadable."""
 
 
 def plan_claim_recovery(snapshot: Snapshot) -> Plan:
-    """Plan the end of the claim in the snapshot's ledger, which is over."""
+    """Plan to end the ledger's claim, which the caller has found to be recoverable."""
     claim = snapshot.ledger.claim
     assert claim is not None
     if claim.kind in (ClaimKind.DISABLE, ClaimKind.DELETE):
-        return _build_recovery_plan(
-            claim, edits.ReleaseClaim()
-        )  # the next look shows what was done
+        # These actions do not write the secret, so they need no fence. The key's record keeps the
+        # intent, and the next lookup shows whether the request took effect.
+        return _build_recovery_plan(claim, edits.ReleaseClaim())
     if needs := request_value_if_unread(snapshot):
         return _build_needs_plan(*needs)
     if claim.kind is ClaimKind.ROTATE:
         return _plan_rotation_recovery(snapshot, claim)
     if claim.kind is ClaimKind.ROLLBACK:
         return _plan_rollback_recovery(snapshot, claim)
+    # A FENCE claim also covers the removal of an ended target's field. That write must not arrive
+    # after the target was resumed, so it is fenced too.
     return _build_recovery_plan(claim, edits.ReleaseClaim(), fence=_can_fence(snapshot))
 
 
 def request_value_if_unread(snapshot: Snapshot) -> tuple[ObservationNeed, ...]:
-    """Return the need to read the value, if there is one and it was not read."""
+    """Return a need for the secret's value if the secret is live and unread, otherwise no needs."""
     if snapshot.secret.live and snapshot.secret.value is None:
         return (NeedSecretValue(),)
     return ()
 
 
 def list_intermediate_versions(snapshot: Snapshot, version: int) -> tuple[int, ...] | None:
-    """Return the versions between one and the current, or None if they cannot all be read.
+    """Return the secret's version numbers after `version` and before the current version.
 
-    A current version that is not newer means that the secret was deleted and made again.
+    Returns None if there are too many to read, or if the current version is not newer, which means
+    that the secret was deleted and recreated.
     """
     gap = range(version + 1, snapshot.secret.version)
     if snapshot.secret.version <= version or len(gap) > MAX_VERSIONS_PER_POLL:
@@ -79,59 +82,70 @@ def list_intermediate_versions(snapshot: Snapshot, version: int) -> tuple[int, .
     return tuple(gap)
 
 
-def _build_recovery_plan(claim: Claim, then: edits.LedgerEdit, *, fence: bool = False) -> Plan:
-    return Plan(Reason.CLAIM_EXPIRED, RecoverClaim(claim, then, fence))
+def _build_recovery_plan(claim: Claim, edit: edits.LedgerEdit, *, fence: bool = False) -> Plan:
+    """Return the plan that ends a claim with a ledger edit, optionally after a fence."""
+    return Plan(Reason.CLAIM_EXPIRED, RecoverClaim(claim, edit, fence))
 
 
 def _build_needs_plan(*needs: ObservationNeed) -> Plan:
+    """Return the plan that requests the observations that a recovery needs first."""
     return Plan(Reason.CLAIM_EXPIRED, needs=needs)
 
 
 def _plan_rotation_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
-    """Record the claimed key if the secret serves it, else give the attempt up."""
+    """Plan to record an interrupted rotation's key if it was published, or else to abandon it."""
     value, served = snapshot.secret.value, snapshot.ledger.served
     digest = value.sha256 if value is not None else None
     if digest is not None and (served is None or digest != served.value_sha256):
+        # A key's hash is normally the digest of its value. The claim records any exception.
         candidate = claim.key if claim.key and digest == claim.value_sha256 else digest
-        look = snapshot.find_lookup(candidate)
-        if look is None:
+        lookup = snapshot.find_lookup(candidate)
+        if lookup is None:
             return _build_needs_plan(NeedKeyLookup(candidate))
-        marker = snapshot.find_own_marker(look.key) if look.key is not None else None
-        ours = candidate == claim.key or (marker is not None and marker.nonce == claim.nonce)
-        if look.key is not None and ours:
+        # The claim was written before the key existed, so the nonce in the key's name links them.
+        marker = snapshot.find_own_marker(lookup.key) if lookup.key is not None else None
+        is_claimed_key = candidate == claim.key or (
+            marker is not None and marker.nonce == claim.nonce
+        )
+        if lookup.key is not None and is_claimed_key:
             return _build_recovery_plan(
-                claim, edits.PromoteKey(_build_promoted_key(snapshot, claim, look.key))
+                claim, edits.PromoteKey(_build_promoted_key(snapshot, claim, lookup.key))
             )
-    fence, demand = _can_fence(snapshot), snapshot.request
-    unmoved = claim.is_based_on(snapshot.secret.version, snapshot.secret.created_time)
-    lost = FailureCause(Reason.CLAIM_EXPIRED, f"It was {claim.holder} ({claim.kind}).")
-    failure = build_target_failure(snapshot, lost)
+    fence, request = _can_fence(snapshot), snapshot.request
+    is_secret_unchanged = claim.is_based_on(snapshot.secret.version, snapshot.secret.created_time)
+    cause = FailureCause(Reason.CLAIM_EXPIRED, f"It was {claim.holder} ({claim.kind}).")
+    failure = build_target_failure(snapshot, cause)
     assert claim.nonce is not None
-    if fence and (unmoved or (demand is not None and demand.compromised)):
+    # An unchanged secret proves that the key was not published, and the fence that it never will
+    # be. Only then is it safe to remove the key without a grace period. An emergency skips the
+    # first proof, because the key may have leaked.
+    if fence and (is_secret_unchanged or (request is not None and request.compromised)):
         return _build_recovery_plan(
             claim, edits.AbandonAttempt(claim.nonce, failure=failure), fence=True
         )
+    # The key may have been served in a version that was overwritten, so it keeps its grace period.
     return _build_recovery_plan(claim, edits.ReleaseClaim(failure, claim.nonce), fence=fence)
 
 
 def _build_promoted_key(snapshot: Snapshot, claim: Claim, key: IssuedKey) -> ServedKey:
-    """Return the record of the claimed key."""
+    """Return the served record for the key that an interrupted rotation published."""
     record = build_served_key(
         snapshot, key, value_sha256=claim.value_sha256, claimed_at=claim.started_at
     )
-    old = snapshot.ledger.served or record
-    record = replace(record, attached=old.attached, guardrail=old.guardrail)
-    record = replace(record, unguarded=bool(old.attached))  # nobody knows
+    previous = snapshot.ledger.served or record
+    record = replace(record, attached=previous.attached, guardrail=previous.guardrail)
+    # It is unknown whether the holder attached the key, so a later reconcile must check that.
+    record = replace(record, unguarded=bool(previous.attached))
     return keep_last_observed_version(snapshot.ledger, replace(record, minted_by_us=True))
 
 
 def _can_fence(snapshot: Snapshot) -> bool:
-    """Tell whether there is a live version to write again, at the path that the claim is about."""
+    """Return whether the observed secret is live and at the path that the claim refers to."""
     return snapshot.secret.live and snapshot.ledger.secret.path == snapshot.target.secret.path
 
 
 def _plan_rollback_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
-    """Settle a claimed rollback: the secret decides which key is served."""
+    """Plan to complete an interrupted rollback if the old key was published, or else to drop it."""
     ledger, value = snapshot.ledger, snapshot.secret.value
     entry = ledger.find_retiring_key(claim.key) if claim.key else None
     if entry is None:
@@ -139,5 +153,6 @@ def _plan_rollback_recovery(snapshot: Snapshot, claim: Claim) -> Plan:
     if value is not None and value.sha256 == entry.value_sha256:
         served = keep_last_observed_version(ledger, build_restored_key(snapshot, entry))
         return _build_recovery_plan(claim, edits.PromoteKey(served, Reason.PUT_ASIDE))
-    afresh = edits.RestartGrace(entry.hash, snapshot.latest_now)
-    return _build_recovery_plan(claim, afresh, fence=_can_fence(snapshot))
+    # The holder may have enabled the key, or even served it briefly, so its retirement starts over.
+    restart_grace = edits.RestartGrace(entry.hash, snapshot.latest_now)
+    return _build_recovery_plan(claim, restart_grace, fence=_can_fence(snapshot))

@@ -1,7 +1,9 @@
-"""The life of an old key: grace, drain, disable, quarantine, delete.
+"""Planning for retiring keys, which pass through grace period, drain, disable, quarantine, delete.
 
-One plan disables or deletes at most one key, under a claim of its own. A look that proves nothing yet
-is recorded, so that the next one can be spaced. `rotator.core.rules.drain` says when what is due.
+`rotator.core.rules.drain` computes a key's stage and when its next step is due. This module checks
+what blocks that step and builds the action. A plan disables or deletes at most one key, under its
+own claim. A lookup that does not yet prove the key unused is recorded in the ledger, so that later
+lookups can be spaced out and compared with it.
 """
 
 from __future__ import annotations
@@ -47,86 +49,107 @@ from rotator.core.scheduling.windows import find_next_opening
 
 
 def plan_retirement(snapshot: Snapshot, blocker: Finding | None = None) -> Plan:
-    """Plan the next look, disable or delete, or say when there will be one.
+    """Plan the next lookup, disable or delete for the first retiring key that has one due.
+
+    If none is due, the plan has the keys' findings and the earliest time at which one will be.
 
     Args:
-        blocker: what is wrong with the served key, so that old keys stay as they are unless an
-            operator retired them or called them compromised; None if all is well.
+        blocker: a problem with the served key, or None. It blocks the routine removal of old keys,
+            but not the disabling of keys that an operator retired or reported as compromised.
     """
     findings: list[Finding] = []
-    wakes: list[datetime] = []
+    wake_times: list[datetime] = []
     served = snapshot.ledger.served
     for entry in snapshot.ledger.retiring:
         if served is not None and served.hash == entry.hash:
-            continue  # no edit leaves it so, but a person who edits the ledger might
-        answer = _plan_retiring_key(snapshot, entry, blocker)
-        if answer.action is not None or answer.needs:
-            return replace(answer, findings=(*findings, *answer.findings))
-        findings.extend(answer.findings)
-        if answer.wake_at is not None:
-            wakes.append(answer.wake_at)
-    return Plan(Reason.NOT_DUE, findings=tuple(findings), wake_at=min(wakes, default=None))
+            continue  # only a manually edited ledger can list the served key as retiring
+        key_plan = _plan_retiring_key(snapshot, entry, blocker)
+        if key_plan.action is not None or key_plan.needs:
+            return replace(key_plan, findings=(*findings, *key_plan.findings))
+        findings.extend(key_plan.findings)
+        if key_plan.wake_at is not None:
+            wake_times.append(key_plan.wake_at)
+    return Plan(Reason.NOT_DUE, findings=tuple(findings), wake_at=min(wake_times, default=None))
 
 
-def _plan_retiring_key(snapshot: Snapshot, entry: RetiringKey, standstill: Finding | None) -> Plan:
-    """Plan the next thing for one retiring key."""
-    safe, asked = snapshot.earliest_now, snapshot.lookups.get(entry.hash)
-    wished, used = compute_desired_state(snapshot, entry), None
-    if wished.why is Reason.SECRET_RECREATED and (ended := _plan_if_invalid(snapshot, entry)):
-        return ended
-    if asked and wished.state is KeyState.UNCHANGED and wished.is_due(safe):
-        used = asked.key  # else the look was made for another reason
-        wished = compute_desired_state(snapshot, entry, used)
-    if wished.is_due(safe):
-        if stop := _find_retirement_blocker(snapshot, entry, wished, standstill):
-            return Plan.from_blocker(stop, wake_at=compute_blocker_expiry(snapshot, stop))
-        opens = _find_next_allowed_time(snapshot, entry, wished)
-        if opens > safe:
-            return Plan(Reason.NOT_DUE, wake_at=_to_local_wake_time(snapshot, opens))
-        if asked is None:
-            return Plan(wished.why, needs=(NeedKeyLookup(entry.hash),))
-        if asked.key is None:
+def _plan_retiring_key(
+    snapshot: Snapshot, entry: RetiringKey, served_key_blocker: Finding | None
+) -> Plan:
+    """Plan the next step for one retiring key: a lookup, a reading, a disable, a delete or a wait.
+
+    A drain check takes two rounds. The first plan needs a lookup. With its result, the second plan
+    either disables the key or records the reading.
+    """
+    # Only a direct lookup may justify a removal. A key listing can be too old to show recent use.
+    now, lookup = snapshot.earliest_now, snapshot.lookups.get(entry.hash)
+    desired, drain_reading = compute_desired_state(snapshot, entry), None
+    if desired.why is Reason.SECRET_RECREATED and (
+        invalid_plan := _plan_if_invalid(snapshot, entry)
+    ):
+        return invalid_plan
+    # A lookup counts as a drain check only if one is due, not if another step happened to need it.
+    if lookup and desired.state is KeyState.UNCHANGED and desired.is_due(now):
+        drain_reading = lookup.key
+        desired = compute_desired_state(snapshot, entry, drain_reading)
+    if desired.is_due(now):
+        if blocker := _find_retirement_blocker(snapshot, entry, desired, served_key_blocker):
+            return Plan.from_blocker(blocker, wake_at=compute_blocker_expiry(snapshot, blocker))
+        allowed_at = _find_next_allowed_time(snapshot, entry, desired)
+        if allowed_at > now:
+            return Plan(Reason.NOT_DUE, wake_at=_to_local_wake_time(snapshot, allowed_at))
+        if lookup is None:
+            return Plan(desired.why, needs=(NeedKeyLookup(entry.hash),))
+        if lookup.key is None:
             return _plan_missing_key(snapshot, entry)
-        return _plan_disable_or_delete(snapshot, entry, wished, asked.key)
-    findings = check_retiring_key(snapshot, entry, wished.why)
-    if used is not None:
-        return Plan(wished.why, _build_reading_update(snapshot, entry, used), findings=findings)
-    until, deadline = wished.until, entry.get_drain_deadline(get_retirement_policy(snapshot))
-    if until is not None and _should_take_readings(snapshot, entry, wished, standstill):
-        settled_at = compute_baseline_reading_time(entry, get_retirement_policy(snapshot), safe)
-        is_due = settled_at is not None and settled_at <= safe
-        if is_due and asked is None:
-            return Plan(wished.why, needs=(NeedKeyLookup(entry.hash),))
-        look = snapshot.find_lookup(entry.hash)
-        if look and look.key and (is_due or _is_worth_recording(snapshot, entry, look.key)):
+        return _plan_disable_or_delete(snapshot, entry, desired, lookup.key)
+    findings = check_retiring_key(snapshot, entry, desired.why)
+    if drain_reading is not None:
+        return Plan(
+            desired.why, _build_reading_update(snapshot, entry, drain_reading), findings=findings
+        )
+    until, deadline = desired.until, entry.get_drain_deadline(get_retirement_policy(snapshot))
+    if until is not None and _should_take_readings(snapshot, entry, desired, served_key_blocker):
+        baseline_at = compute_baseline_reading_time(entry, get_retirement_policy(snapshot), now)
+        is_baseline_due = baseline_at is not None and baseline_at <= now
+        if is_baseline_due and lookup is None:
+            return Plan(desired.why, needs=(NeedKeyLookup(entry.hash),))
+        observed = snapshot.find_lookup(entry.hash)
+        if (
+            observed
+            and observed.key
+            and (is_baseline_due or _is_worth_recording(snapshot, entry, observed.key))
+        ):
             return Plan(
-                wished.why, _build_reading_update(snapshot, entry, look.key), findings=findings
+                desired.why, _build_reading_update(snapshot, entry, observed.key), findings=findings
             )
-        if settled_at is not None and not is_due:
-            until = min(until, settled_at)
-    if until is not None and entry.first_since is not None and safe < deadline:
+        if baseline_at is not None and not is_baseline_due:
+            until = min(until, baseline_at)
+    if until is not None and entry.first_since is not None and now < deadline:
         until = min(until, deadline)  # the deadline can fall within a restarted grace period
-    wake = _to_local_wake_time(snapshot, until) if until is not None else None
-    return Plan(wished.why, findings=findings, wake_at=wake)
+    wake_at = _to_local_wake_time(snapshot, until) if until is not None else None
+    return Plan(desired.why, findings=findings, wake_at=wake_at)
 
 
 def _should_take_readings(
-    snapshot: Snapshot, entry: RetiringKey, wished: DesiredState, standstill: Finding | None
+    snapshot: Snapshot,
+    entry: RetiringKey,
+    desired: DesiredState,
+    served_key_blocker: Finding | None,
 ) -> bool:
     """Return whether to record a waiting key's spending although no decision about it is due."""
     if snapshot.request is not None or not snapshot.may_read_values:
         return False
-    if wished.state is not KeyState.UNCHANGED or entry.disabled_at is not None:
+    if desired.state is not KeyState.UNCHANGED or entry.disabled_at is not None:
         return False
     # A key that another field serves spends for as long as it is served there.
     return not (
         check_key_used_elsewhere(snapshot, entry)
-        or _find_retirement_blocker(snapshot, entry, wished, standstill)
+        or _find_retirement_blocker(snapshot, entry, desired, served_key_blocker)
     )
 
 
 def _is_worth_recording(snapshot: Snapshot, entry: RetiringKey, key: IssuedKey) -> bool:
-    """Return whether a reading that was not asked for, usually from a key listing, is news.
+    """Return whether an incidental reading, usually from a key listing, should be recorded.
 
     The wait for unchanged spending starts when growth is recorded, so growth is recorded early. An
     equal or lower total is ignored, because a listing may be older than the recorded reading.
@@ -134,26 +157,31 @@ def _is_worth_recording(snapshot: Snapshot, entry: RetiringKey, key: IssuedKey) 
     if entry.usage is None:
         return bool(key.usage)
     recorded_at = entry.looked_at or entry.since
-    # The pause grows with the key's age, so that a key in use for months does not flood its ledger.
-    pause = max(get_retirement_policy(snapshot).quiet_for / 2, (recorded_at - entry.since) / 8)
-    return has_spending_grown(entry, key) and snapshot.earliest_now >= recorded_at + pause
+    # The interval grows over time, so that a key in use for months does not flood its ledger.
+    interval = max(get_retirement_policy(snapshot).quiet_for / 2, (recorded_at - entry.since) / 8)
+    return has_spending_grown(entry, key) and snapshot.earliest_now >= recorded_at + interval
 
 
 def _build_reading_update(snapshot: Snapshot, entry: RetiringKey, key: IssuedKey) -> UpdateLedger:
-    read = apply_reading(entry, key, get_retirement_policy(snapshot), snapshot.latest_now)
-    return UpdateLedger(edits.record_usage_reading(read, snapshot.earliest_now))
+    """Return the action that records a retiring key's current spending and last use."""
+    updated = apply_reading(entry, key, get_retirement_policy(snapshot), snapshot.latest_now)
+    return UpdateLedger(edits.record_usage_reading(updated, snapshot.earliest_now))
 
 
 def _plan_if_invalid(snapshot: Snapshot, entry: RetiringKey) -> Plan | None:
-    """Plan to stop waiting for an operator if the key was disabled or deleted, or has expired."""
-    asked = snapshot.lookups.get(entry.hash)
-    if snapshot.is_key_valid(entry.hash) or (asked is None and snapshot.listing is None):
+    """Plan to resume the retirement of a recreated secret's old key if that key is now invalid.
+
+    Such a key normally waits for an operator, but no application can depend on a key that is
+    disabled, deleted or expired. Returns None if the key is valid or was not observed.
+    """
+    lookup = snapshot.lookups.get(entry.hash)
+    if snapshot.is_key_valid(entry.hash) or (lookup is None and snapshot.listing is None):
         return None
-    if asked is None:
+    if lookup is None:
         return Plan(Reason.SECRET_RECREATED, needs=(NeedKeyLookup(entry.hash),))
-    if asked.key is None:
+    if lookup.key is None:
         return _plan_missing_key(snapshot, entry)
-    if asked.key.disabled:
+    if lookup.key.disabled:
         return Plan(
             Reason.DISABLED, UpdateLedger(edits.RecordKeyDisabled(entry.hash, snapshot.latest_now))
         )
@@ -163,123 +191,158 @@ def _plan_if_invalid(snapshot: Snapshot, entry: RetiringKey) -> Plan | None:
 
 
 def _to_local_wake_time(snapshot: Snapshot, until: datetime) -> datetime:
-    """Return the local time at which a wait that the earlier clock judges will be over."""
+    """Return the local time at which the earlier of the two clocks will have passed `until`."""
     return snapshot.now + (until - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION
 
 
 def _find_retirement_blocker(
-    snapshot: Snapshot, entry: RetiringKey, wished: DesiredState, standstill: Finding | None
+    snapshot: Snapshot,
+    entry: RetiringKey,
+    desired: DesiredState,
+    served_key_blocker: Finding | None,
 ) -> Finding | None:
-    """Return what keeps a key from being looked at, disabled or deleted, or None."""
-    if wished.state is not KeyState.UNCHANGED and (
-        used := check_key_used_elsewhere(snapshot, entry)
+    """Return the finding that blocks a retiring key's drain check, disable or delete, or None.
+
+    The checks are ordered by severity, and the more urgent a removal is, the earlier it returns.
+    The disabling of a compromised key is blocked only by another target that serves it. The
+    disabling of a key that an operator retired also needs a live secret without a foreign value,
+    readable peers and agreeing clocks. A routine step also waits for holds and backoff.
+    """
+    if desired.state is not KeyState.UNCHANGED and (
+        used_elsewhere := check_key_used_elsewhere(snapshot, entry)
     ):
-        return used
+        return used_elsewhere
     if (
         snapshot.unreadable_peers
-        and wished.state is not KeyState.UNCHANGED
+        and desired.state is not KeyState.UNCHANGED
         and not entry.compromised
     ):
         return build_unreadable_peers_finding(snapshot.unreadable_peers)
-    if entry.compromised and wished.state is KeyState.DISABLED:
+    if entry.compromised and desired.state is KeyState.DISABLED:
         return None
     if (
-        stop := check_foreign_value(snapshot)
+        blocker := check_foreign_value(snapshot)
         or check_no_live_version(snapshot)
         or check_clock_skew(snapshot)
     ):
-        return stop
+        return blocker
     if entry.never_served:
-        # Cleaning up after a failed rotation must not wait until the next one fails too.
+        # Ignore the backoff, or the key of a failed rotation would stay until the next attempt.
         return check_target_held(snapshot)
-    if entry.removal is RemovalMode.AT_ONCE and wished.state is KeyState.DISABLED:
+    if entry.removal is RemovalMode.AT_ONCE and desired.state is KeyState.DISABLED:
         return None
-    if standstill is None:  # a copy of this state may serve the key
-        standstill = next(iter(check_untracked_keys(snapshot)), None)
-    return standstill or check_target_held(snapshot) or check_backoff(snapshot)
+    if served_key_blocker is None:  # untracked keys mean that a copy of the store may serve the key
+        served_key_blocker = next(iter(check_untracked_keys(snapshot)), None)
+    return served_key_blocker or check_target_held(snapshot) or check_backoff(snapshot)
 
 
 def build_unreadable_peers_finding(names: Collection[str]) -> Finding:
-    """Return what a key waits for that another target may serve."""
+    """Return the finding that a removal waits for the named targets, which may use the key."""
     return Finding(Reason.OTHERS_UNREAD, f"It waits for {format_names(sorted(names))}.")
 
 
 def _find_next_allowed_time(
-    snapshot: Snapshot, entry: RetiringKey, wished: DesiredState
+    snapshot: Snapshot, entry: RetiringKey, desired: DesiredState
 ) -> datetime:
-    """Return when windows and blackouts allow a key to be disabled (or looked at for that)."""
-    hurried = entry.removal is RemovalMode.AT_ONCE
-    if wished.state is KeyState.DELETED or hurried or not snapshot.target.is_configured:
+    """Return when the policy's windows and blackouts next allow a drain check or a disable.
+
+    They do not apply to a delete, an immediate removal, or a target that is no longer configured.
+    """
+    is_immediate = entry.removal is RemovalMode.AT_ONCE
+    if desired.state is KeyState.DELETED or is_immediate or not snapshot.target.is_configured:
         return snapshot.earliest_now
     return find_next_opening(snapshot.target.policy, snapshot.earliest_now)
 
 
 def _plan_missing_key(snapshot: Snapshot, entry: RetiringKey) -> Plan:
-    """Plan for a key that OpenRouter does not know, once another key proves the account right."""
+    """Plan to record that a retiring key which OpenRouter does not know was deleted.
+
+    To a management key of the wrong account, every key looks deleted, and the ledger would forget a
+    key that still works. So a lookup must first find one of up to three other known keys.
+    """
     served = snapshot.ledger.served
-    others = [served.hash] if served is not None else []
-    others += [each.hash for each in snapshot.ledger.retiring if each.hash != entry.hash]
-    others += [each for each in snapshot.canary_keys if each not in others and each != entry.hash]
-    for other in others[:3]:
-        known = snapshot.lookups.get(other)
-        if known is None:
-            return Plan(Reason.GONE, needs=(NeedKeyLookup(other),))
-        if known.key is not None:
+    canaries = [served.hash] if served is not None else []
+    canaries += [key.hash for key in snapshot.ledger.retiring if key.hash != entry.hash]
+    canaries += [
+        canary for canary in snapshot.canary_keys if canary not in canaries and canary != entry.hash
+    ]
+    for canary in canaries[:3]:
+        lookup = snapshot.lookups.get(canary)
+        if lookup is None:
+            return Plan(Reason.GONE, needs=(NeedKeyLookup(canary),))
+        if lookup.key is not None:
             spent = snapshot.last_spending.get(entry.hash)
             return Plan(Reason.GONE, UpdateLedger(edits.RecordKeyDeleted(entry.hash, spent)))
     return Plan.from_blocker(Finding(Reason.WRONG_ACCOUNT, "", entry.hash))
 
 
 def _plan_disable_or_delete(
-    snapshot: Snapshot, entry: RetiringKey, wished: DesiredState, key: IssuedKey
+    snapshot: Snapshot, entry: RetiringKey, desired: DesiredState, key: IssuedKey
 ) -> Plan:
-    """Plan the disable or the delete that a fresh look allows."""
+    """Plan a disable or delete that is due, unless the latest observations contradict the ledger.
+
+    If they do, for example because the key was renamed, used or enabled manually, the plan records
+    or reports that instead.
+
+    Args:
+        key: the key as a lookup in this reconcile returned it.
+    """
     if entry.never_served and snapshot.find_own_marker(key) is None:
         return Plan.from_blocker(Finding(Reason.NOT_OURS, "", entry.hash))
     if entry.never_served and key.last_used_at is not None:
         return Plan(Reason.MAYBE_SERVED, UpdateLedger(edits.mark_maybe_served(entry.hash)))
+    # Drift is not recorded for an unconfigured target, so its secret may hold a retiring key.
     value = snapshot.secret.value
     if value is not None and value.sha256 == entry.value_sha256:
         return Plan(Reason.STILL_SERVED, UpdateLedger(edits.MarkLeftBehind(entry.hash)))
-    if wished.state is KeyState.DELETED:
+    if desired.state is KeyState.DELETED:
         if not key.disabled:
             return Plan(
                 Reason.ENABLED_BY_HAND, UpdateLedger(edits.mark_manually_enabled(entry.hash))
             )
-        claim = build_claim(snapshot, ClaimKind.DELETE, wished.why, entry.hash)
-        return Plan(wished.why, DeleteOldKey(claim, entry.secret))
+        claim = build_claim(snapshot, ClaimKind.DELETE, desired.why, entry.hash)
+        return Plan(desired.why, DeleteOldKey(claim, entry.secret))
     if key.disabled:
-        # Somebody disabled it already; its quarantine counts from when that was seen.
+        # An operator or an interrupted process disabled it. The quarantine starts now, because the
+        # time of that disable is not known.
         return Plan(
-            wished.why, UpdateLedger(edits.RecordKeyDisabled(entry.hash, snapshot.latest_now))
+            desired.why, UpdateLedger(edits.RecordKeyDisabled(entry.hash, snapshot.latest_now))
         )
-    claim = build_claim(snapshot, ClaimKind.DISABLE, wished.why, entry.hash)
-    return Plan(wished.why, DisableOldKey(claim, entry.secret), urgent=entry.compromised)
+    claim = build_claim(snapshot, ClaimKind.DISABLE, desired.why, entry.hash)
+    return Plan(desired.why, DisableOldKey(claim, entry.secret), urgent=entry.compromised)
 
 
-def check_retiring_key(snapshot: Snapshot, entry: RetiringKey, why: Reason) -> tuple[Finding, ...]:
-    """Return what a person should see of an old key that is left alone."""
-    if why is Reason.SECRET_RECREATED:
+def check_retiring_key(
+    snapshot: Snapshot, entry: RetiringKey, reason: Reason
+) -> tuple[Finding, ...]:
+    """Return a finding, with advice, if a retiring key cannot proceed without an operator.
+
+    Args:
+        reason: why the key is in its current stage.
+    """
+    if reason is Reason.SECRET_RECREATED:
         return (_build_secret_recreated_finding(snapshot, entry),) if snapshot.secret.live else ()
-    if why not in (Reason.BLOCKED, Reason.ENABLED_BY_HAND, Reason.LEFT_BEHIND):
+    if reason not in (Reason.BLOCKED, Reason.ENABLED_BY_HAND, Reason.LEFT_BEHIND):
         return ()
-    if why is Reason.BLOCKED and (used := check_key_used_elsewhere(snapshot, entry)):
-        return (used,)
-    if why is Reason.BLOCKED and _was_grace_just_restarted(snapshot, entry):
+    if reason is Reason.BLOCKED and (used_elsewhere := check_key_used_elsewhere(snapshot, entry)):
+        return (used_elsewhere,)
+    if reason is Reason.BLOCKED and _was_grace_just_restarted(snapshot, entry):
         return (_build_grace_restart_finding(snapshot, entry),)
-    retire = f"`rotator retire {snapshot.target.name} {entry.hash[:12]}` disables it."
-    if why is Reason.BLOCKED:
-        at, reads = entry.last_used_at, "Let the application read its key again"
-        last = f"It was last used on {at:%Y-%m-%d at %H:%M} UTC. " if at is not None else ""
-        retire = f"{last}{reads}: then rotator disables the old one. If you do not know that use, {retire}"
-    if why is Reason.LEFT_BEHIND:
-        known = snapshot.target.is_configured  # else no command takes its name
-        retire = (
-            f"When it is not used any more, remove it from {entry.secret}, then {retire}"
-            if known
+    advice = f"`rotator retire {snapshot.target.name} {entry.hash[:12]}` disables it."
+    if reason is Reason.BLOCKED:
+        used_at, reload_hint = entry.last_used_at, "Let the application read its key again"
+        last_use = (
+            f"It was last used on {used_at:%Y-%m-%d at %H:%M} UTC. " if used_at is not None else ""
+        )
+        advice = f"{last_use}{reload_hint}: then rotator disables the old one. If you do not know that use, {advice}"
+    if reason is Reason.LEFT_BEHIND:
+        is_configured = snapshot.target.is_configured  # commands only accept configured targets
+        advice = (
+            f"When it is not used any more, remove it from {entry.secret}, then {advice}"
+            if is_configured
             else ""
         )
-    return (Finding(why, retire, entry.hash),)
+    return (Finding(reason, advice, entry.hash),)
 
 
 def _was_grace_just_restarted(snapshot: Snapshot, entry: RetiringKey) -> bool:
@@ -290,6 +353,7 @@ def _was_grace_just_restarted(snapshot: Snapshot, entry: RetiringKey) -> bool:
 
 
 def _build_grace_restart_finding(snapshot: Snapshot, entry: RetiringKey) -> Finding:
+    """Return the finding for a key that is past its deadline because its grace period restarted."""
     detail = (
         f"It counts as used because another writer changed {entry.secret.path}, and a version that "
         f"rotator did not see may have served the key. Its grace period last restarted on "
@@ -301,6 +365,7 @@ def _build_grace_restart_finding(snapshot: Snapshot, entry: RetiringKey) -> Find
 
 
 def _build_secret_recreated_finding(snapshot: Snapshot, entry: RetiringKey) -> Finding:
+    """Return the finding for an old key that stays enabled because its secret may have moved."""
     detail = (
         f"If {entry.secret.path} was moved, configure the new path as a target and rotate that target. "
         f"When no application uses the old key, {_format_disable_hint(snapshot, entry)}."
@@ -309,6 +374,7 @@ def _build_secret_recreated_finding(snapshot: Snapshot, entry: RetiringKey) -> F
 
 
 def _format_disable_hint(snapshot: Snapshot, entry: RetiringKey) -> str:
+    """Return the clause that tells an operator how to disable a retiring key."""
     if snapshot.target.is_configured:
         return f"run `rotator retire {snapshot.target.name} {entry.hash[:12]}`"
     return "disable it in OpenRouter's console"  # commands only accept configured targets

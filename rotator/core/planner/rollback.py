@@ -1,12 +1,12 @@
-"""The way back: an older key of a target is served again, because an operator says so.
+"""Rollback planning: serving one of the target's retiring keys again.
 
-A key is of use only by its value, and only Vault has that: it is looked for in the older versions
-of the secret. Everything that could refuse a rollback is asked before anything is changed. What
-is changed is done under a claim that names the old key, so that another process can settle it
-later by reading in the secret which of the two keys is served.
+OpenRouter never returns a key's value again, so the value must be found in an older version of the
+secret. Everything that could prevent the rollback is checked before anything is changed. The
+rollback's claim names the old key, so that after a crash, another process can tell from the secret
+whether the rollback took effect.
 
-An operator's rollback is not counted as a paste-back: that rule is for something unknown that
-keeps writing the field.
+A rollback does not count towards marking the field as contested. That rule is for an unknown writer
+that keeps putting old keys back.
 """
 
 from __future__ import annotations
@@ -26,57 +26,61 @@ from rotator.core.rules.desired_state import compute_desired_state, is_compromis
 from rotator.core.rules.drain import KeyState
 
 MAX_ROLLBACK_VERSIONS = 100
-"""How many versions back an old key's value is looked for."""
+"""Maximum number of older versions of the secret that are searched for an old key's value."""
 
 _VERSION_BATCH_SIZE = 10
-# Versions read between two looks at what they hold: most often the first few suffice.
+"""Number of versions to read per planning round. The key is usually in one of the newest."""
 
 _MAYBE_SERVED_REASONS = frozenset({Reason.ORPHANED, Reason.MAYBE_SERVED})
-# It is not known whether these were served last: chosen only if there is no other.
+"""Reasons of retiring keys that may never have been served. Such keys are chosen last."""
 
 _COMPROMISED_KEY_HINT = "Name a compromised key by its hash to get it back."
 
 
 def choose_rollback_key(snapshot: Snapshot) -> RetiringKey | Finding:
-    """Return the key to go back to if none is named: the one that was served last.
+    """Return the default key for a rollback, or a finding if there is none.
 
-    Or a finding if there is none. A compromised key must be named.
+    The default is the key that was served last at the current path. A compromised key is never
+    chosen: the operator must name it.
     """
     ledger = snapshot.ledger
-    leaked = {each.hash for each in ledger.retiring if is_compromised(snapshot, each.hash)}
-    old = [
+    compromised = {entry.hash for entry in ledger.retiring if is_compromised(snapshot, entry.hash)}
+    candidates = [
         entry
         for entry in ledger.retiring
         if not entry.never_served
-        and entry.hash not in leaked
+        and entry.hash not in compromised
         and entry.removal is not RemovalMode.NEVER
         and entry.secret == ledger.secret
     ]
-    if old:
-        return max(old, key=lambda entry: (entry.why not in _MAYBE_SERVED_REASONS, entry.since))
-    if leaked:
+    if candidates:
+        return max(
+            candidates, key=lambda entry: (entry.why not in _MAYBE_SERVED_REASONS, entry.since)
+        )
+    if compromised:
         return Finding(Reason.NO_OLDER_KEY, _COMPROMISED_KEY_HINT)
     return Finding(Reason.NO_OLDER_KEY, _format_rotate_hint(snapshot))
 
 
 def plan_rollback(snapshot: Snapshot, rollback: RollbackSelection) -> Plan:
-    """Plan to serve an older key again, or say in one finding why that is not done.
+    """Plan a rollback to the selected key, or return one finding that says what prevents it.
 
-    Called if nothing else is to be settled first. Without a key it plans nothing: all is settled,
-    and one can be chosen, unless a finding says that none would be served. If the key is served
-    already there is nothing left to do; the plan's reason says so.
+    The caller has already recovered any claim and recorded any drift. If no key is selected yet, a
+    plan without findings means that one can now be chosen. If the selected key is already served,
+    the plan has the reason `ROLLED_BACK` and no action.
     """
     served = snapshot.ledger.served
     if served is not None and served.hash == rollback.key:
         return Plan(Reason.ROLLED_BACK)
-    if stop := _find_target_rollback_blocker(snapshot):
-        return Plan.from_blocker(stop)
+    if target_blocker := _find_target_rollback_blocker(snapshot):
+        return Plan.from_blocker(target_blocker)
     if rollback.key is None or not snapshot.may_read_values:
         return Plan(Reason.NOT_DUE)
-    if refused := find_key_rollback_blocker(snapshot, rollback.key):
-        return Plan.from_blocker(refused)
+    if key_blocker := find_key_rollback_blocker(snapshot, rollback.key):
+        return Plan.from_blocker(key_blocker)
     entry = snapshot.ledger.find_retiring_key(rollback.key)
-    assert entry is not None  # it would have been refused
+    assert entry is not None  # `find_key_rollback_blocker` has checked this
+    # An automatically selected key may have been reported as compromised since it was selected.
     if (
         compute_desired_state(
             replace(snapshot, request=OperatorRequest(rollback=rollback)), entry
@@ -84,35 +88,35 @@ def plan_rollback(snapshot: Snapshot, rollback: RollbackSelection) -> Plan:
         is not KeyState.ENABLED
     ):
         return Plan.from_blocker(Finding(Reason.NO_OLDER_KEY, _COMPROMISED_KEY_HINT, entry.hash))
-    look = snapshot.lookups.get(entry.hash)
-    if look is None:
+    lookup = snapshot.lookups.get(entry.hash)
+    if lookup is None:
         return Plan(Reason.ROLLED_BACK, needs=(NeedKeyLookup(entry.hash),))
-    if look.key is None or find_invalid_reason(look.key, snapshot.latest_now) is Reason.EXPIRED:
+    if lookup.key is None or find_invalid_reason(lookup.key, snapshot.latest_now) is Reason.EXPIRED:
         return Plan.from_blocker(
             Finding(Reason.OLD_KEY_GONE, _format_rotate_hint(snapshot), entry.hash)
         )
-    if look.key.disabled and not entry.disable_claimed and rollback.is_auto_selected:
-        # Vault may be a backup that does not know that the key leaked.
-        again = (
+    if lookup.key.disabled and not entry.disable_claimed and rollback.is_auto_selected:
+        # The key may have been disabled after a leak that a restored ledger does not record.
+        override_hint = (
             f"`rotator rollback {snapshot.target.name} {entry.hash[:12]}` serves it all the same."
         )
-        detail = f"It is disabled, and not by rotator as far as the ledger knows. {again}"
+        detail = f"It is disabled, and not by rotator as far as the ledger knows. {override_hint}"
         return Plan.from_blocker(Finding(Reason.OLD_KEY_REFUSED, detail, entry.hash))
-    version, unread = _find_version_with_key(snapshot, entry)
-    if unread:
-        return Plan(Reason.ROLLED_BACK, needs=(NeedSecretVersions(unread),))
+    version, unread_versions = _find_version_with_key(snapshot, entry)
+    if unread_versions:
+        return Plan(Reason.ROLLED_BACK, needs=(NeedSecretVersions(unread_versions),))
     if version is None:
         return Plan.from_blocker(
             Finding(Reason.VALUE_GONE, _format_rotate_hint(snapshot), entry.hash)
         )
     claim = build_claim(snapshot, ClaimKind.ROLLBACK, Reason.ROLLED_BACK, entry.hash)
     claim = replace(claim, lost_limit=detect_lost_limit(snapshot, entry))
-    change = RollBackKey(claim, version, enable=look.key.disabled)
-    return Plan(Reason.ROLLED_BACK, change, urgent=True)
+    action = RollBackKey(claim, version, enable=lookup.key.disabled)
+    return Plan(Reason.ROLLED_BACK, action, urgent=True)
 
 
 def _find_target_rollback_blocker(snapshot: Snapshot) -> Finding | None:
-    """Return what speaks against a rollback to any key, or None. A hold does not."""
+    """Return the finding that prevents a rollback to any key, or None. A hold does not block it."""
     if foreign := check_foreign_value(snapshot):
         return foreign
     if not snapshot.secret.live:
@@ -124,14 +128,18 @@ def _find_target_rollback_blocker(snapshot: Snapshot) -> Finding | None:
 
 
 def find_key_rollback_blocker(snapshot: Snapshot, key: str) -> Finding | None:
-    """Return what the ledger alone has against serving one key again, or None."""
+    """Return the finding that prevents a rollback to the key with this hash, or None.
+
+    These checks need neither a lookup at OpenRouter nor older versions of the secret.
+    """
     entry = snapshot.ledger.find_retiring_key(key)
     if entry is None:
         return Finding(Reason.NO_OLDER_KEY, "It is no longer kept.", key)
     if entry.removal is RemovalMode.NEVER or entry.secret != snapshot.target.secret:
         return Finding(Reason.NO_OLDER_KEY, f"This one was served at {entry.secret}.", key)
-    if others := snapshot.served_by_peers.get(key):
-        return Finding(Reason.SERVED_TWICE, f"It is used by {', '.join(sorted(others))}.", key)
+    if peers := snapshot.served_by_peers.get(key):
+        return Finding(Reason.SERVED_TWICE, f"It is used by {', '.join(sorted(peers))}.", key)
+    # The delete of a stalled process can still arrive, and nothing can fence it off.
     if entry.delete_claimed:
         return Finding(Reason.DELETE_CLAIMED, _format_rotate_hint(snapshot), key)
     return None
@@ -140,16 +148,22 @@ def find_key_rollback_blocker(snapshot: Snapshot, key: str) -> Finding | None:
 def _find_version_with_key(
     snapshot: Snapshot, entry: RetiringKey
 ) -> tuple[int | None, tuple[int, ...]]:
-    """Return the newest version that holds a key's value, and what must be read to find it."""
+    """Search the older versions of the secret for a retiring key's value, newest first.
+
+    Returns:
+        `(version, ())` if a version that was read holds the key. Otherwise `(None, versions)` with
+        the next batch of versions to read, which is empty when the search is exhausted.
+    """
     newest = snapshot.secret.version - 1
-    older = range(newest, max(0, newest - MAX_ROLLBACK_VERSIONS), -1)
-    for version in older:
+    candidates = range(newest, max(0, newest - MAX_ROLLBACK_VERSIONS), -1)
+    for version in candidates:
         if snapshot.version_digests.get(version) == entry.value_sha256:
             return version, ()
-    return None, tuple(each for each in older if each not in snapshot.version_digests)[
-        :_VERSION_BATCH_SIZE
-    ]
+    return None, tuple(
+        version for version in candidates if version not in snapshot.version_digests
+    )[:_VERSION_BATCH_SIZE]
 
 
 def _format_rotate_hint(snapshot: Snapshot) -> str:
+    """Return the sentence that suggests a rotation when a rollback is impossible."""
     return f"`rotator rotate {snapshot.target.name}` makes a new one."

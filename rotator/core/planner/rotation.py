@@ -1,4 +1,4 @@
-"""When a target's key is replaced, and what its successor is asked for."""
+"""Rotation planning: when the served key is due, and which settings its successor gets."""
 
 from __future__ import annotations
 
@@ -30,22 +30,25 @@ from rotator.core.spending.limits import (
 )
 
 _OVERDUE_AFTER = timedelta(days=2)
-"""A cron job that rotates once a day may miss a day."""
+"""How late a rotation must be to count as overdue. A daily cron job may miss one run."""
 
 
 def compute_rotation_due(snapshot: Snapshot) -> RotationDue | None:
-    """Return when the target is due; its `at` is not after `now` exactly if it is due now.
+    """Return when and why the next rotation is due, by the local clock. `at == now` means due now.
 
-    None if there is no such time: the target is paused, the field holds a foreign value, or access ends
-    before. Judged by the earlier of the two clocks, so that a clock that leapt ahead starts no storm. An
-    expiry does not wait for a clock that is behind, so it is judged by Vault's. Keys that OpenRouter no
-    longer accepts are `rotator.core.planner.drift.diagnose_served_key`'s matter.
+    Returns None if the target is deactivated, if the field holds a foreign value that no operator
+    asked to overwrite, or if access ends before the next rotation. This function ignores holds and
+    backoff, and does not detect an invalid served key (see `drift.diagnose_served_key`).
+
+    The schedule is judged by the earlier of the two clocks, so that a clock that jumps ahead does
+    not rotate every target. An approaching expiry is judged by Vault's clock, so that a local clock
+    that is behind does not let the served key expire.
     """
-    ledger, now, safe = snapshot.ledger, snapshot.now, snapshot.earliest_now
+    ledger, now, earliest_now = snapshot.ledger, snapshot.now, snapshot.earliest_now
     if ledger.paused is not None:
         return None
-    if asked := _find_requested_reason(snapshot):
-        return RotationDue(now, asked)
+    if requested := _find_requested_reason(snapshot):
+        return RotationDue(now, requested)
     if ledger.foreign is not None:
         return None
     served = ledger.served
@@ -53,63 +56,73 @@ def compute_rotation_due(snapshot: Snapshot) -> RotationDue | None:
         return RotationDue(now, Reason.FIRST_KEY)
     if is_compromised(snapshot, served.hash):
         return RotationDue(now, Reason.PUT_BACK_COMPROMISED)
+    # `claimed_at` shows that the key came with a copied ledger. Another installation's key that was
+    # written to the field manually follows the schedule, because it would just be written again.
     if served.borrowed and served.claimed_at is not None:
-        return RotationDue(now, Reason.BORROWED)  # not one that a person keeps putting there
-    scheduled = _compute_scheduled_due(snapshot, served, safe)
-    wait, reason = max(scheduled.at - safe, _compute_min_age_wait(snapshot)), scheduled.reason
-    if needed := compute_renewal_time(snapshot.target, served):
-        left = needed - snapshot.vault_now
-        if left < max(wait, timedelta()):  # also if the schedule's time came before and was missed
-            wait, reason = left, Reason.EXPIRING
-    if (ends := snapshot.target.key.ends) is not None and ends - safe <= wait:
+        return RotationDue(now, Reason.BORROWED)
+    scheduled = _compute_scheduled_due(snapshot, served, earliest_now)
+    wait, reason = (
+        max(scheduled.at - earliest_now, _compute_min_age_wait(snapshot)),
+        scheduled.reason,
+    )
+    if renewal_time := compute_renewal_time(snapshot.target, served):
+        until_renewal = renewal_time - snapshot.vault_now
+        # If both times have passed, the expiry wins, because it makes the rotation urgent.
+        if until_renewal < max(wait, timedelta()):
+            wait, reason = until_renewal, Reason.EXPIRING
+    if (access_ends := snapshot.target.key.ends) is not None and access_ends - earliest_now <= wait:
         return None
     return RotationDue(now + max(wait, timedelta()), reason)
 
 
 def _compute_scheduled_due(snapshot: Snapshot, served: ServedKey, now: datetime) -> RotationDue:
-    """Return what the schedule says at some time."""
+    """Return when the policy's schedule alone replaces the served key, as evaluated at `now`."""
     return compute_scheduled_rotation(
         snapshot.target.policy,
         snapshot.target.name,
         now,
         due_from=served.due_from,
-        # What was rotated here was not adopted, even if a wrong clock has it made before that.
+        # A rotated key never counts as adopted, even if a wrong clock dates it before `first_seen`.
         first_seen=snapshot.ledger.first_seen if served.claimed_at is None else None,
         adopt_over=snapshot.settings.adopt_over,
     )
 
 
 def check_overdue(snapshot: Snapshot) -> tuple[Finding, ...]:
-    """Report that a schedule should have replaced the served key days ago, and nothing holds it."""
+    """Return a finding if a scheduled rotation is days late and the target is not on hold."""
     served = snapshot.served
     if served is None or not snapshot.target.is_configured or snapshot.hold is not None:
         return ()
     if compute_rotation_due(snapshot) is None:
         return ()
-    late = (
+    # Evaluated now, the schedule would give the next window instead of the first one missed.
+    is_overdue = (
         snapshot.earliest_now - _compute_scheduled_due(snapshot, served, served.due_from).at
         > _OVERDUE_AFTER
     )
     policy = snapshot.target.policy
-    windows = f"rotator must run within the policy's `windows` ({policy.timezone}) for that."
+    windows_hint = f"rotator must run within the policy's `windows` ({policy.timezone}) for that."
     return (
-        (Finding(Reason.OVERDUE, windows if policy.windows else "", served.hash),) if late else ()
+        (Finding(Reason.OVERDUE, windows_hint if policy.windows else "", served.hash),)
+        if is_overdue
+        else ()
     )
 
 
 def check_access_ending(snapshot: Snapshot) -> Finding | None:
-    """Access ends before any schedule replaces the served key."""
-    ends = snapshot.target.key.ends
-    if ends is None or compute_rotation_due(snapshot) is not None:
+    """Return a finding if the target has an end date and no rotation is due before it."""
+    access_ends = snapshot.target.key.ends
+    if access_ends is None or compute_rotation_due(snapshot) is not None:
         return None
-    return Finding(Reason.TEMPORARY, f"That is {format_timestamp(ends)}.")
+    return Finding(Reason.TEMPORARY, f"That is {format_timestamp(access_ends)}.")
 
 
 def _compute_min_age_wait(snapshot: Snapshot) -> timedelta:
-    """Return for how long no schedule may replace the served key, whatever the other clocks say.
+    """Return the time until a rotated key is old enough for any schedule; zero or less if it is.
 
-    Only Vault's clock counts, because all processes share it. If it was set back, do not
-    wait: the key might never be replaced.
+    This prevents a rotation loop when the local clock or OpenRouter's is wrong. Only Vault's clock
+    counts, because all processes share it. If that clock was set back, there is no wait, because
+    the key might otherwise never be replaced.
     """
     served = snapshot.ledger.served
     if served is None or served.claimed_at is None:
@@ -120,69 +133,81 @@ def _compute_min_age_wait(snapshot: Snapshot) -> timedelta:
 
 
 def _find_requested_reason(snapshot: Snapshot) -> Reason | None:
-    """Return why an operator's request makes the target due, or None."""
-    demand, ledger = snapshot.request, snapshot.ledger
-    if demand is None or demand.adopt:
+    """Return the reason for a rotation that an operator requested and that is still to be done."""
+    request, ledger = snapshot.request, snapshot.ledger
+    if request is None or request.adopt:
         return None
-    if ledger.foreign is not None and not demand.overwrite_foreign:
+    if ledger.foreign is not None and not request.overwrite_foreign:
         return None
-    if ledger.foreign is not None and not demand.compromised:
+    if ledger.foreign is not None and not request.compromised:
         return Reason.OVERWRITE_FOREIGN
-    if demand.is_rotation_done(ledger):
+    if request.is_rotation_done(ledger):
         return None
-    if demand.compromised:
-        return Reason.COMPROMISED_KEY if demand.single_key else Reason.COMPROMISED
+    if request.compromised:
+        return Reason.COMPROMISED_KEY if request.single_key else Reason.COMPROMISED
     return Reason.REQUESTED
 
 
 def find_predecessor(snapshot: Snapshot) -> TrackedKey | None:
-    """Return the key whose terms the next one inherits, or None for a truly first key.
+    """Return the key whose settings the next key inherits, or None if the ledger tracks none.
 
-    That is the served key, else the one that was served last: if the field was emptied, holds a
-    foreign value, or the configuration names another path by now. Otherwise deleting a version
-    by accident, or a move, would lift a spending limit.
+    That is the served key. If the field was emptied, holds a foreign value or has moved to another
+    path, it is the key that was served last. Otherwise, deleting a version by accident or moving
+    the secret would remove a spending limit.
     """
     return snapshot.ledger.served or snapshot.ledger.find_last_retired_key()
 
 
-def build_new_key_spec(snapshot: Snapshot, old: IssuedKey | None) -> NewKeySpec | None:
-    """Return what the replacement is asked for, or None if its limit cannot be told.
+def build_new_key_spec(snapshot: Snapshot, old_key: IssuedKey | None) -> NewKeySpec | None:
+    """Return the settings for the target's next key, or None if its limit cannot be determined.
 
-    A configured limit is the target's (`rotator.core.spending.limits`). What the configuration leaves out is
-    inherited from the predecessor. Without a reset period the limit is what the old key has left,
-    since a limit that refills at every rotation is none; nothing left is 0. Of an old key that is
-    gone it is what is remembered, if that is less than is configured.
+    Configured settings take precedence, and the rest are inherited from the predecessor. A
+    configured limit applies to the target as a whole (`rotator.core.spending.limits`). A lifetime
+    limit must not be refilled by a rotation: unless all of the target's spending is known, the new
+    key gets at most what the predecessor has left, which may be 0.
+
+    Args:
+        old_key: the predecessor as OpenRouter reports it; None if there is none or it was deleted.
     """
-    settings, before = snapshot.target.key, find_predecessor(snapshot)
-    terms = before.terms if before is not None else None
-    if old is None and before is not None and terms is not None:
-        old = _reconstruct_deleted_key(snapshot, before, terms)
-    if old is not None and not old.limits_known:
+    settings, predecessor = snapshot.target.key, find_predecessor(snapshot)
+    terms = predecessor.terms if predecessor is not None else None
+    if old_key is None and predecessor is not None and terms is not None:
+        old_key = _reconstruct_deleted_key(snapshot, predecessor, terms)
+    if old_key is not None and not old_key.limits_known:
         return None
-    if old is not None:
-        terms = extract_key_terms(old)
-    elif before is not None and terms is None and settings.limit is None:
+    if old_key is not None:
+        terms = extract_key_terms(old_key)
+    elif predecessor is not None and terms is None and settings.limit is None:
         return None
     terms = terms or KeyTerms(None, None, False, None)
-    reset, byok = settings.resolve_limit_reset(terms.limit_reset), settings.include_byok_in_limit
+    reset, include_byok = (
+        settings.resolve_limit_reset(terms.limit_reset),
+        settings.include_byok_in_limit,
+    )
     budget = build_configured_budget(snapshot, terms)
     limit = budget.compute_new_key_limit().amount if budget is not None else terms.limit
-    all_seen = all(
-        snapshot.find_lookup(each.hash) is not None for each in snapshot.ledger.list_tracked_keys()
+    all_keys_observed = all(
+        snapshot.find_lookup(key.hash) is not None for key in snapshot.ledger.list_tracked_keys()
     )
-    all_known = budget is not None and old is not None and budget.is_spending_known() and all_seen
-    if reset is None and before is not None and limit is not None and not all_known:
+    is_spending_known = (
+        budget is not None
+        and old_key is not None
+        and budget.is_spending_known()
+        and all_keys_observed
+    )
+    if reset is None and predecessor is not None and limit is not None and not is_spending_known:
         limit = _cap_lifetime_limit(
-            limit, old, terms, has_configured_limit=settings.limit is not None
+            limit, old_key, terms, has_configured_limit=settings.limit is not None
         )
         if limit is None:
             return None
     workspace = settings.workspace_id
-    if workspace is None and old is not None:
-        workspace = old.workspace_id
-    if workspace is None and before is not None:
-        workspace = before.workspace
+    if workspace is None and old_key is not None:
+        workspace = old_key.workspace_id
+    if workspace is None and predecessor is not None:
+        workspace = predecessor.workspace
     identity = snapshot.identity
+    # The claim has the same nonce, so the key can be found even if the create response is lost.
     marker = KeyMarker(
         identity.instance, identity.installation, snapshot.target.name, snapshot.claim_ids.nonce
     )
@@ -190,63 +215,66 @@ def build_new_key_spec(snapshot: Snapshot, old: IssuedKey | None) -> NewKeySpec 
         name=str(marker),
         limit=clamp_limit(limit),
         limit_reset=reset,
-        include_byok_in_limit=terms.include_byok_in_limit if byok is None else byok,
-        expires_at=compute_new_key_expiry(snapshot, before),
+        include_byok_in_limit=terms.include_byok_in_limit if include_byok is None else include_byok,
+        expires_at=compute_new_key_expiry(snapshot, predecessor),
         workspace_id=workspace,
         creator_user_id=terms.creator_user_id if settings.inherit_creator else None,
         tags=terms.tags,
-        # The ledger does not remember it: release 2 could then read no ledger of a partner's account.
-        external_user=old.external_user if old is not None else None,
+        # This is not among the stored terms, because release 2 would reject a ledger that has it.
+        external_user=old_key.external_user if old_key is not None else None,
     )
 
 
 def _reconstruct_deleted_key(
-    snapshot: Snapshot, gone: TrackedKey, terms: KeyTerms
+    snapshot: Snapshot, deleted: TrackedKey, terms: KeyTerms
 ) -> IssuedKey | None:
-    """Return what is remembered of a key that is gone, or None if nobody knows what it had spent."""
-    spent = snapshot.last_spending.get(gone.hash)
+    """Rebuild a deleted key from its recorded terms and spending; None if spending is unknown."""
+    spent = snapshot.last_spending.get(deleted.hash)
     if spent is None:
         return None
     limit = KeyLimit(terms.limit, terms.limit_reset, terms.include_byok_in_limit)
-    left = None if terms.limit is None else terms.limit - (count_against_limit(limit, spent) or 0.0)
+    remaining = (
+        None if terms.limit is None else terms.limit - (count_against_limit(limit, spent) or 0.0)
+    )
     return IssuedKey(
-        gone.hash,
+        deleted.hash,
         "",
         disabled=True,
         limit=terms.limit,
-        limit_remaining=left,
+        limit_remaining=remaining,
         limit_reset=terms.limit_reset,
         include_byok_in_limit=terms.include_byok_in_limit,
-        workspace_id=gone.workspace,
+        workspace_id=deleted.workspace,
         creator_user_id=terms.creator_user_id,
         tags=terms.tags,
     )
 
 
 def _cap_lifetime_limit(
-    limit: float, old: IssuedKey | None, terms: KeyTerms, *, has_configured_limit: bool
+    limit: float, old_key: IssuedKey | None, terms: KeyTerms, *, has_configured_limit: bool
 ) -> float | None:
-    """Return a limit that is no more than the old key has left, or None if that is unknown.
+    """Cap a new key's lifetime limit at what the old key has left; None if that is unknown.
 
-    What a key had left that is gone is unknown. If a limit is configured, all of what is
-    remembered is taken for it; otherwise no limit is handed on.
+    If the old key was deleted and its spending is unknown, a configured limit is capped at the old
+    key's whole recorded limit. Without a configured limit, the result is then None.
     """
     if terms.limit is None:
         return limit
-    if old is None:
+    if old_key is None:
         return min(limit, terms.limit) if has_configured_limit else None
-    left = get_key_remaining_limit(old)
-    return None if left is None else min(limit, left)
+    remaining = get_key_remaining_limit(old_key)
+    return None if remaining is None else min(limit, remaining)
 
 
-def build_rotate_action(snapshot: Snapshot, new: NewKeySpec, reason: Reason) -> RotateKey:
-    """Return the change that replaces the served key, or makes a first one."""
+def build_rotate_action(snapshot: Snapshot, spec: NewKeySpec, reason: Reason) -> RotateKey:
+    """Return the action that creates and publishes a key with the given settings, and its claim."""
     claim = build_claim(snapshot, ClaimKind.ROTATE, reason)
-    lost = detect_lost_limit(snapshot) if new.limit is None else None
+    # The lost limit is stored in the claim, so that recovery still records it after a crash.
+    lost_limit = detect_lost_limit(snapshot) if spec.limit is None else None
     claim = replace(
-        claim, nonce=snapshot.claim_ids.nonce, workspace=new.workspace_id, lost_limit=lost
+        claim, nonce=snapshot.claim_ids.nonce, workspace=spec.workspace_id, lost_limit=lost_limit
     )
-    # A key that only leaked from another target takes no old keys of this one with it.
-    leaks = reason in EMERGENCY_REASONS or reason is Reason.PUT_BACK_COMPROMISED
-    leaked = MarkCompromised(all_keys=reason is Reason.COMPROMISED) if leaks else None
-    return RotateKey(claim, new, leaked)
+    # Old keys lose their grace period only if the whole target is compromised, not if one key is.
+    is_leak = reason in EMERGENCY_REASONS or reason is Reason.PUT_BACK_COMPROMISED
+    mark_compromised = MarkCompromised(all_keys=reason is Reason.COMPROMISED) if is_leak else None
+    return RotateKey(claim, spec, mark_compromised)

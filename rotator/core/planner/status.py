@@ -1,6 +1,7 @@
-"""How a target is: one answer for every command, the status page, the metrics and messages.
+"""A target's status, computed once for commands, the status page, metrics and notifications.
 
-They only show it. What needs attention is a finding, and the gravest one gives the target its state.
+Those only present the status, so they cannot disagree. Every problem is a finding, and the most
+severe finding determines the target's state.
 """
 
 from __future__ import annotations
@@ -32,20 +33,20 @@ from rotator.core.spending.thresholds import check_limit_exhausted
 from rotator.core.target import AccessState, Target
 
 DEFERRAL_REASONS = frozenset({Reason.CONFLICT, Reason.STOPPING, Reason.CLAIMED})
-"""Why a target may be left for later without anything having failed."""
+"""Reasons that only postpone a target's work, and so are not shown as failures."""
 
 _FULL_PERIOD_FRACTION = 0.9
-"""Share of `every`. A key that was created a little after its slot still counts as lasting the period."""
+"""The fraction of `every` that counts as a full period, since keys are created a little late."""
 
 
 @dataclass(frozen=True, slots=True)
 class RetiringKeyStatus:
-    """A key on its way out.
+    """The status of one retiring key.
 
     Attributes:
-        key: what is remembered of it.
-        progress: where it is, and until when.
-        grace_ends_at: when its grace period ends, or ended.
+        key: its ledger record, with the latest observed use.
+        progress: its stage, and when its next step is due.
+        grace_ends_at: when its grace period ends or ended.
     """
 
     key: RetiringKey
@@ -55,24 +56,24 @@ class RetiringKeyStatus:
 
 @dataclass(frozen=True, slots=True)
 class TargetStatus:
-    """How a target is.
+    """The status of one target at one time.
 
     Attributes:
-        target: as it is configured.
-        state: in one word.
-        ledger: what is remembered of it, or None.
-        next_due: when it is rotated next, or None where no time can be told.
-        due_why: why it is due then, or None.
+        target: its configuration, with `access` set to ended if its end date has passed.
+        state: the most severe state that applies.
+        ledger: its ledger, or None if it has no usable one.
+        next_due: when the next rotation is due, or None if none is scheduled.
+        due_why: the reason for that rotation, or None.
         max_age_at: when the served key reaches the policy's `max_age`, or None.
-        retiring: its predecessors.
-        hold: what holds it, or None.
-        claim: the change in progress, or one that was interrupted, or None.
-        claim_expires_at: from when on, by Vault's clock, any process may finish that change.
-        limit: what the target may spend: the configured limit, or else the served key's own.
-        consumer_impact: what consumers are served meanwhile, in one sentence, as far as that is known.
-        failure: what fails, or None.
-        findings: what a person should see.
-        observed_at: when that was.
+        retiring: the status of each old key.
+        hold: the hold in effect, or None.
+        claim: the claim of an action that is in progress or was interrupted, or None.
+        claim_expires_at: when any process may recover that claim, by Vault's clock.
+        limit: the configured spending limit, or else the served key's own limit.
+        consumer_impact: one sentence on whether applications have a working key, as far as known.
+        failure: the current failure, or None.
+        findings: the conditions to report to operators.
+        observed_at: when the target was observed, or None if it was not.
     """
 
     target: Target
@@ -93,28 +94,28 @@ class TargetStatus:
 
     @property
     def served(self) -> ServedKey | None:
-        """The key that it serves."""
+        """The ledger's record of the served key, or None."""
         return self.ledger.served if self.ledger is not None else None
 
     @property
     def displayed_findings(self) -> tuple[Finding, ...]:
-        """What is to be said beside the failure."""
-        said = {Reason.BACKING_OFF} if self.failure is not None else set()
-        return tuple(each for each in self.findings if each.reason not in said)
+        """The findings to display, without a backoff finding that would repeat the failure."""
+        redundant = {Reason.BACKING_OFF} if self.failure is not None else set()
+        return tuple(finding for finding in self.findings if finding.reason not in redundant)
 
     @property
     def attention_findings(self) -> tuple[Finding, ...]:
-        """Those findings for which somebody has to act."""
-        return tuple(each for each in self.findings if each.attention)
+        """The findings that require an operator to act."""
+        return tuple(finding for finding in self.findings if finding.attention)
 
     @property
     def rejections(self) -> tuple[Finding, ...]:
-        """Why applications' requests are rejected. The state may name another, graver finding."""
+        """The findings that mean that requests are rejected. `state` may name a more severe one."""
         return tuple(finding for finding in self.findings if finding.state in REJECTING_STATES)
 
     @property
     def is_due_early(self) -> bool:
-        """Whether the next rotation comes before `every` has passed, to spread customers' rotations."""
+        """Whether the policy's `spread` schedules the next rotation before `every` has passed."""
         policy, served = self.target.policy, self.served
         if self.due_why is not Reason.EVERY or not policy.spread or policy.every is None:
             return False
@@ -124,51 +125,54 @@ class TargetStatus:
 
     @property
     def severity(self) -> Severity:
-        """How much its state matters."""
+        """The severity of the target's state."""
         return SEVERITY_BY_STATE[self.state]
 
     @property
     def problem_reasons(self) -> frozenset[Reason]:
-        """Why somebody has to act, or what fails."""
+        """The reasons of the failure and of the findings that require an operator to act."""
         failing = {self.failure.reason} if self.failure is not None else set()
-        return frozenset(each.reason for each in self.attention_findings) | failing
+        return frozenset(finding.reason for finding in self.attention_findings) | failing
 
     def with_current_time(self, now: datetime) -> TargetStatus:
-        """Return how the target is if only time has passed since the look."""
+        """Return the status with its state recomputed for `now`, without a new observation.
+
+        The state becomes the most severe of the current state, the findings' states, `DUE` if the
+        next rotation has come, and `OVERDUE` if the served key has exceeded `max_age`.
+        """
         findings = self.findings
-        found = {self.state, *(each.state for each in findings)}
+        states = {self.state, *(finding.state for finding in findings)}
         if self.next_due is not None and self.next_due <= now:
-            found.add(TargetState.DUE)
+            states.add(TargetState.DUE)
         if (
             self.max_age_at is not None
             and self.max_age_at < now
-            and TargetState.OVERDUE not in found
+            and TargetState.OVERDUE not in states
         ):
             findings = (*findings, Finding(Reason.MAX_AGE))
-            found.add(TargetState.OVERDUE)
-        state = next(each for each in TargetState if each in found)
-        return replace(self, state=state, findings=findings)
+            states.add(TargetState.OVERDUE)
+        most_severe = next(state for state in TargetState if state in states)
+        return replace(self, state=most_severe, findings=findings)
 
 
 def build_target_status(
     snapshot: Snapshot, plan: Plan, failure: FailureRecord | None = None
 ) -> TargetStatus:
-    """Return how a target is.
+    """Return a target's status from a snapshot and the plan that was made from it.
 
     Args:
-        plan: what was planned from it.
-        failure: what failed since, if the ledger does not say it.
+        failure: a failure that is newer than the snapshot. It takes precedence over the ledger's.
     """
     ledger = snapshot.observed_ledger.ledger
     failure = failure or (ledger.failure if ledger is not None else None)
     if failure is not None and failure.reason in DEFERRAL_REASONS:
         failure = None
-    rotates = (
+    has_schedule = (
         ledger is not None
         and snapshot.target.is_configured
         and not check_key_served_twice(snapshot)
     )
-    when = compute_rotation_due(snapshot) if rotates else None
+    due = compute_rotation_due(snapshot) if has_schedule else None
     state = (
         TargetState.NEW
         if ledger is None and snapshot.observed_ledger.error is None
@@ -179,16 +183,21 @@ def build_target_status(
     retiring = tuple(
         _build_retiring_status(snapshot, entry) for entry in (ledger.retiring if ledger else ())
     )
-    facts = tuple(_collect_observed_findings(snapshot, plan, retiring))
-    # The plan describes a blocked key by the ledger, whose last use may be older than the listing's.
-    blocked = {fact.key for fact in facts if fact.reason is Reason.BLOCKED}
-    planned = (f for f in plan.findings if f.reason is not Reason.BLOCKED or f.key not in blocked)
-    seen = TargetStatus(
+    observed = tuple(_collect_observed_findings(snapshot, plan, retiring))
+    # Prefer the observed finding for a blocked key. The plan's has the ledger's last use, which may
+    # be older than the listing's.
+    blocked_keys = {finding.key for finding in observed if finding.reason is Reason.BLOCKED}
+    planned = (
+        finding
+        for finding in plan.findings
+        if finding.reason is not Reason.BLOCKED or finding.key not in blocked_keys
+    )
+    status = TargetStatus(
         target=replace(snapshot.target, access=snapshot.access),
         state=state,
         ledger=ledger,
-        next_due=when.at if when is not None else None,
-        due_why=when.reason if when is not None else None,
+        next_due=due.at if due is not None else None,
+        due_why=due.reason if due is not None else None,
         max_age_at=_compute_max_age_time(snapshot),
         retiring=retiring,
         hold=snapshot.hold,
@@ -199,38 +208,40 @@ def build_target_status(
         limit=_get_effective_limit(snapshot),
         consumer_impact=_describe_consumer_impact(snapshot),
         failure=failure,
-        findings=tuple(dict.fromkeys((*planned, *facts))),
+        findings=tuple(dict.fromkeys((*planned, *observed))),
         observed_at=snapshot.now,
     )
-    return seen.with_current_time(snapshot.now)
+    return status.with_current_time(snapshot.now)
 
 
 def _collect_observed_findings(
     snapshot: Snapshot, plan: Plan, retiring: tuple[RetiringKeyStatus, ...]
 ) -> Iterator[Finding]:
-    """Yield what is wrong whatever is done about the target first, and may thus be missing in the plan."""
+    """Yield findings that the plan may lack, because planning stops at the first step with work."""
     if foreign := check_foreign_value(snapshot):
         yield foreign
-    if not any(each.state is TargetState.REFUSED for each in plan.findings):
+    if not any(finding.state is TargetState.REFUSED for finding in plan.findings):
         yield from _check_served_key_rejected(snapshot)
         yield from _check_key_removed(snapshot)
-    paused = snapshot.ledger.paused if snapshot.observed_ledger.ledger is not None else None
-    if paused is not None and not any(found.reason is paused.why for found in plan.findings):
-        yield Finding(paused.why)
+    deactivation = snapshot.ledger.paused if snapshot.observed_ledger.ledger is not None else None
+    if deactivation is not None and not any(
+        finding.reason is deactivation.why for finding in plan.findings
+    ):
+        yield Finding(deactivation.why)
     yield from filter(None, (check_limit_exhausted(snapshot), check_byok_over_limit(snapshot)))
     yield from check_overdue(snapshot)
-    for each in retiring:
-        yield from check_retiring_key(snapshot, each.key, each.progress.why)
+    for key_status in retiring:
+        yield from check_retiring_key(snapshot, key_status.key, key_status.progress.why)
 
 
 def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
-    """Yield why OpenRouter refuses the served key, so that applications fail now."""
+    """Yield a finding if an active target's served key is disabled, deleted or expired."""
     ledger, target = snapshot.observed_ledger.ledger, snapshot.target
     served = ledger.served if ledger is not None and ledger.paused is None else None
     if served is None or snapshot.served_key_accepted or not target.is_configured:
         return
-    look, now = snapshot.find_lookup(served.hash), snapshot.vault_now
-    cause = find_invalid_reason(look.key, now) if look is not None else None
+    lookup, now = snapshot.find_lookup(served.hash), snapshot.vault_now
+    cause = find_invalid_reason(lookup.key, now) if lookup is not None else None
     if cause is None and served.expires_at is not None and served.expires_at <= now:
         cause = Reason.EXPIRED
     if cause is not None:
@@ -239,7 +250,10 @@ def _check_served_key_rejected(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def _check_key_removed(snapshot: Snapshot) -> Iterator[Finding]:
-    """Yield that applications get no key any more, though they should. A first key may take its time."""
+    """Yield a finding if an active target's key was removed from the secret and not yet replaced.
+
+    A new target that is waiting for its first key gets no finding.
+    """
     ledger, target = snapshot.observed_ledger.ledger, snapshot.target
     if (
         ledger is None
@@ -249,47 +263,55 @@ def _check_key_removed(snapshot: Snapshot) -> Iterator[Finding]:
         or not target.is_configured
     ):
         return
-    last = ledger.find_last_retired_key()
-    if last is not None and last.why is Reason.WITHDRAWN and snapshot.access is AccessState.ACTIVE:
-        yield Finding(last.why, f"Make another one now: `rotator rotate {target.name}`.")
+    last_retired = ledger.find_last_retired_key()
+    if (
+        last_retired is not None
+        and last_retired.why is Reason.WITHDRAWN
+        and snapshot.access is AccessState.ACTIVE
+    ):
+        yield Finding(last_retired.why, f"Make another one now: `rotator rotate {target.name}`.")
 
 
 def _build_retiring_status(snapshot: Snapshot, entry: RetiringKey) -> RetiringKeyStatus:
-    place = compute_stage_with_peers(snapshot, entry)
+    """Return a retiring key's status, allowing for peer ledgers and its latest observed use."""
+    progress = compute_stage_with_peers(snapshot, entry)
     grace_ends = entry.since + get_retirement_policy(snapshot).grace
-    if place.stage is RetirementStage.GRACE and place.until is not None:
-        grace_ends = place.until
-    look = snapshot.find_lookup(entry.hash)  # newer than the reading in the ledger
-    if look is not None and look.key is not None:
-        read = apply_reading(entry, look.key, get_retirement_policy(snapshot), snapshot.latest_now)
-        entry = replace(entry, last_used_at=read.last_used_at)
-    return RetiringKeyStatus(entry, place, grace_ends)
+    if progress.stage is RetirementStage.GRACE and progress.until is not None:
+        grace_ends = progress.until  # a peer's grace period for the same key may end later
+    lookup = snapshot.find_lookup(entry.hash)  # usually newer than the reading in the ledger
+    if lookup is not None and lookup.key is not None:
+        updated = apply_reading(
+            entry, lookup.key, get_retirement_policy(snapshot), snapshot.latest_now
+        )
+        entry = replace(entry, last_used_at=updated.last_used_at)
+    return RetiringKeyStatus(entry, progress, grace_ends)
 
 
 def _get_effective_limit(snapshot: Snapshot) -> KeyLimit | None:
+    """Return the configured limit, or else the served key's own; None without a key or a limit."""
     served = snapshot.served
     if served is None:
         return None
-    look = snapshot.find_lookup(served.hash)
-    budget = build_configured_budget(snapshot, look.key if look is not None else served.terms)
+    lookup = snapshot.find_lookup(served.hash)
+    budget = build_configured_budget(snapshot, lookup.key if lookup is not None else served.terms)
     budget = budget or build_served_key_budget(snapshot)
     return budget.limit if budget is not None else None
 
 
 def _describe_consumer_impact(snapshot: Snapshot) -> str:
-    """Say what applications can use while something fails."""
+    """Return whether applications have a working key, as a sentence to show beside a failure."""
     ledger = snapshot.observed_ledger.ledger
     if ledger is None:
         return "The value in Vault stays as it is."
-    if (paused := ledger.paused) is not None:
-        off = (
-            each
-            for each in ledger.list_tracked_keys()
-            if compute_desired_state(snapshot, each).why is paused.why
+    if (deactivation := ledger.paused) is not None:
+        keys_to_disable = (
+            key
+            for key in ledger.list_tracked_keys()
+            if compute_desired_state(snapshot, key).why is deactivation.why
         )
-        if any(snapshot.is_key_valid(each.hash) for each in off):
+        if any(snapshot.is_key_valid(key.hash) for key in keys_to_disable):
             return "A key that must be off still works. rotator keeps trying to disable it."
-        if paused.why is Reason.OVER_LIMIT:
+        if deactivation.why is Reason.OVER_LIMIT:
             return "The served key is off until the limit resets."
         return "All keys of the target are off, as they should be."
     if ledger.foreign is not None:
@@ -304,23 +326,25 @@ def _describe_consumer_impact(snapshot: Snapshot) -> str:
         return "The served key is compromised and may still work: `rotator leaked` stops it now."
     if not snapshot.secret.live:
         return "The secret is deleted, so applications get no key."
-    ends = ledger.served.expires_at
-    for refused in _check_served_key_rejected(snapshot):
-        what = (
-            f"expired at {format_timestamp(ends)}"
-            if refused.reason is Reason.EXPIRED
+    expires_at = ledger.served.expires_at
+    for rejection in _check_served_key_rejected(snapshot):
+        problem = (
+            f"expired at {format_timestamp(expires_at)}"
+            if rejection.reason is Reason.EXPIRED
             else "does not work"
         )
-        return f"The served key {what}, so OpenRouter refuses applications."
+        return f"The served key {problem}, so OpenRouter refuses applications."
     if ledger.failure is not None and ledger.failure.reason is Reason.OUTAGE:
         return "The served key stays, but OpenRouter did not accept it either."
-    until = f" until {format_timestamp(ends)}, when it expires" if ends is not None else ""
+    until = (
+        f" until {format_timestamp(expires_at)}, when it expires" if expires_at is not None else ""
+    )
     return f"The served key keeps working{until}."
 
 
 def _compute_max_age_time(snapshot: Snapshot) -> datetime | None:
-    """Return when the served key reaches the policy's `max_age`, or None."""
-    served, oldest = snapshot.served, snapshot.target.policy.max_age
-    if served is None or snapshot.ledger.paused is not None or oldest is None:
+    """Return when an active target's served key reaches the policy's `max_age`, or None."""
+    served, max_age = snapshot.served, snapshot.target.policy.max_age
+    if served is None or snapshot.ledger.paused is not None or max_age is None:
         return None
-    return served.due_from + oldest
+    return served.due_from + max_age
