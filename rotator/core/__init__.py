@@ -1,5 +1,5 @@
-"""The decisions, as pure functions over frozen values.
+"""rotator's decision logic, as pure functions over immutable values.
 
-Nothing in this package does I/O, reads a clock, draws a random number, logs, or
-can hold a plaintext. Time is always an argument (``now``).
+Nothing in this package performs I/O, reads a clock, generates random numbers, logs, or holds a
+key's plaintext. The time is always passed in, as `now` or as part of a snapshot.
 """

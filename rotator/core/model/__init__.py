@@ -1,1 +1,1 @@
-"""One snapshot of a target, what a person asks for, and what can be done."""
+"""The planner's inputs and outputs: snapshots, operator requests, plans, actions and outcomes."""

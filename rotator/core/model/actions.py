@@ -1,9 +1,12 @@
-"""What a plan consists of: needs, findings and at most one change, as values that can be printed.
+"""The planner's output: a plan with needs, findings and at most one action.
 
-Each change has one function in `rotator.engine` that carries it out. If that fails half-way, the
-next pass observes and plans again.
+A *need* is an observation that the planner requires before it can decide. Each action has one
+function in `rotator.engine.actions` that executes it. If that function fails partway, the next
+reconcile observes the target and plans again.
 
-The `code` of a need or a change is its released name in ``--json`` output.
+The `code` of a need or an action is its released name in ``--json`` output, and must not change. An
+action's `pending_text` describes it in `rotator plan`. Its `done_text` describes it after it was
+executed, and is empty if the action is not worth reporting.
 """
 
 from __future__ import annotations
@@ -22,14 +25,14 @@ from rotator.core.target import SecretRef
 
 @dataclass(frozen=True, slots=True)
 class NeedSecretValue:
-    """The value of the target's field must be read."""
+    """The planner needs the current value of the target's field."""
 
     code: ClassVar[str] = "NeedValue"
 
 
 @dataclass(frozen=True, slots=True)
 class NeedSecretVersions:
-    """Older versions of the secret must be read, as far as that can be done."""
+    """The planner needs the field's value in older versions, as far as they are readable."""
 
     code: ClassVar[str] = "NeedVersions"
 
@@ -38,7 +41,7 @@ class NeedSecretVersions:
 
 @dataclass(frozen=True, slots=True)
 class NeedKeyLookup:
-    """A key must be asked for at OpenRouter (GET)."""
+    """The planner needs a lookup of one key at OpenRouter, by its hash."""
 
     code: ClassVar[str] = "NeedLook"
 
@@ -47,14 +50,14 @@ class NeedKeyLookup:
 
 @dataclass(frozen=True, slots=True)
 class NeedKeyListing:
-    """A complete listing must be made now."""
+    """The planner needs a complete key listing that is newer than the observed ledger."""
 
     code: ClassVar[str] = "NeedListing"
 
 
 @dataclass(frozen=True, slots=True)
 class NeedServedKeyProbe:
-    """The served value must be asked about itself (``GET /key``)."""
+    """The planner needs to know whether OpenRouter accepts the served value (``GET /key``)."""
 
     code: ClassVar[str] = "NeedProbe"
 
@@ -66,7 +69,10 @@ ObservationNeed = (
 
 @dataclass(frozen=True, slots=True)
 class UpdateLedger:
-    """Change the ledger, and nothing else."""
+    """Apply one edit to the ledger. This needs no claim, because the write uses check-and-set.
+
+    For `RecordAttachments`, the engine first repairs the key's attachments at OpenRouter.
+    """
 
     code: ClassVar[str] = "Record"
     pending_text: ClassVar[str] = "update the ledger"
@@ -77,11 +83,12 @@ class UpdateLedger:
 
 @dataclass(frozen=True, slots=True)
 class RotateKey:
-    """Create a key, prove that it works, publish it, and record that it is served.
+    """Create a key, verify that it works, publish it, and record it as served.
 
     Attributes:
-        new_key: what the key is asked for.
-        mark_compromised: which keys go at once, if this is an emergency. It is written with the claim.
+        new_key: the settings of the key to create.
+        mark_compromised: in an emergency, the edit that marks keys as compromised. It is written
+            together with the claim, so that the mark survives a crash.
     """
 
     code: ClassVar[str] = "Rotate"
@@ -95,12 +102,11 @@ class RotateKey:
 
 @dataclass(frozen=True, slots=True)
 class RollBackKey:
-    """Serve an old key again: `claim.key`.
+    """Serve the retiring key `claim.key` again.
 
     Attributes:
-        claim: what it is done under.
-        version: the version of the secret that holds the key's value.
-        enable: whether the key is disabled.
+        version: the older version of the secret that holds the key's value.
+        enable: whether the key is disabled and must be enabled first.
     """
 
     code: ClassVar[str] = "RollBack"
@@ -114,7 +120,7 @@ class RollBackKey:
 
 @dataclass(frozen=True, slots=True)
 class DisableOldKey:
-    """Disable an old key: `claim.key`, which was served at `secret`."""
+    """Disable the retiring key `claim.key`, which was served at `secret`."""
 
     code: ClassVar[str] = "Disable"
     pending_text: ClassVar[str] = "disable the old key"
@@ -126,7 +132,7 @@ class DisableOldKey:
 
 @dataclass(frozen=True, slots=True)
 class DeleteOldKey:
-    """Delete a disabled key: `claim.key`, which was served at `secret`."""
+    """Delete the disabled retiring key `claim.key`, which was served at `secret`."""
 
     code: ClassVar[str] = "Delete"
     pending_text: ClassVar[str] = "delete the old key"
@@ -149,7 +155,7 @@ class EnableServedKey:
 
 @dataclass(frozen=True, slots=True)
 class SetKeyLimit:
-    """Set what a key of the target may spend. This needs no claim."""
+    """Set the spending limit of one of the target's keys. This needs no claim."""
 
     code: ClassVar[str] = "SetLimit"
     pending_text: ClassVar[str] = "change the limit of a key"
@@ -161,7 +167,7 @@ class SetKeyLimit:
 
 @dataclass(frozen=True, slots=True)
 class DeactivateKey:
-    """Disable a key of a paused target, served or not: `claim.key`."""
+    """Disable `claim.key`, which is the served key or a retiring key of a deactivated target."""
 
     code: ClassVar[str] = "SwitchOff"
     pending_text: ClassVar[str] = "disable a key"
@@ -172,7 +178,7 @@ class DeactivateKey:
 
 @dataclass(frozen=True, slots=True)
 class WithdrawField:
-    """Remove the field of a target that has ended from its secret."""
+    """Remove an ended target's field from its secret."""
 
     code: ClassVar[str] = "Withdraw"
     pending_text: ClassVar[str] = "remove the key from Vault"
@@ -183,7 +189,7 @@ class WithdrawField:
 
 @dataclass(frozen=True, slots=True)
 class RunHooks:
-    """Run the hooks for the served key. This needs no claim: to run twice does no harm."""
+    """Run the `published` hooks for the served key. Hooks may run twice, so this needs no claim."""
 
     code: ClassVar[str] = "Announce"
     pending_text: ClassVar[str] = "run the hooks"
@@ -194,7 +200,11 @@ class RunHooks:
 
 @dataclass(frozen=True, slots=True)
 class FenceSecret:
-    """Write the secret again unchanged, so that a late publish fails; then record something."""
+    """Rewrite the secret unchanged, then apply a ledger edit that ends the claim.
+
+    The new version makes any write that is still in flight fail its check-and-set. The KV refresh
+    also uses this action, to give the secret a new deletion time.
+    """
 
     code: ClassVar[str] = "Fence"
     pending_text: ClassVar[str] = "write the secret again"
@@ -206,12 +216,13 @@ class FenceSecret:
 
 @dataclass(frozen=True, slots=True)
 class RecoverClaim:
-    """End the claim of a process that died or hangs.
+    """End a claim that has expired, or that an emergency preempts.
 
     Attributes:
-        claim: the change that it had begun.
-        edit: what is true now.
-        fence: whether the secret is written again unchanged before, so that a late publish fails.
+        claim: the claim of the interrupted action.
+        edit: the ledger edit that records the action's result and ends the claim.
+        fence: whether to take the claim over and rewrite the secret unchanged before the edit, so
+            that a late write of the previous holder fails its check-and-set.
     """
 
     code: ClassVar[str] = "Settle"
@@ -237,11 +248,11 @@ Action = (
     | RecoverClaim
     | RunHooks
 )
-"""Each says in a few words what is to do, and what was done ("" if that is not worth telling)."""
+"""Any action that a plan can contain. `summarize_actions` lists actions in this order."""
 
 
 def summarize_actions(executed: Collection[type[Action]]) -> str:
-    """Return a few words on the actions that were executed, or "" if only the ledger was changed."""
+    """Summarize executed actions, such as "rotated, disabled an old key"; "" if none is notable."""
     return ", ".join(
         kind.done_text for kind in get_args(Action) if kind.done_text and kind in executed
     )
@@ -249,13 +260,14 @@ def summarize_actions(executed: Collection[type[Action]]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Something about a target that a person should see.
+    """A condition of a target that is reported to operators.
 
     Attributes:
-        reason: a stable code.
-        detail: one line of particulars, may be empty.
-        key: hash of the key concerned, where there is one.
-        is_expected: whether that is as it should be here, whatever the reason says of other targets.
+        reason: the stable code of the condition.
+        detail: specifics or advice that follow the reason's sentence. May be empty.
+        key: hash of the affected key, or None.
+        is_expected: whether the condition is normal in this case, so that it does not affect the
+            target's state.
     """
 
     reason: Reason
@@ -265,31 +277,31 @@ class Finding:
 
     @property
     def state(self) -> TargetState | None:
-        """How the target is because of it."""
+        """The target state that the finding implies, or None if it is only informational."""
         return None if self.is_expected else self.reason.state
 
     @property
     def attention(self) -> bool:
-        """Whether a person must act."""
+        """Whether the finding requires an operator to act."""
         return self.state in ATTENTION_STATES
 
     @property
     def sentence(self) -> str:
-        """The reason's meaning, with the particulars."""
+        """The text to show to operators: the reason's meaning, followed by the detail."""
         return self.reason.describe(self.detail)
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What to do about one target now.
+    """The planner's decision for one target: an action, a request for observations, or neither.
 
     Attributes:
-        reason: why this is done, or why nothing is.
-        action: what to do, or None.
-        needs: what must be observed before anything can be planned.
-        findings: what a person should see.
-        wake_at: when to look again at the latest, by the local clock; None for "no time set".
-        urgent: whether this goes before other targets' work.
+        reason: why the action is taken, or why there is none.
+        action: the action to execute, or None.
+        needs: the observations to fetch before planning again.
+        findings: the conditions to report to operators.
+        wake_at: the latest time for the next reconcile, by the local clock, or None.
+        urgent: whether the action takes priority over other targets' work.
     """
 
     reason: Reason
@@ -301,10 +313,13 @@ class Plan:
 
     @classmethod
     def from_blocker(cls, finding: Finding, wake_at: datetime | None = None) -> Plan:
-        """Return the plan that does nothing, and says why."""
+        """Return a plan without an action, whose only finding says what blocks the target."""
         return cls(finding.reason, findings=(finding,), wake_at=wake_at)
 
     @property
     def has_complete_findings(self) -> bool:
-        """Whether it says all that is to be seen. What comes after a change is not known before."""
+        """Whether a condition that is missing from `findings` can be treated as resolved.
+
+        Planning stops early for an action, a need or a claim, and the later checks do not run then.
+        """
         return not (self.action or self.needs) and self.reason is not Reason.CLAIMED

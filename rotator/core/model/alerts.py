@@ -1,7 +1,8 @@
-"""What needs attention, and which of it is news.
+"""Alerts and their deduplication: operators are notified once each time that a problem begins.
 
-Several processes look after the same targets: daemons, cron jobs, commands. Each knows how a target
-was when it last looked. People hear of a trouble once for each time that it begins.
+Several processes, such as daemons and cron jobs, may watch the same targets, and each has its own
+latest observation. They share a stored record of the alerts that were sent. An alert belongs to a
+*subject*, which is a target or something that affects all targets.
 """
 
 from __future__ import annotations
@@ -16,24 +17,25 @@ from rotator.core.model.actions import Finding
 from rotator.core.reasons import Reason
 
 SentAlerts = Mapping[str, Mapping[str, datetime]]
-"""By subject and trouble, when people were told."""
+"""When each alert was sent, by subject and then by the alert's name."""
 
 _FAILURE_ALERT_DELAY = timedelta(hours=1)
-"""A target that fails for so long needs attention; what passes by itself does not."""
+"""How long a target must keep failing before an alert is sent, so that brief faults send none."""
 
 _SENT_ALERT_RETENTION = timedelta(days=90)
-"""After that, nothing is remembered of a subject that nobody looks at any more."""
+"""How long a sent alert stays on record if its subject is no longer observed."""
 
 
 @dataclass(frozen=True, slots=True)
 class AlertSet:
-    """What was wrong with a subject at one time. A subject is a target, or something of them all.
+    """The active alerts of one subject at one time.
 
     Attributes:
-        observed_at: when that was.
-        alerts: each under a name that it keeps while it lasts, whatever becomes of its text.
-        legacy_names: by name, the other name under which the third release knows it.
-        resolved_message: what people hear once none of the troubles is left that they were told of, or "".
+        observed_at: when the subject was observed.
+        alerts: each alert's text by its name. The name is stored and identifies the alert, so it
+            must stay the same while the problem lasts, even if the text changes.
+        legacy_names: by an alert's name, the different name that release 3 stores for it.
+        resolved_message: the notification to send when all sent alerts are resolved, or "".
     """
 
     observed_at: datetime
@@ -43,84 +45,102 @@ class AlertSet:
 
 
 def build_target_alerts(
-    found: Iterable[Finding],
+    findings: Iterable[Finding],
     failure: FailureRecord | None,
-    warned: LimitWarning | None,
+    limit_warning: LimitWarning | None,
     now: datetime,
-    safe: str,
+    consumer_impact: str,
 ) -> Iterator[tuple[str, str]]:
-    """Yield what is wrong with one target, given for what somebody has to act, and what is safe meanwhile."""
-    for each in found:
-        yield f"{each.reason} {(each.key or '')[:12]}".strip(), each.sentence
+    """Yield the name and text of each of a target's alerts.
+
+    Args:
+        findings: the findings that require an operator to act. Each is an alert.
+        failure: the current failure. It becomes an alert after an hour.
+        limit_warning: the latest warning that spending approaches the limit.
+        consumer_impact: a sentence on whether applications have a working key during the failure.
+    """
+    for finding in findings:
+        yield f"{finding.reason} {(finding.key or '')[:12]}".strip(), finding.sentence
     if failure is not None and now - failure.since > _FAILURE_ALERT_DELAY:
-        # What a script says is the same for all targets. Other causes name each one.
-        why = (
+        # A hook's error is the same for all targets. Other details name the target, and would keep
+        # equal alerts from being grouped.
+        detail = (
             failure.detail
             if failure.reason is Reason.HOOK_FAILED
             else "`rotator status` says more."
         )
-        what = f"a change has failed for more than an hour: {failure.reason.meaning}"
-        yield "failing", f"{what} {safe} rotator keeps trying. {why}"
-    if warned is not None:
-        since = f" {warned.since:%Y-%m-%d}" if warned.since else ""
-        spent = f"${warned.spent:.2f} of ${warned.limit:g}"
+        summary = f"a change has failed for more than an hour: {failure.reason.meaning}"
+        yield "failing", f"{summary} {consumer_impact} rotator keeps trying. {detail}"
+    if limit_warning is not None:
+        period_start = f" {limit_warning.since:%Y-%m-%d}" if limit_warning.since else ""
+        spent = f"${limit_warning.spent:.2f} of ${limit_warning.limit:g}"
         yield (
-            f"limit {warned.share} of {warned.limit:g}{since}",
-            f"has spent {warned.share} % of its limit: {spent}",
+            f"limit {limit_warning.share} of {limit_warning.limit:g}{period_start}",
+            f"has spent {limit_warning.share} % of its limit: {spent}",
         )
 
 
-def find_new_alerts(told: SentAlerts, looks: Mapping[str, AlertSet]) -> Iterator[tuple[str, str]]:
-    """Yield the subject and the text of each trouble of which nobody was told."""
-    for subject, look in sorted(looks.items()):
-        known = told.get(subject, {})
-        for name, text in look.alerts.items():
-            if name not in known and look.legacy_names.get(name) not in known:
+def find_new_alerts(sent: SentAlerts, current: Mapping[str, AlertSet]) -> Iterator[tuple[str, str]]:
+    """Yield the subject and text of each unsent alert, and of each subject's resolved message."""
+    for subject, alert_set in sorted(current.items()):
+        sent_names = sent.get(subject, {})
+        for name, text in alert_set.alerts.items():
+            if name not in sent_names and alert_set.legacy_names.get(name) not in sent_names:
                 yield subject, text
-        if known and look.resolved_message and not look.alerts:
-            yield subject, look.resolved_message
+        if sent_names and alert_set.resolved_message and not alert_set.alerts:
+            yield subject, alert_set.resolved_message
 
 
 def mark_alerts_sent(
-    told: SentAlerts, looks: Mapping[str, AlertSet], now: datetime
+    sent: SentAlerts, current: Mapping[str, AlertSet], now: datetime
 ) -> dict[str, dict[str, datetime]]:
-    """Return what people know once they were told the news. What is over can be news again.
+    """Return the record of sent alerts after the current ones were sent.
 
-    A look that is older than what people were told does not show that it is over.
+    A resolved alert is dropped from the record, so that it is sent again if the problem returns.
     """
-    after: dict[str, dict[str, datetime]] = {}
-    for subject in told.keys() | looks.keys():
-        known, look = told.get(subject, {}), looks.get(subject)
-        if look is None:
-            kept = {name: at for name, at in known.items() if now - at < _SENT_ALERT_RETENTION}
-        else:
-            names = (*look.alerts, *look.legacy_names.values())
-            lasts = {
-                name: at for name, at in known.items() if name in names or at > look.observed_at
+    updated: dict[str, dict[str, datetime]] = {}
+    for subject in sent.keys() | current.keys():
+        sent_times, alert_set = sent.get(subject, {}), current.get(subject)
+        if alert_set is None:
+            kept = {
+                name: sent_at
+                for name, sent_at in sent_times.items()
+                if now - sent_at < _SENT_ALERT_RETENTION
             }
-            kept = {**dict.fromkeys(names, now), **lasts}
+        else:
+            names = (*alert_set.alerts, *alert_set.legacy_names.values())
+            # Another process may have sent an alert after this observation. The observation then
+            # does not show that the alert is resolved.
+            unresolved = {
+                name: sent_at
+                for name, sent_at in sent_times.items()
+                if name in names or sent_at > alert_set.observed_at
+            }
+            kept = {**dict.fromkeys(names, now), **unresolved}
         if kept:
-            after[subject] = kept
-    return after
+            updated[subject] = kept
+    return updated
 
 
-def encode_sent_alerts(told: SentAlerts) -> dict[str, Any]:
-    """Return it as JSON."""
+def encode_sent_alerts(sent: SentAlerts) -> dict[str, Any]:
+    """Return the JSON document in which the record of sent alerts is stored."""
     return {
         "targets": {
-            subject: {name: at.isoformat(timespec="seconds") for name, at in known.items()}
-            for subject, known in told.items()
+            subject: {
+                name: sent_at.isoformat(timespec="seconds") for name, sent_at in sent_times.items()
+            }
+            for subject, sent_times in sent.items()
         }
     }
 
 
 def decode_sent_alerts(document: Mapping[str, Any]) -> SentAlerts:
-    """Return what `encode_sent_alerts` was given.
+    """Parse a document that `encode_sent_alerts` returned.
 
     Raises:
-        ValueError, TypeError, KeyError, AttributeError: it is damaged.
+        ValueError, TypeError, KeyError, AttributeError: the document is damaged.
     """
     return {
-        subject: {name: datetime.fromisoformat(at) for name, at in known.items()}
-        for subject, known in document["targets"].items()
+        subject: {name: datetime.fromisoformat(sent_at) for name, sent_at in sent_times.items()}
+        for subject, sent_times in document["targets"].items()
     }

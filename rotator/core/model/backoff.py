@@ -1,4 +1,4 @@
-"""The last failure of a target, and when it is tried again."""
+"""Failure records and backoff: when a target that has failed is retried."""
 
 from __future__ import annotations
 
@@ -17,32 +17,37 @@ from rotator.core.scheduling.schedule import (
 from rotator.errors import RotatorError, ServiceError
 
 MAX_CREATE_REJECTED_BACKOFF = timedelta(minutes=15)
-"""How long a target waits at most after OpenRouter refused to create its key."""
+"""Maximum backoff after OpenRouter rejected the creation of a key."""
 
 
 @dataclass(frozen=True, slots=True)
 class RejectionStreak:
-    """Creates that OpenRouter refused in the same words, of whatever targets: one trouble.
+    """A series of key creations, for any targets, that OpenRouter rejected with the same error.
 
-    While it lasts, each of them waits from the last refusal on, so that one tries for all.
+    All affected targets back off from the latest rejection, so that one target retries for all of
+    them. Rejected requests count against the daily write quota.
 
     Attributes:
-        started_at: when it began.
-        last_rejected_at: when the last one was refused.
+        started_at: the time of the first rejection.
+        last_rejected_at: the time of the latest rejection.
     """
 
     started_at: datetime
     last_rejected_at: datetime
 
     def with_rejection(self, now: datetime) -> RejectionStreak:
-        """Return it with one more. After a long silence, that is another trouble."""
+        """Return the streak extended by a rejection, or a new streak if this one has expired."""
         return RejectionStreak(now if self.is_expired(now) else self.started_at, now)
 
     def is_expired(self, now: datetime) -> bool:
+        """Return whether the latest rejection is over 30 minutes ago, or in the future."""
         return not timedelta() <= now - self.last_rejected_at <= 2 * MAX_CREATE_REJECTED_BACKOFF
 
     def compute_retry_time(self, name: str, now: datetime) -> datetime:
-        """Return when a target may try that was refused so before. The wait grows with the trouble."""
+        """Return when the named target may retry. The wait grows with the streak's duration.
+
+        Each target has its own jitter, so one retries first, and its rejection delays the others.
+        """
         if self.last_rejected_at > now:  # the clock was set back
             return now
         wait = min(
@@ -53,12 +58,12 @@ class RejectionStreak:
 
 @dataclass(frozen=True, slots=True)
 class FailureCause:
-    """What went wrong.
+    """The cause of one failed attempt.
 
     Attributes:
-        reason: a stable code.
-        detail: one line, without secrets.
-        retry_after: for how many seconds to wait at least, if a service said so.
+        reason: the stable code of the failure.
+        detail: a one-line description, without secrets.
+        retry_after: the minimum number of seconds to wait before a retry, or None.
     """
 
     reason: Reason
@@ -67,42 +72,41 @@ class FailureCause:
 
 
 def to_failure_cause(error: RotatorError) -> FailureCause:
-    """Return an error as the cause of a failure."""
-    wait = error.retry_after if isinstance(error, ServiceError) else None
-    return FailureCause(Reason(error.reason), str(error), wait)
+    """Convert an error to a failure cause, keeping any retry delay that the service asked for."""
+    retry_after = error.retry_after if isinstance(error, ServiceError) else None
+    return FailureCause(Reason(error.reason), str(error), retry_after)
 
 
 def build_next_failure(
     name: str,
-    before: FailureRecord | None,
+    previous: FailureRecord | None,
     cause: FailureCause,
     now: datetime,
     expires_at: datetime | None = None,
 ) -> FailureRecord:
-    """Return the failure to remember: one more in the row, with its time of retry.
+    """Return the failure record after one more consecutive failure, with the time of the retry.
 
-    The wait grows with the count and is capped. It is at least what the service asked for, but
-    shortened if the served key expires soon. Once that has expired, consumers are refused, and the
-    wait no longer grows. An expired claim has been waited for already, so a first
-    one is followed up at once.
+    The backoff grows with the count up to a cap, and is at least what the service asked for. It is
+    shortened if the served key expires soon. Once the key has expired, the backoff stops growing,
+    because applications are failing. A first expired claim is retried immediately, because waiting
+    for the claim's timeout was backoff enough.
 
     Args:
-        name: the target's name, from whose hash the wait's jitter comes.
-        before: the failure remembered so far, or None.
-        cause: what went wrong.
-        expires_at: when the served key stops working by itself, or None.
+        name: the target's name, which determines the jitter.
+        previous: the failure that is on record, or None.
+        expires_at: when the served key expires, or None.
     """
-    count = before.count + 1 if before is not None else 1
-    waited = cause.reason is Reason.CLAIM_EXPIRED
+    count = previous.count + 1 if previous is not None else 1
+    already_waited = cause.reason is Reason.CLAIM_EXPIRED
     cap = MAX_CREATE_REJECTED_BACKOFF if cause.reason in CREATE_REJECTED_REASONS else BACKOFF_CAP
-    wait = compute_backoff(count - 1 if waited else count, name, cap=cap)
+    wait = compute_backoff(count - 1 if already_waited else count, name, cap=cap)
     if expires_at is not None and expires_at <= now:
         wait = min(wait, compute_backoff(1, name))
     wait = max(wait, timedelta(seconds=cause.retry_after or 0.0))
     return FailureRecord(
         reason=cause.reason,
         detail=cause.detail,
-        since=before.since if before is not None else now,
+        since=previous.since if previous is not None else now,
         count=count,
         next_try=now + shorten_wait_before_expiry(wait, expires_at, now),
     )
@@ -111,18 +115,20 @@ def build_next_failure(
 def shorten_wait_before_expiry(
     wait: timedelta, expires_at: datetime | None, now: datetime
 ) -> timedelta:
-    """Shorten a wait so that there are many more tries before the served key expires."""
+    """Shorten a backoff so that many more retries fit in before the served key expires."""
     if expires_at is None or expires_at <= now:
         return wait
-    left = expires_at - now
-    return min(wait, left / 2, max(left / 10, BACKOFF_BASE))
+    remaining = expires_at - now
+    return min(wait, remaining / 2, max(remaining / 10, BACKOFF_BASE))
 
 
 def build_target_failure(
     snapshot: Snapshot, cause: FailureCause, now: datetime | None = None
 ) -> FailureRecord:
-    """Return the failure to remember in the ledger of an observed target."""
+    """Return `build_next_failure` for the failure and the served key in a snapshot's ledger."""
     ledger = snapshot.observed_ledger.ledger
-    before = ledger.failure if ledger is not None else None
+    previous = ledger.failure if ledger is not None else None
     expires_at = snapshot.served.expires_at if snapshot.served is not None else None
-    return build_next_failure(snapshot.target.name, before, cause, now or snapshot.now, expires_at)
+    return build_next_failure(
+        snapshot.target.name, previous, cause, now or snapshot.now, expires_at
+    )

@@ -1,7 +1,7 @@
-"""How long a key works by itself, and when it needs a successor for that.
+"""Key expiry: when a new key expires, and when an expiring key must be replaced.
 
-A target keeps its application supplied: the next key lives as long as the last one, and is made in
-time. Access ends only on the day that a person writes down (`ends`).
+An expiring key does not end a target's access. rotator replaces the key in time, and by default the
+successor gets the same lifetime. Access ends only on the date in the target's `ends` setting.
 """
 
 from __future__ import annotations
@@ -14,52 +14,65 @@ from rotator.core.model.snapshot import Snapshot
 from rotator.core.target import NO_EXPIRY, Target
 
 _MIN_LIFETIME_FRACTION = 0.49
-"""The share of its life before which no key is replaced for its end. A job that runs each night makes a
-key of two days a moment after it began, and must find it due in the next night."""
+"""The fraction of its lifetime before which a key is not replaced because of its expiry.
+
+It is just under half for nightly cron jobs. A job creates a two-day key a moment after it starts,
+and must find that key due when it starts on the next night.
+"""
 
 _MINUTE = timedelta(minutes=1)
 
 
 def compute_renewal_time(target: Target, key: ServedKey) -> datetime | None:
-    """Return when a key must be replaced because it ends, or None if access does not outlast it.
+    """Return when to replace a key before it expires; None if it lasts as long as access does.
 
-    That leaves the old key its grace period and drain deadline, but a short-lived one is not replaced
-    all the time.
+    The time leaves room for the key's grace period and drain deadline. It is no earlier than about
+    half of the key's lifetime, so that a short-lived key is not replaced continually.
     """
-    ends, access_ends = key.expires_at, target.key.ends
-    if ends is None or (access_ends is not None and ends >= access_ends):
+    expires_at, access_ends = key.expires_at, target.key.ends
+    if expires_at is None or (access_ends is not None and expires_at >= access_ends):
         return None
-    half = key.minted_at + (ends - key.minted_at) * _MIN_LIFETIME_FRACTION
-    return max(half, ends - target.policy.grace - target.policy.drain.deadline)
+    earliest = key.minted_at + (expires_at - key.minted_at) * _MIN_LIFETIME_FRACTION
+    return max(earliest, expires_at - target.policy.grace - target.policy.drain.deadline)
 
 
-def compute_new_key_expiry(snapshot: Snapshot, before: TrackedKey | None) -> datetime | None:
-    """Return when a key must end that is made now, in whole seconds, or None for never.
+def compute_new_key_expiry(snapshot: Snapshot, predecessor: TrackedKey | None) -> datetime | None:
+    """Return the expiry for a key that is created now, in whole seconds, or None for no expiry.
 
-    By the later of the two clocks: by one that is a day behind, a key could expire before its
-    successor is due.
+    The key gets the configured or inherited lifetime, and expires no later than access ends. The
+    lifetime counts from the later of the two clocks, because with a clock that is a day behind, the
+    key could expire before its replacement is due.
     """
     settings = snapshot.target.key
-    life = settings.expires_in or (_get_inherited_lifetime(before) if before is not None else None)
-    ends = None if life is None or life == NO_EXPIRY else snapshot.latest_now + life
-    found = [each.replace(microsecond=0) for each in (ends, settings.ends) if each is not None]
-    return min(found, default=None)
+    lifetime = settings.expires_in or (
+        _get_inherited_lifetime(predecessor) if predecessor is not None else None
+    )
+    lifetime_ends = (
+        None if lifetime is None or lifetime == NO_EXPIRY else snapshot.latest_now + lifetime
+    )
+    candidates = [
+        end.replace(microsecond=0) for end in (lifetime_ends, settings.ends) if end is not None
+    ]
+    return min(candidates, default=None)
 
 
 def _get_inherited_lifetime(key: TrackedKey) -> timedelta | None:
-    """Return how long the successors of a key live, or None if they have no end.
+    """Return the lifetime that a key's successor inherits, or None if it inherits no expiry.
 
-    In whole minutes: else it would grow or shrink with each key, because clocks differ by seconds.
+    It is rounded to minutes, or small clock differences would add up from one key to the next.
     """
     if key.expires_at is None or key.minted_at is None:
         return None
     if key.minted_by_us and (key.temporary or not key.lifetime_kept):
-        return None  # a setting made it end, or release 3, on the day on which access was to end
+        return None  # the expiry came from a setting, or release 3 used it to end access
     return max(round((key.expires_at - key.minted_at) / _MINUTE), 1) * _MINUTE
 
 
 def should_inherit_lifetime(target: Target, key: IssuedKey) -> bool:
-    """Tell whether a key that begins to be served has its end from no setting of the target."""
+    """Return whether a newly served key's successors should inherit its lifetime.
+
+    They do if the key has an expiry that comes from neither `expires_in` nor `ends`.
+    """
     settings = target.key
     return key.expires_at not in (None, settings.ends) and settings.expires_in is None
 
@@ -67,14 +80,18 @@ def should_inherit_lifetime(target: Target, key: IssuedKey) -> bool:
 def find_legacy_access_end(
     target: Target, key: TrackedKey | None, now: datetime
 ) -> datetime | None:
-    """Return when release 3 would have ended access that goes on now, or None."""
+    """Return the future expiry at which release 3 would have ended the target's access, or None.
+
+    Release 3 let access end with a temporary key. The result is None if the target's settings now
+    say what should happen (`expires_in` or `ends`).
+    """
     if key is None or not key.temporary or key.expires_at is None or key.expires_at <= now:
         return None
     return None if target.key.expires_in or target.key.ends else key.expires_at
 
 
 def format_end_access_hint(target: Target, at: datetime) -> str:
-    """Return what a person writes down or types so that access ends on a day."""
+    """Return the command that ends a customer's access, or the setting that ends it on a date."""
     if target.is_customer:
         return f"`rotator member end {target.name}`"
     return f'`key = {{ ends = "{at:%Y-%m-%d}" }}`'

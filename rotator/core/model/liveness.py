@@ -1,4 +1,4 @@
-"""The sign of life: who looked after the targets last, and whether somebody should have since."""
+"""The liveness record: when and where rotator last ran, and whether its next run is overdue."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Any
 from rotator.core.formatting import format_time_ago, format_timestamp
 
 LIVENESS_INTERVAL = timedelta(minutes=5)
-"""How often a daemon gives its sign of life."""
+"""How often a daemon writes the liveness record."""
 
 _MAX_CRON_RUN_GAP = timedelta(days=2)
-"""After so long, a job that runs every night has not come twice."""
+"""The age at which a record from `run --once` is stale: a nightly job has then missed two runs."""
 
 _NO_RUN_PREFIX = "no run of rotator is known"
 NO_RUN_MESSAGE = (
@@ -28,14 +28,17 @@ LEGACY_DAEMON_WARNING = (
 
 @dataclass(frozen=True, slots=True)
 class LastRun:
-    """What a daemon, or `run --once` at its end, said of itself. All times are Vault's.
+    """The liveness record, which a daemon writes periodically and `run --once` when it finishes.
+
+    All times are by Vault's clock.
 
     Attributes:
-        at: when that was.
-        host: where it ran.
-        can_write_audit: whether it could write its audit trail.
-        next_at: when a daemon comes again, or None. One that stopped comes no more: it is `at`.
-        rules_digest: of its configuration (`Config.rules`); empty if that is unknown.
+        at: when the record was written.
+        host: the host of the process that wrote it.
+        can_write_audit: whether that process could write its audit trail.
+        next_at: when the daemon will write the next record. It equals `at` if the daemon has
+            stopped, and is None for `run --once`.
+        rules_digest: the digest of the process's configuration (`Config.rules`), or "" if unknown.
     """
 
     at: datetime
@@ -45,7 +48,7 @@ class LastRun:
     rules_digest: str = ""
 
     def is_stale(self, now: datetime) -> bool:
-        """Tell whether somebody should have run since."""
+        """Return whether a daemon or cron job should have written a newer record by now."""
         return now > (
             self.next_at + LIVENESS_INTERVAL
             if self.next_at is not None
@@ -53,31 +56,36 @@ class LastRun:
         )
 
     def is_daemon_running(self, now: datetime) -> bool:
-        """Tell whether a daemon runs, as far as is known: one that was killed could not say so."""
+        """Return whether a daemon seems to be running.
+
+        A daemon that was killed seems to be running until its record is stale.
+        """
         return self.next_at is not None and self.next_at > self.at and not self.is_stale(now)
 
     def is_healthy(self, now: datetime) -> bool:
+        """Return whether the record is current, and its process can write the audit trail."""
         return self.can_write_audit and not self.is_stale(now)
 
     def describe(self, now: datetime, rules: str) -> str:
-        """Say when it last ran, and after a colon what to do, if that is long ago or in vain.
+        """Return a line that says when and where rotator last ran.
+
+        If there is a problem, the advice follows the first ": ". `rotator check` splits the line
+        there, and treats a line with advice as a warning.
 
         Args:
-            now: the time, by Vault.
-            rules: of the configuration that the reader has.
+            now: the time by Vault's clock.
+            rules: the digest of the caller's configuration, to compare with the daemon's.
         """
-        told = f"rotator last ran {format_time_ago(self.at, now)} on {self.host}"
+        last_ran = f"rotator last ran {format_time_ago(self.at, now)} on {self.host}"
         if self.is_stale(now):
-            return (
-                f"{told}, and not since: start the service there, or `rotator run --once` from cron"
-            )
+            return f"{last_ran}, and not since: start the service there, or `rotator run --once` from cron"
         if not self.can_write_audit:
-            why = f"`rotator check` on {self.host}, with the service's account, says why"
-            return f"{told}, and cannot write its audit trail there, so no key is changed: {why}"
+            advice = f"`rotator check` on {self.host}, with the service's account, says why"
+            return f"{last_ran}, and cannot write its audit trail there, so no key is changed: {advice}"
         if self.is_daemon_running(now) and self.rules_digest not in ("", rules):
-            how = "`systemctl reload rotator`, or the signal SIGHUP"
-            return f"rotator runs on {self.host} with other targets, groups or policies than this file has: reload it there ({how}), or correct this file"
-        return f"rotator runs on {self.host}" if self.is_daemon_running(now) else told
+            reload_hint = "`systemctl reload rotator`, or the signal SIGHUP"
+            return f"rotator runs on {self.host} with other targets, groups or policies than this file has: reload it there ({reload_hint}), or correct this file"
+        return f"rotator runs on {self.host}" if self.is_daemon_running(now) else last_ran
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -90,7 +98,11 @@ class LastRun:
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> LastRun:
-        """Read what `to_json` returned; raises ValueError, TypeError or KeyError for anything else."""
+        """Parse a document that `to_json` returned.
+
+        Raises:
+            ValueError, TypeError, KeyError: the document is damaged.
+        """
         at, next_at = document["at"], document["next_at"]
         return cls(
             datetime.fromisoformat(at),

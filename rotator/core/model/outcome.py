@@ -13,23 +13,23 @@ class ResultCode(StrEnum):
     """How a command ended for one target: the ``result`` of its ``--json``."""
 
     DONE = "done"
-    """the keys in `disabled` are disabled; the customer is as you asked"""
+    """the keys in `disabled` are disabled, or the customer is in the requested state"""
     ROTATED = "rotated"
-    """Vault serves `new`. `old` is null for a first key"""
+    """`new` is served. `old` is null for a first key"""
     ROLLED_BACK = "rolled_back"
-    """Vault serves `new`, the older key, again, and `old` retires"""
+    """`new`, the older key, is served again, and `old` is retiring"""
     ADOPTED = "adopted"
     """rotator manages this key now"""
     UNCHANGED = "unchanged"
-    """it was like that before"""
+    """the target was already in the requested state"""
     HELD = "held"
     """after `rotate --all`: the target is on hold, and was skipped"""
     ATTENTION = "attention"
-    """something needs attention first. After `member suspend`: the keys are off, but the customers'
-    list could not be changed
+    """a problem needs attention first. After `member suspend`: the keys are disabled, but the
+    customer list could not be changed
     """
     FAILED = "failed"
-    """it was refused, or not done in time"""
+    """the operation was rejected, or did not finish in time"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class Outcome:
         name: the target's name.
         verdict: the result code.
         old: hash of the key that was served before, or None.
-        new: hash of the key that Vault serves now, if the operation was to serve a key and did so.
+        new: hash of the key that is served now, if the operation was to serve a key and did so.
         version: the version of the secret that contains the new key.
         reason: a stable code for why the operation did not complete, or why a customer's keys are
             disabled.

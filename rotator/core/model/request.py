@@ -1,7 +1,8 @@
-"""What an operator asks of one target, and how it is known to be done.
+"""An operator's request for one target, and the test for whether it has been fulfilled.
 
-No clocks are compared for that. A clock that is set back between the request and the claim
-would have the key rotated again and again, until it has caught up.
+The test compares the ledger with a baseline that was taken when the request began. It does not
+order timestamps, because a clock that is set back between the request and the claim would then
+cause repeated rotations until it had caught up.
 """
 
 from __future__ import annotations
@@ -15,13 +16,13 @@ from rotator.core.reasons import EMERGENCY_REASONS
 
 @dataclass(frozen=True, slots=True)
 class RequestBaseline:
-    """What a ledger said when a rotation was asked for.
+    """The target's state when an operator's request first read its ledger.
 
     Attributes:
-        served_hash: hash of the key that was served, or None.
-        claim_started_at: when the rotation was claimed that was under way then, or None.
-        maybe_published: whether its key may have been served by then. Then it does not count: whoever
-            asks for a new key may know that this one leaked, too.
+        served_hash: hash of the key that the ledger recorded as served, or None.
+        claim_started_at: the start time that identifies a rotation that was in progress, or None.
+        maybe_published: whether that rotation may already have published its key. If so, that key
+            does not fulfill the request, because it may be the one that leaked.
     """
 
     served_hash: str | None = None
@@ -31,11 +32,12 @@ class RequestBaseline:
 
 @dataclass(frozen=True, slots=True)
 class RollbackSelection:
-    """An operator wants an older key served again.
+    """The old key that a rollback should serve again.
 
     Attributes:
-        key: its hash; None asks only for what must be settled before one can be chosen.
-        is_auto_selected: whether rotator chose it, because nobody named one.
+        key: its hash. With None, the planner only brings the ledger up to date, so that a key can
+            be chosen.
+        is_auto_selected: whether rotator chose the key because the operator named none.
     """
 
     key: str | None = None
@@ -44,19 +46,19 @@ class RollbackSelection:
 
 @dataclass(frozen=True, slots=True)
 class OperatorRequest:
-    """An operator asks for a rotation now, or for the way back from one.
+    """An operator's request for one target: a rotation by default, or a rollback or an adoption.
 
     Attributes:
-        names_target: whether the target was named, and not only swept up with all others;
-            a target on hold is rotated only then.
-        compromised: skip all waits, and disable all predecessors.
-        single_key: only the key in `before` leaked, which may be another target's. It goes at once,
-            wherever it is; all others keep their grace.
-        preempts_claim: do not wait for the end of another process's claim any longer.
-        overwrite_foreign: replace the value even if it is not a key of this account.
-        baseline: what the ledger said when it was asked for, or None until the ledger is read.
-        rollback: set if an older key is wanted back, and no new one.
-        adopt: set if the key that is served is to be taken as it is.
+        names_target: whether the operator named the target, as opposed to using `--all`. A target
+            on hold is rotated only if it was named.
+        compromised: whether this is an emergency, which skips all waits and disables all old keys.
+        single_key: restricts the emergency to the key `baseline.served_hash`, which other targets
+            may serve too. That key is disabled immediately, and the others keep their grace period.
+        preempts_claim: whether to stop waiting for an existing claim to end (see `can_preempt`).
+        overwrite_foreign: whether to replace the value even if it is not a key of this account.
+        baseline: the target's state when the request began, or None until the ledger is read.
+        rollback: the key to roll back to, if the request is a rollback.
+        adopt: whether the request is to adopt the key that is in the field.
     """
 
     names_target: bool = True
@@ -71,44 +73,70 @@ class OperatorRequest:
     def with_baseline(
         self, ledger: Ledger | None, version: int = 0, created_time: datetime | None = None
     ) -> OperatorRequest:
-        """Return the demand with what the ledger and the secret's version were when first read for it."""
+        """Return the request with a baseline from this observation, unless it already has one.
+
+        Args:
+            version: the secret's current version.
+            created_time: when that version was written.
+        """
         if self.baseline is not None:
             return self
         return replace(self, baseline=_build_baseline(ledger, version, created_time))
 
     def can_preempt(self, claim: Claim, holder: str) -> bool:
-        """Tell whether a process waits no longer for the end of a claim.
+        """Return whether this request may recover a claim before the claim has expired.
 
-        A rollback's must expire in every case: its late "enable" could revive a leaked key. An emergency
-        that somebody else began since does what is asked for: two that take over from each other never end.
+        That requires `preempts_claim`, and has two exceptions:
+
+        * A rollback's claim must always expire. A fence stops a late publish, but nothing stops a
+          late request to enable a key, which could revive the leaked key.
+        * An emergency rotation that another process began after this request does the same job. If
+          the two took over from each other, neither would finish. This does not apply to a
+          `single_key` request.
+
+        Args:
+            holder: the name of this process in claims.
         """
-        began = self.baseline is not None and claim.started_at != self.baseline.claim_started_at
-        rotates = claim.kind is ClaimKind.ROTATE and claim.reason in EMERGENCY_REASONS
-        same = began and rotates and claim.holder != holder and not self.single_key
-        return self.preempts_claim and claim.kind is not ClaimKind.ROLLBACK and not same
+        began_after_request = (
+            self.baseline is not None and claim.started_at != self.baseline.claim_started_at
+        )
+        is_emergency_rotation = claim.kind is ClaimKind.ROTATE and claim.reason in EMERGENCY_REASONS
+        does_same_job = (
+            began_after_request
+            and is_emergency_rotation
+            and claim.holder != holder
+            and not self.single_key
+        )
+        return self.preempts_claim and claim.kind is not ClaimKind.ROLLBACK and not does_same_job
 
     def is_rotation_done(self, ledger: Ledger) -> bool:
-        """Tell whether a key that rotator made since the demand is served."""
+        """Return whether the ledger's served key fulfills this request.
+
+        The key must come from a rotation, by any process, that published it after the request
+        began. For a `single_key` request, any key other than the leaked one is enough.
+        """
         served = ledger.served
         if self.single_key and self.baseline is not None:
             return served is not None and served.hash != self.baseline.served_hash
         if self.baseline is None or served is None or served.claimed_at is None:
             return False
-        too_old = (
+        may_predate_request = (
             self.baseline.maybe_published and served.claimed_at == self.baseline.claim_started_at
         )
-        return served.hash != self.baseline.served_hash and not too_old
+        return served.hash != self.baseline.served_hash and not may_predate_request
 
 
 def _build_baseline(
     ledger: Ledger | None, version: int, created_time: datetime | None
 ) -> RequestBaseline:
+    """Return the baseline for a ledger and the secret's current version."""
     if ledger is None:
         return RequestBaseline()
     claim = ledger.claim
-    rotates = claim is not None and claim.kind is ClaimKind.ROTATE
+    is_rotating = claim is not None and claim.kind is ClaimKind.ROTATE
     return RequestBaseline(
         served_hash=ledger.served.hash if ledger.served is not None else None,
-        claim_started_at=claim.started_at if claim is not None and rotates else None,
+        claim_started_at=claim.started_at if claim is not None and is_rotating else None,
+        # While the secret is at the claim's base version, the claim's key is not published yet.
         maybe_published=claim is None or not claim.is_based_on(version, created_time),
     )

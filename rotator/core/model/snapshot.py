@@ -1,7 +1,13 @@
-"""What a plan is made from: everything observed of one target, as one frozen value.
+"""The planner's input: everything that was observed about one target, as one immutable value.
 
-Only `rotator.engine.observation.observe` builds snapshots. What was not looked at is absent, and
-a planner that needs it says so by a `Need`; absence of a thing itself is a value.
+Only `rotator.engine.observation.observe` builds snapshots. Anything that was not observed is absent
+from the snapshot, and the planner requests it with a need (`rotator.core.model.actions`). Anything
+that was observed not to exist has an explicit value, such as `KeyLookupResult(None)`.
+
+A snapshot has two clocks, the local one and Vault's. Waits begin at the later of the two and end by
+the earlier, so that one wrong clock cannot shorten a grace period or a quarantine.
+
+A *peer* is another target that serves or tracks one of this target's keys.
 """
 
 from __future__ import annotations
@@ -29,23 +35,26 @@ from rotator.core.reasons import Reason
 from rotator.core.target import AccessState, HookEvent, SecretRef, Target
 
 VAULT_CLOCK_RESOLUTION = timedelta(seconds=1)
-"""What Vault's ``Date`` may lack, since it has whole seconds: a wait that it judges ends by so
-much later, and waking then saves a pass that finds nothing due."""
+"""The resolution of Vault's ``Date`` header, by which Vault's clock can appear to be behind.
+
+Wake times include it, so that a reconcile does not run just before a wait is over.
+"""
 
 MAX_CLOCK_SKEW = timedelta(minutes=5)
-"""How far this machine's clock and Vault's may differ before nothing destructive is done."""
+"""The largest difference between the local clock and Vault's at which old keys are removed."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProcessIdentity:
-    """Who is acting.
+    """The identity of this process and of its installation.
 
     Attributes:
         instance: the configuration's ``instance``.
-        installation: 16 hex digits, drawn once for the state prefix in Vault.
-        holder: this process's name in claims, unique for each start.
-        copied_from: the installation of which this one is a copy, or None.
-        adopted_until: until when all keys of the installation are ours, whatever the ledgers know.
+        installation: 16 hex digits that identify the installation's state. Key markers contain it.
+        holder: this process's name in claims, which is unique for each start.
+        copied_from: the id of the installation of which this one is a copy, or None.
+        adopted_until: keys with this installation's id that were created before this time count as
+            its own, even if no ledger tracks them.
     """
 
     instance: str
@@ -56,19 +65,19 @@ class ProcessIdentity:
 
     @property
     def host(self) -> str:
-        """The machine's name, with which `holder` begins."""
+        """The host name, which is the first part of `holder`."""
         return self.holder.rsplit("-", 2)[0]
 
 
 @dataclass(frozen=True, slots=True)
 class PlannerSettings:
-    """Settings of the whole process that decisions depend on.
+    """Process-wide settings that affect planning.
 
     Attributes:
-        claim_timeout: after which a new claim counts as an accident.
-        adopt_over: over how long overdue targets are spread when first seen.
-        max_dead: how many served keys may be found dead before everything stops.
-        resync: how old the knowledge of other targets' keys may be when a key is disabled.
+        claim_timeout: how long a new claim stays valid after its holder's last write.
+        adopt_over: the period over which the rotations of overdue adopted keys are spread.
+        max_dead: how many served keys may be invalid at once and still be replaced automatically.
+        resync: the maximum age of the knowledge about other targets' keys when a key is disabled.
     """
 
     claim_timeout: timedelta
@@ -79,11 +88,11 @@ class PlannerSettings:
 
 @dataclass(frozen=True, slots=True)
 class ClaimIds:
-    """Random identifiers drawn for a claim that this plan may make.
+    """Random ids for a claim that the plan may need, generated outside so the planner stays pure.
 
     Attributes:
-        op: names the change in the audit trail.
-        nonce: names the attempt in the key's name.
+        op: identifies the action in the audit trail.
+        nonce: identifies the attempt in the name of the key that it creates.
     """
 
     op: str
@@ -92,17 +101,17 @@ class ClaimIds:
 
 @dataclass(frozen=True, slots=True)
 class ObservedLedger:
-    """The ledger as read.
+    """The result of reading a target's ledger.
 
     Attributes:
-        version: its version in Vault, 0 where there never was one.
-        created_time: when Vault wrote that version.
-        ledger: its content, or None where there is none or it cannot be used.
-        error: why it cannot be used, or None.
-        error_detail: one line on the trouble.
-        raw_document: the ledger as it is stored, if a newer version wrote more than we know into it and
-            it is used all the same.
-        deletion_time: when Vault will delete that version by itself, or None.
+        version: the stored version, which the next check-and-set uses; 0 if none ever existed.
+        created_time: when that version was written, by Vault's clock.
+        ledger: the content, or None if there is no ledger or it cannot be used.
+        error: why the ledger cannot be used, or None.
+        error_detail: a one-line description of that error.
+        raw_document: the stored document, if a newer release added unknown fields and the ledger is
+            used anyway. Writes preserve those fields.
+        deletion_time: when Vault will delete that version automatically, or None.
     """
 
     version: int
@@ -114,7 +123,12 @@ class ObservedLedger:
     deletion_time: datetime | None = None
 
     def claim_expires_at(self) -> datetime:
-        """Return when the claim counts as an accident, by Vault's clock."""
+        """Return when the ledger's claim expires, by Vault's clock. There must be a claim.
+
+        The timeout counts from the holder's last write. That is the current version, unless another
+        process has edited the ledger since and preserved the time in `written_at`. Otherwise, a
+        hold that cron repeats every minute would keep a dead process's claim alive.
+        """
         claim = self.ledger.claim if self.ledger is not None else None
         assert claim is not None
         assert self.created_time is not None
@@ -123,12 +137,13 @@ class ObservedLedger:
 
 @dataclass(frozen=True, slots=True)
 class ObservedValue:
-    """What the target's field holds, without its plaintext.
+    """A description of the value in the target's field, without its plaintext.
 
     Attributes:
-        sha256: of the key in it, of all of it if it has no single key, or None if it is empty.
-        has_multiple_keys: whether it has several keys.
-        has_surrounding_text: whether there is other text around the key.
+        sha256: the digest of the key in the value, or of the whole value if it does not contain
+            exactly one key. None if the field is empty.
+        has_multiple_keys: whether the value contains several keys.
+        has_surrounding_text: whether the value has other text around the key.
     """
 
     sha256: str | None
@@ -138,14 +153,14 @@ class ObservedValue:
 
 @dataclass(frozen=True, slots=True)
 class ObservedSecret:
-    """A secret as observed.
+    """The current version of a target's secret.
 
     Attributes:
-        version: the current version, 0 where there never was one.
-        created_time: when Vault wrote that version.
-        live: whether it can be read.
-        value: what the field holds, or None where it was not read.
-        deletion_time: when Vault will delete it by itself, or None.
+        version: the version number, 0 if the secret has no versions.
+        created_time: when that version was written, by Vault's clock.
+        live: whether the version exists and is neither deleted nor destroyed.
+        value: the field's value, or None if only the metadata was read.
+        deletion_time: when Vault will delete the version automatically, or None.
     """
 
     version: int
@@ -155,17 +170,20 @@ class ObservedSecret:
     deletion_time: datetime | None = None
 
     def is_same_version(self, version: int, created_time: datetime | None) -> bool:
-        """Tell whether this is still that version, and not a recreated one of the same number."""
+        """Return whether this is the given version.
+
+        The time is compared too, because version numbers restart when a secret is recreated.
+        """
         return self.version == version and self.created_time == created_time
 
 
 @dataclass(frozen=True, slots=True)
 class KeyLookupResult:
-    """What OpenRouter said of one key.
+    """OpenRouter's response to the lookup of one key.
 
     Attributes:
-        key: None where it does not know such a key.
-        is_management_key: whether it is a management key, which no listing has.
+        key: the key, or None if the account has no API key with that hash.
+        is_management_key: whether the value is a management key. Key listings never include those.
     """
 
     key: IssuedKey | None
@@ -174,15 +192,15 @@ class KeyLookupResult:
 
 @dataclass(frozen=True, slots=True)
 class TargetListing:
-    """One target's part of a complete listing of some workspaces.
+    """The part of a complete key listing that concerns one target.
 
     Attributes:
-        keys: by hash, those that the ledger knows, that the secret holds, or that bear the
+        keys: by hash, the keys that the ledger tracks, that the secret holds, or that have the
             target's marker.
-        is_fresh: whether it was begun after this snapshot's ledger was read.
-        started_at: when it was begun, by the local clock.
-        copy_diverged_at: when a copy of this installation last made a key in its own name for the target.
-            It needs none of ours that are older. None if there is no such key.
+        is_fresh: whether the listing began after this snapshot's ledger was read.
+        started_at: when the listing began, by the local clock.
+        copy_diverged_at: when a copy of this installation last created a key for the target under
+            its own id, or None. The copy no longer needs this installation's older keys.
     """
 
     keys: Mapping[str, IssuedKey]
@@ -193,12 +211,12 @@ class TargetListing:
 
 @dataclass(frozen=True, slots=True)
 class PeerEntry:
-    """What the ledger of another target says of a key.
+    """Another target's ledger record of one of this target's keys.
 
     Attributes:
-        target: whose ledger it is.
-        key: its entry there.
-        policy: the durations by which it goes there.
+        target: the other target.
+        key: the key's record in that target's ledger.
+        policy: the retirement policy that applies to the key in that target.
     """
 
     target: Target
@@ -208,11 +226,12 @@ class PeerEntry:
 
 @dataclass(frozen=True, slots=True)
 class UnmanagedRef:
-    """A field that the configuration does not name, and that holds one of the target's keys.
+    """A field that is not in the configuration, but holds one of the target's keys.
 
     Attributes:
-        secret: where it is.
-        read_error: why it could not be read, so that the key counts as in use; "" if it was read.
+        secret: the path and name of the field.
+        read_error: why the field could not be read, or "". If it could not, it is assumed to still
+            hold the key.
     """
 
     secret: SecretRef
@@ -221,43 +240,46 @@ class UnmanagedRef:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Everything observed of one target.
+    """Everything that was observed about one target. The parts are not read atomically.
 
     Attributes:
-        target: what is configured.
-        identity: who is acting.
-        settings: of the process.
-        claim_ids: random identifiers for a claim.
-        now: the local clock.
-        vault_now: Vault's clock at the last read.
-        observed_ledger: the ledger as read.
-        secret: the target's secret.
-        version_digests: digests of the field in older versions that were read, "" if there was none; None for a
-            version that cannot be read.
-        lookups: keys that were asked for, by hash.
-        listing: this target's part of a listing of the account, if one was made.
-        served_key_accepted: whether OpenRouter accepts the served value (``GET /key``); None if it was
-            not asked.
-        served_by_peers: by hash, the other configured targets that serve one of this target's keys.
-        last_spending: by hash, what the ledger's keys had spent when they were last seen. It counts if
-            they are gone.
-        known_refs: by hash, all other fields that are known to hold one, or to have held it.
-        unmanaged_refs: by hash, those that are not configured and hold it now.
-        peer_entries: by hash, what the ledgers of other targets say of one of this target's keys.
-        sibling_ledgers: the ledgers of the same customer in other groups that serve its key in this field.
-        canary_keys: some keys that other targets serve. If OpenRouter knows one of them, the
-            management key belongs to our account.
-        invalid_peer_key_count: how many other targets' served keys were found dead since the last listing.
-        unknown_workspaces: workspaces that targets name and that OpenRouter did not know when the
-            account was listed last.
-        unreadable_peers: other targets that may serve any key, because they cannot be read. The engine finds
-            out right before a key goes; `status` and `plan` say it before.
-        shared_backoff_until: until when the target leaves it to others to try, because OpenRouter refuses their
-            keys in the same words as its own; None if it does not.
-        attachments: by hash, what keys of this target were attached to when that was last read.
-        request: an operator's request, or None.
+        target: the target's configuration.
+        identity: the identity of this process.
+        settings: the process-wide settings.
+        claim_ids: the ids to use if the plan takes a claim.
+        now: the time by the local clock.
+        vault_now: the time by Vault's clock at the last read.
+        observed_ledger: the target's ledger.
+        secret: the current version of the target's secret.
+        version_digests: by version number, the field's digest in older versions that were read. It
+            is "" if the field was empty, and None if the version is unreadable.
+        lookups: by hash, the results of direct key lookups.
+        listing: this target's part of a key listing, or None.
+        served_key_accepted: whether OpenRouter accepts the served value (``GET /key``), or None if
+            that was not tested.
+        served_by_peers: by hash, the names of other configured targets that serve the key.
+        last_spending: by hash, the last observed spending of the ledger's keys. It is used for keys
+            that have been deleted since.
+        known_refs: by hash, all other fields that are known to hold or to have held the key.
+        unmanaged_refs: by hash, the fields that hold the key now and are not in the configuration.
+        peer_entries: by hash, the key's records in other targets' ledgers.
+        sibling_ledgers: the ledgers of the same customer in other groups that use the same field.
+        canary_keys: hashes of some keys that other targets serve. If a lookup finds one of them,
+            the management key belongs to the right account.
+        invalid_peer_key_count: how many other targets' served keys were found to be invalid since
+            the last key listing.
+        unknown_workspaces: the targets' workspaces that OpenRouter did not know at the last
+            key listing.
+        unreadable_peers: other targets that cannot be read, and so may serve any key. This lets
+            `status` and `plan` report what the engine only checks right before a removal.
+        shared_backoff_until: until when the target waits because OpenRouter rejects other targets'
+            new keys with the same error as its own (`backoff.RejectionStreak`), or None.
+        attachments: by hash, the guardrails, policies and allowlists of the target's keys, as they
+            were last read.
+        request: the operator's request, or None for a routine reconcile.
         hook_events: the events for which the target has hooks.
-        may_read_values: False if values must not be read (`status` and `plan`).
+        may_read_values: False for read-only commands such as `status` and `plan`, which read only
+            the metadata of secrets.
     """
 
     target: Target
@@ -290,72 +312,79 @@ class Snapshot:
 
     @property
     def ledger(self) -> Ledger:
-        """The ledger, once the planner has made sure that there is one."""
+        """The target's ledger. Use `observed_ledger` where the target may not have one."""
         assert self.observed_ledger.ledger is not None
         return self.observed_ledger.ledger
 
     @property
     def served(self) -> ServedKey | None:
-        """The key that the ledger calls served, or None."""
+        """The key that the ledger records as served, or None."""
         return self.observed_ledger.ledger.served if self.observed_ledger.ledger else None
 
     @property
     def claim(self) -> Claim | None:
-        """The change in progress, or None."""
+        """The claim in the ledger, whether or not it has expired, or None."""
         return self.observed_ledger.ledger.claim if self.observed_ledger.ledger else None
 
     @property
     def hold(self) -> Hold | None:
-        """What holds the target now, or None."""
+        """The hold that is in effect, or None if there is none or it has expired."""
         hold = self.observed_ledger.ledger.hold if self.observed_ledger.ledger else None
         return None if hold is None or hold.is_expired(self.earliest_now) else hold
 
     def serves_removed_key(self) -> bool:
-        """Tell whether somebody serves a key again that rotator had disabled or deleted."""
+        """Return whether the served key is one that rotator had begun to disable or delete."""
         return self.served is not None and self.served.has_removal_claim
 
     def list_workspaces(self) -> frozenset[str]:
-        """Return every workspace in which the target has keys, or will have.
+        """Return the ids of the workspaces in which the target has keys or will create them.
 
-        A key may have been moved since the ledger was written.
+        A key's observed workspace takes precedence over the ledger's, because keys can be moved.
         """
-        found = {self.target.key.workspace_id}
+        workspaces = {self.target.key.workspace_id}
         ledger = self.observed_ledger.ledger
         if ledger is not None:
-            found.add(ledger.claim.workspace if ledger.claim else None)
-            for each in ledger.list_tracked_keys():
-                look = self.find_lookup(each.hash)
-                moved = look.key.workspace_id if look is not None and look.key is not None else None
-                found.add(moved or each.workspace)
-        return frozenset(each for each in found if each is not None)
+            workspaces.add(ledger.claim.workspace if ledger.claim else None)
+            for key in ledger.list_tracked_keys():
+                lookup = self.find_lookup(key.hash)
+                observed = (
+                    lookup.key.workspace_id
+                    if lookup is not None and lookup.key is not None
+                    else None
+                )
+                workspaces.add(observed or key.workspace)
+        return frozenset(workspace for workspace in workspaces if workspace is not None)
 
     def is_claim_recoverable(self) -> bool:
-        """Tell whether anybody may settle the claim.
+        """Return whether there is a claim that has expired, or that this request may preempt.
 
-        It expired, or an emergency has waited long enough for its holder.
+        Only Vault's clock decides the expiry, because it is the one clock that all processes share.
         """
-        claim, demand = self.claim, self.request
+        claim, request = self.claim, self.request
         if claim is None:
             return False
-        hurried = demand is not None and demand.can_preempt(claim, self.identity.holder)
-        return hurried or self.vault_now >= self.observed_ledger.claim_expires_at()
+        is_preempted = request is not None and request.can_preempt(claim, self.identity.holder)
+        return is_preempted or self.vault_now >= self.observed_ledger.claim_expires_at()
 
     @property
     def earliest_now(self) -> datetime:
-        """The earlier of the two clocks. It decides when a wait is over."""
+        """The earlier of the two clocks, which decides whether a wait is over.
+
+        A clock that jumps ahead therefore cannot end a wait early.
+        """
         return min(self.now, self.vault_now)
 
     @property
     def latest_now(self) -> datetime:
-        """The later of the two clocks. Waits begin by it.
+        """The later of the two clocks, at which waits begin.
 
-        Begun by a clock that is behind, a wait would be cut short once that is corrected.
+        A wait that began by a slow clock would be cut short when that clock is corrected.
         """
         return max(self.now, self.vault_now)
 
     @property
     def access(self) -> AccessState:
-        """Whether the target's keys may work now. A clock that leapt ahead ends nothing."""
+        """The target's configured access state, or `ENDED` once both clocks have passed `ends`."""
         ends = self.target.key.ends
         return (
             AccessState.ENDED
@@ -364,11 +393,14 @@ class Snapshot:
         )
 
     def has_clock_skew(self) -> bool:
-        """Tell whether the two clocks differ by more than is believable."""
+        """Return whether the local clock and Vault's differ by more than `MAX_CLOCK_SKEW`."""
         return abs(self.now - self.vault_now) > MAX_CLOCK_SKEW
 
     def find_lookup(self, key_hash: str) -> KeyLookupResult | None:
-        """Return what is known of a key from a GET, or from the listing, or None."""
+        """Return a key's direct lookup, or else its entry in the listing; None if it has neither.
+
+        A listing may be old. Use `lookups` where a decision needs the key's current state.
+        """
         if key_hash in self.lookups:
             return self.lookups[key_hash]
         if self.listing is not None and key_hash in self.listing.keys:
@@ -376,22 +408,27 @@ class Snapshot:
         return None
 
     def is_key_valid(self, key_hash: str) -> bool:
-        """Tell whether OpenRouter was seen to accept a key."""
-        look = self.find_lookup(key_hash)
-        return look is not None and find_invalid_reason(look.key, self.earliest_now) is None
+        """Return whether the key was observed enabled and unexpired. False if it is unobserved."""
+        lookup = self.find_lookup(key_hash)
+        return lookup is not None and find_invalid_reason(lookup.key, self.earliest_now) is None
 
     def has_version_changed(self) -> bool:
-        """Tell whether the secret is another version, or value, than the ledger last saw."""
+        """Return whether the secret's version or value differs from what the ledger recorded.
+
+        If the ledger records neither a served key nor a foreign value, any live version differs.
+        """
         served, value = self.ledger.served, self.secret.value
         if served is not None and value is not None and value.sha256 != served.value_sha256:
             return True
-        seen = served or self.ledger.foreign
-        if seen is None:
+        recorded = served or self.ledger.foreign
+        if recorded is None:
             return self.secret.live
-        return not self.secret.is_same_version(seen.secret_version, seen.secret_created_time)
+        return not self.secret.is_same_version(
+            recorded.secret_version, recorded.secret_created_time
+        )
 
     def find_own_marker(self, key: IssuedKey) -> KeyMarker | None:
-        """Return the key's marker if it names this installation and target, else None."""
+        """Return the marker in the key's name if it names this installation and target, or None."""
         marker = parse_marker(key.name)
         if marker is None or marker.installation != self.identity.installation:
             return None

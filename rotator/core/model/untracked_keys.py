@@ -1,9 +1,12 @@
-"""Keys that have our mark although this state never made them.
+"""Detection of untracked keys, which have a target's marker but are unknown to its ledger.
 
-Each create is claimed with its nonce first, so every key that rotator makes is in a ledger. If one
-is not, another ledger has it: in a copy of this Vault, which works on beside us, or in the Vault
-that was restored from a backup since. Both a copy and its original know the older keys, and may
-still serve them. So nothing of the target is removed until a person says which it is.
+rotator records a nonce in a claim before it creates a key, so some ledger accounts for every key
+that it creates. If this ledger does not, then the key comes either from a copy of the store that
+runs in parallel, or from this store before it was restored from a backup. A copy and its original
+both know the older keys, and either may still serve them. So the target's old keys are not removed
+until an operator says which case applies.
+
+The ledger and the reason code call these keys "unexplained".
 """
 
 from __future__ import annotations
@@ -15,27 +18,29 @@ from rotator.core.reasons import Reason
 
 
 def is_untracked(snapshot: Snapshot, key: IssuedKey) -> bool:
-    """Tell whether another state made a key of the target, whether or not it works.
+    """Return whether a key, valid or not, was created for this target by another copy of its state.
 
-    A key that is older than the ledger proves nothing: the ledger may have been lost. Nor does one
-    that is older than a person's answer, or than the first key that the copy made in its own name.
+    Some keys with the marker are too old to be evidence of that: those from before the ledger
+    existed (it may have been lost), from before an operator ran `rotator adopt --all`, or from
+    before the copy began to create keys under its own installation id.
     """
     ledger, marker = snapshot.ledger, snapshot.find_own_marker(key)
     if marker is None or key.created_at is None or ledger.accounts_for_key(key.hash, marker.nonce):
         return False
+    # A creation that was in flight can complete a claim's timeout later, and clocks can differ.
     slack = snapshot.settings.claim_timeout + MAX_CLOCK_SKEW
-    ours_until = (
+    explained_until = (
         max(ledger.first_seen, snapshot.identity.adopted_until or ledger.first_seen) + slack
     )
-    left_at = snapshot.listing.copy_diverged_at if snapshot.listing is not None else None
-    if left_at is not None:
-        ours_until = max(ours_until, left_at)
-    return key.created_at > ours_until and not snapshot.served_by_peers.get(key.hash)
+    diverged_at = snapshot.listing.copy_diverged_at if snapshot.listing is not None else None
+    if diverged_at is not None:
+        explained_until = max(explained_until, diverged_at)
+    return key.created_at > explained_until and not snapshot.served_by_peers.get(key.hash)
 
 
 def find_untracked_keys(snapshot: Snapshot) -> tuple[str, ...]:
-    """Return the working keys of the target that another state made, as a listing shows them."""
-    assert snapshot.listing is not None  # the caller has looked
+    """Return the sorted hashes of the valid untracked keys in the snapshot's key listing."""
+    assert snapshot.listing is not None  # callers check this
     now = snapshot.earliest_now
     return tuple(
         sorted(
@@ -47,23 +52,24 @@ def find_untracked_keys(snapshot: Snapshot) -> tuple[str, ...]:
 
 
 def check_untracked_keys(snapshot: Snapshot) -> tuple[Finding, ...]:
-    """Return what a person should see of such keys.
+    """Return a finding for each untracked key, or none while the target is claimed.
 
-    `status` and `plan` write nothing down, so they go by their listing. It is younger than the
-    ledger that they read: a key of the last minutes may be one that a daemon has just made.
+    Normally the keys come from the ledger. Read-only commands cannot record them there, so they
+    use their own key listing.
     """
     ledger, listing = snapshot.observed_ledger.ledger, snapshot.listing
     if ledger is None or ledger.claim is not None:
         return ()
-    keys = ledger.unexplained
+    hashes = ledger.unexplained
     if not snapshot.may_read_values and listing is not None:
-        before = snapshot.now - MAX_CLOCK_SKEW
-        found = (listing.keys[each] for each in find_untracked_keys(snapshot))
-        keys = tuple(each.hash for each in found if each.created_at and each.created_at < before)
-    name = snapshot.identity.instance
+        # The listing is newer than the ledger, so a recent key may come from a daemon's rotation.
+        cutoff = snapshot.now - MAX_CLOCK_SKEW
+        keys = (listing.keys[key_hash] for key_hash in find_untracked_keys(snapshot))
+        hashes = tuple(key.hash for key in keys if key.created_at and key.created_at < cutoff)
+    instance = snapshot.identity.instance
     detail = (
         "If it was restored, type `rotator adopt --all`. If there is a copy of it, for staging "
         "for instance, change the copy's configuration: give it an `instance` of its own, and add "
-        f'`copy_of = "{name}"` to the table [vault].'
+        f'`copy_of = "{instance}"` to the table [vault].'
     )
-    return tuple(Finding(Reason.UNEXPLAINED_KEY, detail, key) for key in keys)
+    return tuple(Finding(Reason.UNEXPLAINED_KEY, detail, key_hash) for key_hash in hashes)

@@ -1,1 +1,1 @@
-"""May a key work, who else uses it, and what stops a change."""
+"""Rules that the planner and the engine share: desired key states, drain, and blockers."""

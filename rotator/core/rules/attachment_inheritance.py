@@ -1,4 +1,4 @@
-"""What a target's next key is attached to, and what the served one lacks of that."""
+"""Inheritance of attachments (guardrail, policies and allowlist entries) from key to key."""
 
 from __future__ import annotations
 
@@ -14,38 +14,47 @@ from rotator.core.model.snapshot import Snapshot
 
 
 def find_attachment_source(snapshot: Snapshot) -> TrackedKey | None:
-    """Return the key whose attachments the next one gets, or None if only the configured guardrail counts.
+    """Return the key whose attachments the next key inherits: the one that was served last.
 
-    Everything else is only for keys of its own workspace.
+    Returns None if there is no such key, or if the configuration names both a guardrail and a
+    different workspace, because attachments apply only within their own workspace.
     """
-    old, settings = (
+    predecessor, settings = (
         snapshot.ledger.served or snapshot.ledger.find_last_retired_key(),
         snapshot.target.key,
     )
-    if old is None or (settings.guardrail and settings.workspace_id not in (None, old.workspace)):
+    if predecessor is None or (
+        settings.guardrail and settings.workspace_id not in (None, predecessor.workspace)
+    ):
         return None
-    return old
+    return predecessor
 
 
 def compute_next_key_attachments(snapshot: Snapshot) -> tuple[Attachment, ...]:
-    """Return what the next key gets: as the old one has it, but the guardrail that is configured now."""
-    old = find_attachment_source(snapshot)
-    found = (
-        _compute_inherited_attachments(snapshot, old)
-        if old is not None
+    """Return the next key's attachments: the inherited ones, or just the configured guardrail."""
+    source = find_attachment_source(snapshot)
+    attachments = (
+        _compute_inherited_attachments(snapshot, source)
+        if source is not None
         else _to_guardrail_set(resolve_configured_guardrail(snapshot))
     )
-    return tuple(sorted(found))
+    return tuple(sorted(attachments))
 
 
 def resolve_configured_guardrail(snapshot: Snapshot) -> str | None:
-    """Return the configured guardrail. If the configuration says nothing, what it said last counts."""
-    named, old = snapshot.target.key.guardrail, find_attachment_source(snapshot)
-    return old.guardrail if named is None and old is not None else named or None
+    """Return the id of the configured guardrail, or None if there is none.
+
+    If the setting is absent, the guardrail that was configured for the previous key still applies.
+    """
+    configured, source = snapshot.target.key.guardrail, find_attachment_source(snapshot)
+    return source.guardrail if configured is None and source is not None else configured or None
 
 
 def has_guardrail_changed(snapshot: Snapshot) -> bool:
-    """Tell whether the configuration names another guardrail than it did for the served key."""
+    """Return whether the configured guardrail differs from the one last applied to the served key.
+
+    A change of the workspace at the same time does not count, because it applies to the next key.
+    """
     served, workspace = snapshot.ledger.served, snapshot.target.key.workspace_id
     if served is None or workspace not in (None, served.workspace):
         return False
@@ -55,36 +64,54 @@ def has_guardrail_changed(snapshot: Snapshot) -> bool:
 
 
 def find_missing_attachments(snapshot: Snapshot) -> frozenset[Attachment]:
-    """Return what the served key lacks. A guardrail or policy that a person changed or removed stays so."""
+    """Return the attachments that the served key should have inherited but does not have.
+
+    A guardrail or policy that an operator changed or removed is not considered missing.
+    """
     served = snapshot.ledger.served
     if served is None:
         return frozenset()
-    has, given = snapshot.attachments.get(served.hash, frozenset()), frozenset(served.attached)
-    old, kept = snapshot.ledger.find_last_retired_key(), has | given
-    belongs = _compute_inherited_attachments(snapshot, old) if old is not None else frozenset()
-    if served.unguarded:  # maybe it never got that
-        belongs, kept = merge_attachments(belongs, given), has - given
-    return filter_compatible(belongs, kept) - has
+    actual, recorded = (
+        snapshot.attachments.get(served.hash, frozenset()),
+        frozenset(served.attached),
+    )
+    predecessor, settled = snapshot.ledger.find_last_retired_key(), actual | recorded
+    expected = (
+        _compute_inherited_attachments(snapshot, predecessor)
+        if predecessor is not None
+        else frozenset()
+    )
+    if served.unguarded:  # the recorded attachments may never have been applied
+        expected, settled = merge_attachments(expected, recorded), actual - recorded
+    return filter_compatible(expected, settled) - actual
 
 
-def _compute_inherited_attachments(snapshot: Snapshot, old: TrackedKey) -> frozenset[Attachment]:
-    """Return what an old key has, and the lists that name one before it.
+def _compute_inherited_attachments(snapshot: Snapshot, source: TrackedKey) -> frozenset[Attachment]:
+    """Return the source key's attachments, plus the allowlist entries of all retiring keys.
 
-    A newly configured guardrail takes the place of the one before, but not of one that a person gave it.
-    Lists have no versions, so somebody else's write may have removed the old one.
+    A newly configured guardrail replaces the previously configured one, but not a guardrail that an
+    operator assigned manually.
     """
-    attached, before, now = (
+    observed, previous_guardrail, configured = (
         snapshot.attachments,
-        _to_guardrail_set(old.guardrail),
+        _to_guardrail_set(source.guardrail),
         resolve_configured_guardrail(snapshot),
     )
-    has = attached.get(old.hash, frozenset())
-    if _to_guardrail_set(now) != before and filter_guardrails(has) <= before:
-        has = (has - before) | _to_guardrail_set(now)
-    others = (place for key in snapshot.ledger.retiring for place in attached.get(key.hash, ()))
-    lists = (place for place in others if place.kind.is_allowlist)
-    return merge_attachments(has, lists)
+    inherited = observed.get(source.hash, frozenset())
+    if (
+        _to_guardrail_set(configured) != previous_guardrail
+        and filter_guardrails(inherited) <= previous_guardrail
+    ):
+        inherited = (inherited - previous_guardrail) | _to_guardrail_set(configured)
+    # Allowlists have no check-and-set, so a concurrent write may have dropped the source key. An
+    # older key that is still on a list shows that the target belongs there.
+    of_retiring_keys = (
+        attachment for key in snapshot.ledger.retiring for attachment in observed.get(key.hash, ())
+    )
+    allowlists = (attachment for attachment in of_retiring_keys if attachment.kind.is_allowlist)
+    return merge_attachments(inherited, allowlists)
 
 
-def _to_guardrail_set(identity: str | None) -> frozenset[Attachment]:
-    return frozenset({Attachment(AttachmentKind.GUARDRAIL, identity)} if identity else ())
+def _to_guardrail_set(guardrail_id: str | None) -> frozenset[Attachment]:
+    """Return a set with the guardrail's attachment, or an empty set for None or ""."""
+    return frozenset({Attachment(AttachmentKind.GUARDRAIL, guardrail_id)} if guardrail_id else ())

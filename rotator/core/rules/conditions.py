@@ -1,4 +1,8 @@
-"""Each check is named for what it finds, looks at one snapshot, and returns a finding or None."""
+"""Checks for conditions that block an action or that operators should know about.
+
+Each `check_*` function is named for the condition that it detects. It returns a finding if the
+snapshot shows that condition, and None otherwise.
+"""
 
 from __future__ import annotations
 
@@ -19,58 +23,62 @@ from rotator.core.rules.desired_state import is_compromised
 
 
 def check_ledger_unusable(snapshot: Snapshot) -> Finding | None:
-    """The ledger is unreadable, or a newer version of rotator wrote it."""
-    trouble = snapshot.observed_ledger.error
-    if trouble is None:
+    """Return a finding if the ledger is damaged or was written by a newer release."""
+    error = snapshot.observed_ledger.error
+    if error is None:
         return None
-    return Finding(trouble, snapshot.observed_ledger.error_detail)
+    return Finding(error, snapshot.observed_ledger.error_detail)
 
 
 def check_claim_in_progress(snapshot: Snapshot) -> Finding | None:
-    """Another change is in progress, by this process or another."""
+    """Return a finding if the target has a claim that may not be recovered yet.
+
+    This includes a claim of this process. Such a claim remains if the outcome of a request was
+    unknown, and it must expire like any other, because the request may still take effect.
+    """
     claim = snapshot.claim
     if claim is None or snapshot.is_claim_recoverable():
         return None
-    over = f"If it is dead, another one takes over at {snapshot.observed_ledger.claim_expires_at():%H:%M:%S} UTC."
-    return Finding(Reason.CLAIMED, f"It is {claim.holder} ({claim.kind}). {over}", claim.key)
+    takeover = f"If it is dead, another one takes over at {snapshot.observed_ledger.claim_expires_at():%H:%M:%S} UTC."
+    return Finding(Reason.CLAIMED, f"It is {claim.holder} ({claim.kind}). {takeover}", claim.key)
 
 
 def check_foreign_value(snapshot: Snapshot) -> Finding | None:
-    """The field holds a value that is not a key of the account, or not a single one."""
+    """Return a finding if the ledger records a value that is not a single key of the account."""
     ledger = snapshot.observed_ledger.ledger
     if ledger is None or ledger.foreign is None:
         return None
-    target, demand = snapshot.target, snapshot.request
-    flags, leaked = "--overwrite-foreign", demand is not None and demand.compromised
-    if leaked:
+    target, request = snapshot.target, snapshot.request
+    flags, is_leak = "--overwrite-foreign", request is not None and request.compromised
+    if is_leak:
         flags = f"--compromised {flags}"
-    replaces = f"`rotator rotate {target.name} {flags}`"
+    command = f"`rotator rotate {target.name} {flags}`"
     if ledger.foreign.manages:
         detail = (
             "It is a management key: anyone who can read it can create, change and delete all keys. Replace it now: "
-            f"{replaces}. Then delete it at {MANAGEMENT_KEYS_URL}; if rotator itself uses it, give rotator another one first."
+            f"{command}. Then delete it at {MANAGEMENT_KEYS_URL}; if rotator itself uses it, give rotator another one first."
         )
-    elif ledger.foreign.several and leaked:
+    elif ledger.foreign.several and is_leak:
         detail = "It has several keys: `rotator leaked` asks which one leaked, and stops it."
     elif ledger.foreign.several:
         detail = f"It has several keys: leave one in {target.secret}, or give each a field and a target of its own."
     else:
-        detail = f"Put one into {target.secret}, or replace the value: {replaces}."
+        detail = f"Put one into {target.secret}, or replace the value: {command}."
     return Finding(Reason.FOREIGN_VALUE, detail)
 
 
 def check_key_served_twice(snapshot: Snapshot) -> Finding | None:
-    """Another configured target serves the same key."""
+    """Return a finding if another configured target serves the same key."""
     served = snapshot.served
-    if served is None or not (others := snapshot.served_by_peers.get(served.hash)):
+    if served is None or not (peers := snapshot.served_by_peers.get(served.hash)):
         return None
-    names = " ".join(sorted({snapshot.target.name, *others}))
+    names = " ".join(sorted({snapshot.target.name, *peers}))
     detail = f"`rotator rotate {names}` gives each its own."
     return Finding(Reason.SERVED_TWICE, detail, served.hash)
 
 
 def check_key_compromised(snapshot: Snapshot) -> Finding | None:
-    """The served key is called compromised, as before somebody put it back, or for another target."""
+    """Return a finding if the served key is marked as compromised, here or by another target."""
     served = snapshot.served
     if served is None or not is_compromised(snapshot, served.hash):
         return None
@@ -78,17 +86,17 @@ def check_key_compromised(snapshot: Snapshot) -> Finding | None:
 
 
 def check_target_held(snapshot: Snapshot) -> Finding | None:
-    """An operator put the target on hold."""
+    """Return a finding if an operator has put the target on hold."""
     hold = snapshot.hold
     if hold is None or hold.reason is Reason.CONTESTED:
         return None
     until = f" until {hold.until:%Y-%m-%d %H:%M} UTC" if hold.until is not None else ""
-    ends = f"`rotator release {snapshot.target.name}` ends the hold"
-    return Finding(hold.reason, f"By {hold.by}{until}: {hold.why} ({ends}).")
+    release_hint = f"`rotator release {snapshot.target.name}` ends the hold"
+    return Finding(hold.reason, f"By {hold.by}{until}: {hold.why} ({release_hint}).")
 
 
 def check_field_contested(snapshot: Snapshot) -> Finding | None:
-    """Something keeps writing old values into the field: a new one would not stay."""
+    """Return a finding if another writer keeps putting old keys back, which undoes rotations."""
     if snapshot.hold is None or snapshot.hold.reason is not Reason.CONTESTED:
         return None
     target = snapshot.target
@@ -100,13 +108,19 @@ def check_field_contested(snapshot: Snapshot) -> Finding | None:
 
 
 def check_access_expired(snapshot: Snapshot) -> Finding | None:
-    """The served key had ended before rotator was to supply the target's application."""
+    """Return a finding if the served key has expired, and that may have been meant to end access.
+
+    That is the case if the key expired before rotator adopted it, or if release 3 marked it as
+    temporary. rotator does not replace such a key unless the target sets `expires_in` or `ends`.
+    """
     served, settings = snapshot.ledger.served, snapshot.target.key
     if served is None or served.expires_at is None or served.expires_at > snapshot.earliest_now:
         return None
-    ended_before = not served.minted_by_us and served.expires_at <= snapshot.ledger.first_seen
-    prolonged = settings.expires_in is not None or settings.ends is not None
-    if prolonged or not (ended_before or served.temporary):
+    expired_before_adoption = (
+        not served.minted_by_us and served.expires_at <= snapshot.ledger.first_seen
+    )
+    has_expiry_settings = settings.expires_in is not None or settings.ends is not None
+    if has_expiry_settings or not (expired_before_adoption or served.temporary):
         return None
     detail = (
         f"It ended at {format_timestamp(served.expires_at)}. `rotator rotate {snapshot.target.name}` makes a new "
@@ -116,7 +130,7 @@ def check_access_expired(snapshot: Snapshot) -> Finding | None:
 
 
 def check_clock_skew(snapshot: Snapshot) -> Finding | None:
-    """This machine's clock and Vault's differ by more than five minutes."""
+    """Return a finding if the local clock and Vault's differ by more than five minutes."""
     if not snapshot.has_clock_skew():
         return None
     seconds = (snapshot.now - snapshot.vault_now).total_seconds()
@@ -124,21 +138,24 @@ def check_clock_skew(snapshot: Snapshot) -> Finding | None:
 
 
 def check_no_live_version(snapshot: Snapshot) -> Finding | None:
-    """The secret has no version that can be read, and somebody may bring one back."""
-    needed = not (snapshot.secret.live or snapshot.ledger.has_ended())
-    return Finding(Reason.NO_LIVE_VERSION) if needed else None
+    """Return a finding if the secret is deleted or missing, unless the target has ended.
+
+    An operator may restore a version that holds an old key, so old keys must keep working.
+    """
+    is_missing = not (snapshot.secret.live or snapshot.ledger.has_ended())
+    return Finding(Reason.NO_LIVE_VERSION) if is_missing else None
 
 
 def _get_next_retry_time(snapshot: Snapshot, failure: FailureRecord) -> datetime:
-    """Return until when a failure keeps its target waiting."""
+    """Return when the target may retry: after both its own backoff and any shared backoff."""
     listing = snapshot.listing
     if failure.reason is Reason.UNAUTHORISED and listing is not None and listing.is_fresh:
-        return snapshot.now  # OpenRouter accepts the management key again
+        return snapshot.now  # a fresh listing proves that the management key works again
     return max(failure.next_try, snapshot.shared_backoff_until or failure.next_try)
 
 
 def check_backoff(snapshot: Snapshot) -> Finding | None:
-    """The last attempt failed, and the next one waits its time."""
+    """Return a finding if the last attempt failed and its retry is not due yet."""
     failure = (
         snapshot.observed_ledger.ledger.failure
         if snapshot.observed_ledger.ledger is not None
@@ -150,58 +167,74 @@ def check_backoff(snapshot: Snapshot) -> Finding | None:
 
 
 def check_rotation_backoff(snapshot: Snapshot) -> Finding | None:
-    """The last attempt failed. A hook or a late guardrail only holds up old keys."""
+    """Return a finding if the target is backing off from a failure that delays rotations.
+
+    A failed hook or attachment repair delays only the removal of old keys.
+    """
     finding, failure = check_backoff(snapshot), snapshot.ledger.failure
-    harmless = (Reason.HOOK_FAILED, Reason.UNGUARDED)
-    return None if failure is not None and failure.reason in harmless else finding
+    ignored_reasons = (Reason.HOOK_FAILED, Reason.UNGUARDED)
+    return None if failure is not None and failure.reason in ignored_reasons else finding
 
 
 ATTACHMENT_REPAIR_PERIOD = timedelta(hours=2)
-"""What was published earlier without a guardrail was so by a release that knew none: an upgrade must not
-refuse calls that its application makes by now."""
+"""How long after a rotation the new key's attachments are compared with its predecessor's.
+
+A key that has lacked a guardrail for longer was published by a release that did not copy them.
+Attaching it during an upgrade could reject requests that the application has come to depend on.
+"""
 
 
 def check_missing_attachments(snapshot: Snapshot) -> Finding | None:
-    """The served key lacks something that the one before is attached to, or the configured guardrail."""
+    """Return a finding if the served key may lack an inherited attachment or a new guardrail.
+
+    A newly configured guardrail that has not failed to apply is expected, and needs no attention.
+    """
     served = snapshot.ledger.served
     if served is None or served.is_read_only or not snapshot.target.is_configured:
         return None
-    is_new = snapshot.vault_now - served.published_at < ATTACHMENT_REPAIR_PERIOD
-    compared, changed = served.claimed_at is not None and is_new, has_guardrail_changed(snapshot)
+    is_recent = snapshot.vault_now - served.published_at < ATTACHMENT_REPAIR_PERIOD
+    should_compare, guardrail_changed = (
+        served.claimed_at is not None and is_recent,
+        has_guardrail_changed(snapshot),
+    )
     if (
         not served.unguarded
-        and not changed
-        and not (compared and find_missing_attachments(snapshot))
+        and not guardrail_changed
+        and not (should_compare and find_missing_attachments(snapshot))
     ):
         return None
-    expected = changed and not served.unguarded and snapshot.ledger.failure is None
+    is_expected = guardrail_changed and not served.unguarded and snapshot.ledger.failure is None
     detail = (
-        "The configuration names another guardrail now." if changed else "rotator keeps trying."
+        "The configuration names another guardrail now."
+        if guardrail_changed
+        else "rotator keeps trying."
     )
-    return Finding(Reason.UNGUARDED, detail, served.hash, expected)
+    return Finding(Reason.UNGUARDED, detail, served.hash, is_expected)
 
 
-def compute_blocker_expiry(snapshot: Snapshot, stop: Finding) -> datetime | None:
-    """Return when what stops a target ends by itself, by the local clock, or None."""
+def compute_blocker_expiry(snapshot: Snapshot, blocker: Finding) -> datetime | None:
+    """Return the local time at which a finding stops blocking, or None if it has no set end."""
     failure, hold, served = snapshot.ledger.failure, snapshot.hold, snapshot.served
-    if stop.reason is Reason.BACKING_OFF and failure is not None:
+    if blocker.reason is Reason.BACKING_OFF and failure is not None:
         return _get_next_retry_time(snapshot, failure)
-    if stop.reason is Reason.HELD and hold is not None and hold.until is not None:
+    if blocker.reason is Reason.HELD and hold is not None and hold.until is not None:
         return snapshot.now + (hold.until - snapshot.earliest_now) + VAULT_CLOCK_RESOLUTION
-    if stop.reason in (Reason.SERVED_TWICE, Reason.CONTESTED) and served is not None:
-        needed = compute_renewal_time(snapshot.target, served)  # that waits for nobody
-        if needed is not None and needed > snapshot.vault_now:
-            return snapshot.now + (needed - snapshot.vault_now) + VAULT_CLOCK_RESOLUTION
+    if blocker.reason in (Reason.SERVED_TWICE, Reason.CONTESTED) and served is not None:
+        # Neither finding blocks the replacement of a key that is about to expire.
+        renewal_time = compute_renewal_time(snapshot.target, served)
+        if renewal_time is not None and renewal_time > snapshot.vault_now:
+            return snapshot.now + (renewal_time - snapshot.vault_now) + VAULT_CLOCK_RESOLUTION
     return None
 
 
 def check_too_many_invalid_keys(snapshot: Snapshot) -> Finding | None:
-    """With this target's served key, more are dead than is believable.
+    """Return a finding if more than `max_dead` served keys are invalid, counting this target's.
 
-    Keys that rotator had removed itself, and that somebody served again, are no wonder.
+    The caller has found this target's key to be invalid. That many invalid keys suggest a problem
+    with the account. A key that rotator itself removed, and that was then put back, is exempt.
     """
-    dead = snapshot.invalid_peer_key_count + 1
-    if dead <= snapshot.settings.max_dead or snapshot.serves_removed_key():
+    invalid_count = snapshot.invalid_peer_key_count + 1
+    if invalid_count <= snapshot.settings.max_dead or snapshot.serves_removed_key():
         return None
-    detail = f"{dead} are dead, and `daemon.max_dead` allows {snapshot.settings.max_dead}."
+    detail = f"{invalid_count} are dead, and `daemon.max_dead` allows {snapshot.settings.max_dead}."
     return Finding(Reason.TOO_MANY_DEAD, detail)

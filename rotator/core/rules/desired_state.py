@@ -1,7 +1,7 @@
-"""What a key should be: one answer, from all that ledgers, settings and people say of it.
+"""The desired state of a key, derived from ledgers, configuration and the operator's request.
 
-The planner carries out the difference between that and what OpenRouter shows. Whether it may do so now is
-another question: holds, windows, claims, clocks, and other targets that use the key.
+The planner acts on the difference between this state and what OpenRouter reports. Whether it may
+act now is decided separately, from holds, windows, claims, clocks and other users of the key.
 """
 
 from __future__ import annotations
@@ -23,74 +23,107 @@ _DEACTIVATION_REASON_BY_ACCESS = {
 
 
 def compute_desired_state(
-    snapshot: Snapshot, key: ServedKey | RetiringKey, used: IssuedKey | None = None
+    snapshot: Snapshot, key: ServedKey | RetiringKey, drain_reading: IssuedKey | None = None
 ) -> DesiredState:
-    """Return what a key of the target should be. An old one may go once a look shows it unused.
+    """Return whether one of the target's keys should be enabled, disabled, deleted or left alone.
 
-    If an old key leaked from another target, it is that one's to disable.
+    A retiring key that only another target's ledger marks as compromised follows its normal
+    retirement here, because that other target disables it.
+
+    Args:
+        drain_reading: a current lookup of a retiring key, which may prove that the key is unused.
     """
-    now, paused = snapshot.earliest_now, snapshot.ledger.paused or compute_deactivation(snapshot)
-    leaked, look = is_compromised(snapshot, key.hash), snapshot.find_lookup(key.hash)
+    now, deactivation = (
+        snapshot.earliest_now,
+        snapshot.ledger.paused or compute_deactivation(snapshot),
+    )
+    is_leaked, lookup = is_compromised(snapshot, key.hash), snapshot.find_lookup(key.hash)
     if isinstance(key, ServedKey):
         if key.is_read_only:
             return DesiredState(KeyState.UNCHANGED, None, Reason.BORROWED)
-        if paused:
-            return DesiredState(KeyState.DISABLED, now, paused.why)
-        if leaked:  # it is replaced, and then it is an old one
+        if deactivation:
+            return DesiredState(KeyState.DISABLED, now, deactivation.why)
+        if is_leaked:  # the key is replaced first, and then disabled as a retiring key
             return DesiredState(KeyState.UNCHANGED, None, Reason.PUT_BACK_COMPROMISED)
-        if look is None or look.key is None or not look.key.disabled:
+        if lookup is None or lookup.key is None or not lookup.key.disabled:
             return DesiredState(KeyState.ENABLED, now, Reason.STILL_SERVED)
         if key.disable_claimed:
             return DesiredState(KeyState.ENABLED, now, Reason.DISABLED_BY_US)
         return DesiredState(KeyState.UNCHANGED, None, Reason.DISABLED_BY_HAND)
-    back = snapshot.request.rollback if snapshot.request is not None else None
-    if not paused and back and back.key == key.hash and not (back.is_auto_selected and leaked):
-        return DesiredState(
-            KeyState.ENABLED, now, Reason.ROLLED_BACK
-        )  # who names a leaked key means it
+    rollback = snapshot.request.rollback if snapshot.request is not None else None
+    # A rollback may serve a leaked key only if the operator named that key.
+    if (
+        not deactivation
+        and rollback
+        and rollback.key == key.hash
+        and not (rollback.is_auto_selected and is_leaked)
+    ):
+        return DesiredState(KeyState.ENABLED, now, Reason.ROLLED_BACK)
+    # `disabled_at` alone is not trusted, because the key may have been enabled again since.
     if key.disabled_at is None or key.enabled_by_hand or snapshot.is_key_valid(key.hash):
-        if paused and paused.why is not Reason.OVER_LIMIT:
-            return DesiredState(KeyState.DISABLED, now, paused.why)
+        if deactivation and deactivation.why is not Reason.OVER_LIMIT:
+            return DesiredState(KeyState.DISABLED, now, deactivation.why)
         if key.compromised and key.removal is not RemovalMode.NEVER:
             return DesiredState(KeyState.DISABLED, now, Reason.COMPROMISED)
-    return compute_stage_with_peers(snapshot, key, used)
+    return compute_stage_with_peers(snapshot, key, drain_reading)
 
 
 def can_reenable_key(snapshot: Snapshot, key: str) -> bool:
-    """Tell whether a key that its target serves, and that rotator itself disabled, may work again."""
-    paused = snapshot.ledger.paused or compute_deactivation(snapshot)
-    return paused is None and not is_compromised(snapshot, key)
+    """Return whether rotator may undo its disable of a key that turned out to be served.
+
+    It may unless the target is deactivated or the key is compromised.
+    """
+    deactivation = snapshot.ledger.paused or compute_deactivation(snapshot)
+    return deactivation is None and not is_compromised(snapshot, key)
 
 
 def is_compromised(snapshot: Snapshot, key: str) -> bool:
-    """Tell whether anybody says that a key leaked: a ledger, or an operator whose word it lacks yet."""
-    ledger, demand = snapshot.observed_ledger.ledger, snapshot.request
-    said = [each for each in (ledger.list_tracked_keys() if ledger else ()) if each.hash == key]
-    said += [each.key for each in snapshot.peer_entries.get(key, ())]
-    if any(each.compromised for each in said):
+    """Return whether the key with this hash is compromised.
+
+    It is if this target's ledger or a peer's marks it, or if the operator's emergency request
+    covers it. A request for the whole target covers every key until the rotation is done.
+    """
+    ledger, request = snapshot.observed_ledger.ledger, snapshot.request
+    records = [
+        record for record in (ledger.list_tracked_keys() if ledger else ()) if record.hash == key
+    ]
+    records += [peer.key for peer in snapshot.peer_entries.get(key, ())]
+    if any(record.compromised for record in records):
         return True
-    if demand is None or not demand.compromised or ledger is None:
+    if request is None or not request.compromised or ledger is None:
         return False
-    if demand.single_key:
-        return demand.baseline is not None and demand.baseline.served_hash == key
-    return not demand.is_rotation_done(ledger)
+    if request.single_key:
+        return request.baseline is not None and request.baseline.served_hash == key
+    return not request.is_rotation_done(ledger)
 
 
 def compute_deactivation(snapshot: Snapshot) -> Deactivation | None:
-    """Return why no key of the target may work now, and since when; None if they may."""
-    before, access = snapshot.ledger.paused, snapshot.access
+    """Return the deactivation that the ledger should record now, or None if the target is active.
+
+    In order of precedence, the cause is the target's access state, a manual suspension, or an
+    exhausted limit. A manual suspension is written to the ledger before the customer list, so it
+    applies until the list agrees. A locked suspension applies until an operator lifts it, and also
+    to the same customer's targets in other groups that use the same field.
+    """
+    recorded, access = snapshot.ledger.paused, snapshot.access
+    # Keep the record if the target has no settings any more, or if a newer release gave a reason
+    # that this release does not know. In both cases, it is unknown when the deactivation ends.
     if not snapshot.target.is_configured or (
-        before is not None and before.why is Reason.LEDGER_NEWER
+        recorded is not None and recorded.why is Reason.LEDGER_NEWER
     ):
-        return before  # only the newer rotator knows when that ends
-    locks = (each.paused for each in snapshot.sibling_ledgers if each.paused and each.paused.locked)
-    by_hand = next(locks, before if before and before.by else None)
-    if by_hand and not by_hand.locked and access is not AccessState.ACTIVE:
-        by_hand = None  # the settings say the same by now
-    why = _DEACTIVATION_REASON_BY_ACCESS.get(access) or (Reason.SUSPENDED if by_hand else None)
-    if why is None and should_deactivate_for_limit(snapshot):
-        why = Reason.OVER_LIMIT
-    if why is None:
+        return recorded
+    locks = (
+        sibling.paused
+        for sibling in snapshot.sibling_ledgers
+        if sibling.paused and sibling.paused.locked
+    )
+    manual = next(locks, recorded if recorded and recorded.by else None)
+    if manual and not manual.locked and access is not AccessState.ACTIVE:
+        manual = None  # the customer list has caught up, and decides from now on
+    reason = _DEACTIVATION_REASON_BY_ACCESS.get(access) or (Reason.SUSPENDED if manual else None)
+    if reason is None and should_deactivate_for_limit(snapshot):
+        reason = Reason.OVER_LIMIT
+    if reason is None:
         return None
-    at = before.at if before is not None and before.why is why else snapshot.latest_now
-    return replace(by_hand, why=why, at=at) if by_hand else Deactivation(why, at)
+    since = recorded.at if recorded is not None and recorded.why is reason else snapshot.latest_now
+    return replace(manual, why=reason, at=since) if manual else Deactivation(reason, since)

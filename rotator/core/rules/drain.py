@@ -1,7 +1,11 @@
-"""Where an old key is: in its grace, watched until it is unused, off for a while, or gone.
+"""The stages of a retiring key, and the drain check that decides whether it is still in use.
 
-`compute_stage` answers both "where is it" and "what may be done with it now", for the planner and for
-what people are shown alike.
+After its grace period, a key *drains*: rotator looks it up from time to time until it is unused,
+and then disables it. After the quarantine, the key is deleted. A key that is still in use at the
+drain deadline is reported as blocked, or disabled anyway if the policy says so.
+
+`compute_stage` returns both the stage and the step that is due, so that the planner and the status
+output cannot disagree.
 """
 
 from __future__ import annotations
@@ -24,9 +28,10 @@ from rotator.core.target import DeadlineAction, DrainEvidence
 
 
 class RetirementStage(StrEnum):
-    """Where a retiring key is.
+    """The stage of a retiring key.
 
-    The stages in which something may be done now are LOOK, DISABLE and DELETE.
+    A step is due in `LOOK` (a lookup for the drain check), `DISABLE` and `DELETE`. The key waits
+    for a time in `GRACE`, `DRAIN` and `QUARANTINE`. The other stages need an operator's attention.
     """
 
     GRACE = "grace"
@@ -41,7 +46,7 @@ class RetirementStage(StrEnum):
 
 
 class KeyState(StrEnum):
-    """What a key should be. One that is left alone stays on, or off, as it is."""
+    """The state that a key should have at OpenRouter. `UNCHANGED` leaves the key as it is."""
 
     ENABLED = "on"
     DISABLED = "off"
@@ -51,12 +56,13 @@ class KeyState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DesiredState:
-    """What a key should be.
+    """The state that a key should have, and when the next step towards it is due.
 
     Attributes:
-        state: what.
-        until: when the next thing can be done for that, or None if it takes a person.
-        why: what allows or prevents it.
+        state: the desired state.
+        until: when the next step is due, or None if no step is scheduled. For a retiring key that
+            is `UNCHANGED`, the step is a lookup.
+        why: the reason for the state, or for the wait.
     """
 
     state: KeyState
@@ -64,26 +70,27 @@ class DesiredState:
     why: Reason
 
     def is_due(self, now: datetime) -> bool:
+        """Return whether the next step is scheduled and its time has come."""
         return self.until is not None and self.until <= now
 
 
 @dataclass(frozen=True, slots=True)
 class RetirementProgress(DesiredState):
-    """What an old key should be, and where it is on its way there."""
+    """The desired state of a retiring key, together with its stage."""
 
     stage: RetirementStage
 
 
 def compute_stage(
-    entry: RetiringKey, policy: RetirementPolicy, now: datetime, look: IssuedKey | None = None
+    entry: RetiringKey, policy: RetirementPolicy, now: datetime, lookup: IssuedKey | None = None
 ) -> RetirementProgress:
-    """Return where a retiring key is.
+    """Return a retiring key's stage and next step according to one ledger.
 
     Args:
-        entry: what the ledger says of it.
-        policy: the durations in force.
-        now: the time by which waits are judged.
-        look: what OpenRouter says of it in this pass, or None if it was not asked.
+        entry: the key's record in that ledger.
+        now: the time that decides whether waits are over.
+        lookup: the key as OpenRouter reports it in this reconcile, or None. Only a lookup can move
+            a draining key to `DISABLE`.
     """
     if entry.removal is RemovalMode.NEVER:
         return RetirementProgress(
@@ -103,15 +110,14 @@ def compute_stage(
             KeyState.UNCHANGED, None, Reason.SECRET_RECREATED, RetirementStage.BLOCKED
         )
     if now < grace_ends:
-        if now >= entry.get_drain_deadline(
-            policy
-        ):  # the grace period was restarted, and is still honoured
+        # A restarted grace period can outlast the deadline. It is still honored, but reported.
+        if now >= entry.get_drain_deadline(policy):
             return RetirementProgress(
                 KeyState.UNCHANGED, grace_ends, Reason.BLOCKED, RetirementStage.BLOCKED
             )
         return RetirementProgress(KeyState.UNCHANGED, grace_ends, entry.why, RetirementStage.GRACE)
-    if look is not None:
-        return _compute_stage_from_lookup(entry, look, policy, now)
+    if lookup is not None:
+        return _compute_stage_from_lookup(entry, lookup, policy, now)
     if entry.looked_at is None or entry.looked_at < grace_ends:
         return RetirementProgress(KeyState.UNCHANGED, now, entry.why, RetirementStage.LOOK)
     return _compute_stage_between_lookups(entry, policy, now)
@@ -120,35 +126,41 @@ def compute_stage(
 def _compute_stage_when_disabled(
     entry: RetiringKey, disabled_at: datetime, policy: RetirementPolicy, now: datetime
 ) -> RetirementProgress:
+    """Return the stage of a key that was disabled: quarantined, due for deletion, or re-enabled."""
     if entry.enabled_by_hand:
         return RetirementProgress(
             KeyState.UNCHANGED, None, Reason.ENABLED_BY_HAND, RetirementStage.ENABLED_BY_HAND
         )
-    ends = max(disabled_at, entry.since) + policy.quarantine
-    if entry.never_served or now >= ends:
+    # `since` is later if the key may have been served after its disable. That restarts the wait.
+    quarantine_ends = max(disabled_at, entry.since) + policy.quarantine
+    if entry.never_served or now >= quarantine_ends:
         return RetirementProgress(
             KeyState.DELETED, now, Reason.QUARANTINE_OVER, RetirementStage.DELETE
         )
-    return RetirementProgress(KeyState.DELETED, ends, entry.why, RetirementStage.QUARANTINE)
+    return RetirementProgress(
+        KeyState.DELETED, quarantine_ends, entry.why, RetirementStage.QUARANTINE
+    )
 
 
 def _compute_stage_from_lookup(
-    entry: RetiringKey, look: IssuedKey, policy: RetirementPolicy, now: datetime
+    entry: RetiringKey, lookup: IssuedKey, policy: RetirementPolicy, now: datetime
 ) -> RetirementProgress:
-    if look.disabled or is_drained(entry, look, policy, now):
+    """Return the stage of a key after its grace period, given a current lookup of it."""
+    if lookup.disabled or is_drained(entry, lookup, policy, now):
         return RetirementProgress(KeyState.DISABLED, now, Reason.DRAINED, RetirementStage.DISABLE)
     deadline = entry.get_drain_deadline(policy)
     if now < deadline:
         return RetirementProgress(
             KeyState.UNCHANGED, deadline, Reason.STILL_USED, RetirementStage.DRAIN
         )
+    # An adopted key may have users that never read the secret, so it is never disabled by force.
     if policy.then is DeadlineAction.DISABLE and entry.minted_by_us:
         return RetirementProgress(KeyState.DISABLED, now, Reason.DEADLINE, RetirementStage.DISABLE)
-    read = replace(apply_reading(entry, look, policy, now), looked_at=now)
-    if _is_only_awaiting_reading(read, policy):
-        again = compute_next_lookup_time(read, policy)
+    updated = replace(apply_reading(entry, lookup, policy, now), looked_at=now)
+    if _is_only_awaiting_reading(updated, policy):
+        next_lookup = compute_next_lookup_time(updated, policy)
         return RetirementProgress(
-            KeyState.UNCHANGED, again, Reason.STILL_USED, RetirementStage.DRAIN
+            KeyState.UNCHANGED, next_lookup, Reason.STILL_USED, RetirementStage.DRAIN
         )
     return RetirementProgress(KeyState.UNCHANGED, None, Reason.BLOCKED, RetirementStage.BLOCKED)
 
@@ -156,51 +168,57 @@ def _compute_stage_from_lookup(
 def _compute_stage_between_lookups(
     entry: RetiringKey, policy: RetirementPolicy, now: datetime
 ) -> RetirementProgress:
+    """Return the stage of a draining key from its recorded lookup, and when the next one is due."""
     deadline = entry.get_drain_deadline(policy)
-    again = compute_next_lookup_time(entry, policy)
+    next_lookup = compute_next_lookup_time(entry, policy)
     if policy.then is DeadlineAction.DISABLE and entry.minted_by_us:
-        again = min(again, deadline) if now <= deadline else now
-    if now >= again:
+        next_lookup = min(next_lookup, deadline) if now <= deadline else now
+    if now >= next_lookup:
         return RetirementProgress(KeyState.UNCHANGED, now, Reason.STILL_USED, RetirementStage.LOOK)
     if now < deadline or _is_only_awaiting_reading(entry, policy):
         return RetirementProgress(
-            KeyState.UNCHANGED, again, Reason.STILL_USED, RetirementStage.DRAIN
+            KeyState.UNCHANGED, next_lookup, Reason.STILL_USED, RetirementStage.DRAIN
         )
-    return RetirementProgress(KeyState.UNCHANGED, again, Reason.BLOCKED, RetirementStage.BLOCKED)
+    return RetirementProgress(
+        KeyState.UNCHANGED, next_lookup, Reason.BLOCKED, RetirementStage.BLOCKED
+    )
 
 
 def _is_only_awaiting_reading(entry: RetiringKey, policy: RetirementPolicy) -> bool:
     """Return whether no use after the grace period is known, and only a second reading is missing.
 
-    Such a key is not blocked, even after its deadline: a monthly cron job cannot read it any sooner.
+    Such a key is not blocked even after its deadline, because a monthly cron job, for example,
+    cannot take the second reading any sooner.
     """
-    quiet_at, used_at = compute_spending_drained_time(entry, policy), entry.last_used_at
-    if quiet_at is None or used_at is None or entry.looked_at is None or entry.first_since:
+    drained_at, used_at = compute_spending_drained_time(entry, policy), entry.last_used_at
+    if drained_at is None or used_at is None or entry.looked_at is None or entry.first_since:
         return False
-    return entry.looked_at < quiet_at and used_at <= entry.since + policy.grace
+    return entry.looked_at < drained_at and used_at <= entry.since + policy.grace
 
 
 def compute_next_lookup_time(entry: RetiringKey, policy: RetirementPolicy) -> datetime:
-    """Return when the key can be quiet at the earliest, or else half of ``quiet_for`` from the last look.
+    """Return when to look up a draining key again. The key must have a recorded lookup.
 
-    The caller has made sure that the key was looked at before.
+    That is the earliest time at which the key could count as unused. If the record gives no such
+    time, it is half of ``quiet_for`` after the last lookup.
     """
     assert entry.looked_at is not None
     soonest = entry.looked_at + policy.quiet_for / 2
-    quiet_at = compute_spending_drained_time(entry, policy)
-    if entry.usage and quiet_at is not None and quiet_at > entry.looked_at:
-        soonest = quiet_at
-    seen = [
-        at
-        for at in (entry.last_used_at, _get_spending_evidence_start(entry, policy))
-        if at is not None
+    drained_at = compute_spending_drained_time(entry, policy)
+    if entry.usage and drained_at is not None and drained_at > entry.looked_at:
+        soonest = drained_at
+    idle_starts = [
+        start
+        for start in (entry.last_used_at, _get_spending_evidence_start(entry, policy))
+        if start is not None
     ]
-    if not seen:
+    if not idle_starts:
         return soonest
-    # A use in the future is a clock's mistake, and must not put the next look off for years.
+    # `looked_at` bounds a last use that a wrong clock put in the future, which could otherwise
+    # postpone the next lookup for years.
     return max(
         soonest,
-        min(*seen, entry.looked_at)
+        min(*idle_starts, entry.looked_at)
         + _get_required_idle_duration(entry, entry.last_used_at, policy),
     )
 
@@ -208,40 +226,44 @@ def compute_next_lookup_time(entry: RetiringKey, policy: RetirementPolicy) -> da
 def _get_required_idle_duration(
     entry: RetiringKey, last_used_at: datetime | None, policy: RetirementPolicy
 ) -> timedelta:
-    """Return how long a key must be without use before it counts as unused."""
+    """Return how long a key must be idle to count as unused; longer after use while retiring."""
     if last_used_at is None or last_used_at <= entry.since:
         return policy.quiet_for
     return get_idle_duration_after_late_use(policy)
 
 
 def is_drained(
-    entry: RetiringKey, look: IssuedKey, policy: RetirementPolicy, now: datetime
+    entry: RetiringKey, lookup: IssuedKey, policy: RetirementPolicy, now: datetime
 ) -> bool:
     """Return whether a lookup proves that the key is no longer used.
 
-    An expiry is proof, because there can be no use after it. Any other key must have stopped spending.
-    That alone proves nothing for free models, so it is enough only if the policy accepts it. Otherwise
-    the last use must be old enough too. A missing last use proves nothing, unless OpenRouter says that
-    a key that rotator made was never used: uses before the end of 2025 were not recorded.
+    A key that expired at least ``quiet_for`` ago is unused. Any other key must have stopped
+    spending, and one of the following must also hold:
+
+    * Its last use is long enough ago.
+    * rotator created it, and OpenRouter says that it was never used. For other keys, a missing last
+      use proves nothing, because OpenRouter recorded no uses before the end of 2025.
+    * The policy accepts unchanged spending alone as proof. By default it does not, because requests
+      to free models cost nothing.
     """
-    if look.expires_at is not None and now - look.expires_at >= policy.quiet_for:
+    if lookup.expires_at is not None and now - lookup.expires_at >= policy.quiet_for:
         return True
-    read = apply_reading(entry, look, policy, now)
-    quiet_at = compute_spending_drained_time(read, policy)
+    updated = apply_reading(entry, lookup, policy, now)
+    drained_at = compute_spending_drained_time(updated, policy)
     # Every key starts at zero, so a total of zero needs no earlier reading.
-    if look.usage != 0 and (quiet_at is None or now < quiet_at):
+    if lookup.usage != 0 and (drained_at is None or now < drained_at):
         return False
-    silence = _get_required_idle_duration(entry, look.last_used_at, policy)
-    if look.last_used_at is not None and now - look.last_used_at >= silence:
+    required_idle = _get_required_idle_duration(entry, lookup.last_used_at, policy)
+    if lookup.last_used_at is not None and now - lookup.last_used_at >= required_idle:
         return True
     if (
-        look.never_used
+        lookup.never_used
         and entry.minted_by_us
         and now - entry.since >= policy.grace + policy.quiet_for
     ):
         return True
-    since = _get_spending_evidence_start(read, policy)
-    return since is not None and now - since >= silence
+    unchanged_since = _get_spending_evidence_start(updated, policy)
+    return unchanged_since is not None and now - unchanged_since >= required_idle
 
 
 def _get_spending_evidence_start(entry: RetiringKey, policy: RetirementPolicy) -> datetime | None:
@@ -254,39 +276,48 @@ def _get_spending_evidence_start(entry: RetiringKey, policy: RetirementPolicy) -
 
 
 def get_retirement_policy(snapshot: Snapshot) -> RetirementPolicy:
-    """Return the durations in force: configured ones, else those last remembered."""
+    """Return the configured retirement policy, or the ledger's copy for an unconfigured target."""
     if snapshot.target.is_configured:
         return RetirementPolicy.from_policy(snapshot.target.policy)
     return snapshot.ledger.policy
 
 
 def compute_stage_with_peers(
-    snapshot: Snapshot, entry: RetiringKey, look: IssuedKey | None = None
+    snapshot: Snapshot, entry: RetiringKey, lookup: IssuedKey | None = None
 ) -> RetirementProgress:
-    """Return where an old key is, by the most patient of all ledgers that know it.
+    """Return a retiring key's stage according to whichever ledger requires the longest wait.
 
-    Another target may have served the key until just now, or have disabled it just now.
+    Another target may have stopped serving the key or disabled it more recently, or may have a
+    longer grace period or quarantine. A peer's record counts only if it agrees on whether the key
+    is disabled, and it never delays an immediate disable.
     """
-    safe = snapshot.earliest_now
-    stages = [compute_stage(entry, get_retirement_policy(snapshot), safe, look)]
-    off, patient = entry.disabled_at is not None, entry.removal is RemovalMode.AFTER_GRACE
-    for word in snapshot.peer_entries.get(entry.hash, ()):
-        key = word.key
-        if not isinstance(key, RetiringKey) or (key.disabled_at is not None) is not off:
+    now = snapshot.earliest_now
+    stages = [compute_stage(entry, get_retirement_policy(snapshot), now, lookup)]
+    is_disabled, has_grace = entry.disabled_at is not None, entry.removal is RemovalMode.AFTER_GRACE
+    for peer in snapshot.peer_entries.get(entry.hash, ()):
+        peer_key = peer.key
+        if (
+            not isinstance(peer_key, RetiringKey)
+            or (peer_key.disabled_at is not None) is not is_disabled
+        ):
             continue
-        if off or (patient and key.removal is RemovalMode.AFTER_GRACE):
-            theirs = replace(
+        if is_disabled or (has_grace and peer_key.removal is RemovalMode.AFTER_GRACE):
+            with_peer_times = replace(
                 entry,
-                since=key.since,
-                first_since=key.first_since,
-                secret_recreated=key.secret_recreated,
-                disabled_at=key.disabled_at,
+                since=peer_key.since,
+                first_since=peer_key.first_since,
+                secret_recreated=peer_key.secret_recreated,
+                disabled_at=peer_key.disabled_at,
             )
-            stages.append(compute_stage(theirs, word.policy, safe, look))
+            stages.append(compute_stage(with_peer_times, peer.policy, now, lookup))
     return max(stages, key=_wait_order)
 
 
-def _wait_order(place: RetirementProgress) -> tuple[bool, bool, float]:
-    """Order stages: what may be done now, what waits, the longer the later, and what waits for a person."""
-    acts = place.stage in (RetirementStage.LOOK, RetirementStage.DISABLE, RetirementStage.DELETE)
-    return not acts, place.until is None, place.until.timestamp() if place.until else 0.0
+def _wait_order(progress: RetirementProgress) -> tuple[bool, bool, float]:
+    """Return a sort key: due steps first, then waits by their end, then waits for an operator."""
+    is_due = progress.stage in (
+        RetirementStage.LOOK,
+        RetirementStage.DISABLE,
+        RetirementStage.DELETE,
+    )
+    return not is_due, progress.until is None, progress.until.timestamp() if progress.until else 0.0

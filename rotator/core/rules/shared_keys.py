@@ -1,4 +1,4 @@
-"""A key is in use while another field in Vault holds it, also one that the configuration does not name."""
+"""Shared keys: a key counts as in use while any other field holds it, configured or not."""
 
 from __future__ import annotations
 
@@ -10,32 +10,38 @@ from rotator.core.reasons import Reason
 
 
 def check_key_used_elsewhere(snapshot: Snapshot, key: TrackedKey) -> Finding | None:
-    """Say which other fields hold a key, and which could not be read; None if it is the target's alone.
+    """Return a finding if another field holds the key, or held it and cannot be read now.
 
-    A key that leaked waits only for targets that can be given another one.
+    For a compromised key, only configured targets count, because rotator can give them a new key.
     """
-    names = sorted(snapshot.served_by_peers.get(key.hash, ()))
-    fields = () if key.compromised else snapshot.unmanaged_refs.get(key.hash, ())
+    peers = sorted(snapshot.served_by_peers.get(key.hash, ()))
+    unmanaged = () if key.compromised else snapshot.unmanaged_refs.get(key.hash, ())
     advice = []
-    if names:
-        advice.append(f"Give {', '.join(names)} another one: `rotator rotate {' '.join(names)}`.")
-    for each in fields:
-        what = f"{each.secret}, which is not in this configuration,"
-        if each.read_error:
-            advice.append(f"{what} held it, and cannot be read: {each.read_error}.")
+    if peers:
+        advice.append(f"Give {', '.join(peers)} another one: `rotator rotate {' '.join(peers)}`.")
+    for ref in unmanaged:
+        field = f"{ref.secret}, which is not in this configuration,"
+        if ref.read_error:
+            advice.append(f"{field} held it, and cannot be read: {ref.read_error}.")
         else:
-            how = "`rotator rotate NAME`, with a configuration that has its `[[target]]`"
-            advice.append(f"{what} holds it: give it another key ({how}), or remove the field.")
+            rotate_hint = "`rotator rotate NAME`, with a configuration that has its `[[target]]`"
+            advice.append(
+                f"{field} holds it: give it another key ({rotate_hint}), or remove the field."
+            )
     return Finding(Reason.STILL_SERVED, " ".join(advice), key.hash) if advice else None
 
 
 def plan_record_other_refs(snapshot: Snapshot) -> Plan | None:
-    """Plan to remember which other fields hold the target's keys: they may leave the configuration."""
+    """Plan to record in the ledger which other fields hold one of the target's keys.
+
+    If such a field is later removed from the configuration, this record is how rotator still knows
+    to read it before disabling the key. An emergency does not wait for this.
+    """
     if not snapshot.may_read_values or (snapshot.request and snapshot.request.compromised):
         return None
     for key in snapshot.ledger.list_tracked_keys():
-        found = snapshot.known_refs.get(key.hash, frozenset()).difference(key.elsewhere)
-        if found and len(key.elsewhere) < MAX_OTHER_REFS:
-            fields = (*key.elsewhere, *sorted(found, key=str))[:MAX_OTHER_REFS]
-            return Plan(Reason.STILL_SERVED, UpdateLedger(edits.RecordOtherRefs(key.hash, fields)))
+        unrecorded = snapshot.known_refs.get(key.hash, frozenset()).difference(key.elsewhere)
+        if unrecorded and len(key.elsewhere) < MAX_OTHER_REFS:
+            refs = (*key.elsewhere, *sorted(unrecorded, key=str))[:MAX_OTHER_REFS]
+            return Plan(Reason.STILL_SERVED, UpdateLedger(edits.RecordOtherRefs(key.hash, refs)))
     return None

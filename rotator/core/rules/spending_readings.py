@@ -4,8 +4,8 @@ OpenRouter does not document which requests update `last_used_at`, or how soon, 
 compares the key's total spending between readings. The ledger entry holds the latest reading:
 
 * `usage` is the total, and `looked_at` is when it was read;
-* `quiet_since` is the first reading that showed this total. If it is None, the total was read before
-  the current grace period began, normally by the rotation itself;
+* `quiet_since` is the time of the first reading that showed this total. If it is None, the total
+  was read before the current grace period began, normally by the rotation itself;
 * `last_used_at` is the later of OpenRouter's value and the latest use that growth has proved.
 
 Earlier releases use these fields in a compatible way, so they can share a ledger with this one.
@@ -25,25 +25,27 @@ MAX_BILLING_DELAY = timedelta(minutes=15)
 
 
 def _get_billing_delay(policy: RetirementPolicy) -> timedelta:
+    """Return how late a request's cost is assumed to appear, which is at most ``quiet_for``."""
     return min(MAX_BILLING_DELAY, policy.quiet_for)
 
 
 def get_idle_duration_after_late_use(policy: RetirementPolicy) -> timedelta:
     """Return how long a key must be idle if it was used after its successor was published.
 
-    The application still has the key, for example a nightly job that reads it once. The wait is capped
-    so that an application that switches keys within the grace period never reaches the deadline.
+    Such a use shows that an application still has the key, for example a nightly job that read it
+    once. The wait is capped, so that an application that switches keys within the grace period
+    never makes the key reach the drain deadline.
     """
     return min(policy.grace + policy.quiet_for, policy.deadline)
 
 
 def has_spending_grown(entry: RetiringKey, key: IssuedKey) -> bool:
-    """Return whether a key has spent more than its recorded reading says."""
+    """Return whether a key has spent more than its recorded reading."""
     return entry.usage is not None and key.usage is not None and key.usage > entry.usage
 
 
 def get_spending_unchanged_time(entry: RetiringKey) -> datetime | None:
-    """Return since when the key's spending is known to be the recorded total, or None without a reading."""
+    """Return since when the key's spending has been the recorded total; None without a reading."""
     if entry.usage is None:
         return None
     return entry.quiet_since or max(entry.since, entry.looked_at or entry.since)
@@ -52,7 +54,7 @@ def get_spending_unchanged_time(entry: RetiringKey) -> datetime | None:
 def apply_reading(
     entry: RetiringKey, key: IssuedKey, policy: RetirementPolicy, now: datetime
 ) -> RetiringKey:
-    """Return the entry with a new reading. The caller sets `looked_at`."""
+    """Return the entry with the key's current spending and last use. Callers set `looked_at`."""
     quiet_since = get_spending_unchanged_time(entry) if key.usage == entry.usage else now
     return replace(
         entry,
@@ -65,6 +67,7 @@ def apply_reading(
 def _find_last_known_use(
     entry: RetiringKey, key: IssuedKey, policy: RetirementPolicy, now: datetime
 ) -> datetime | None:
+    """Return the latest use that OpenRouter reports, the ledger records or spending proves."""
     uses = [key.last_used_at]
     if entry.last_used_at is not None and entry.last_used_at <= now:  # else a clock was wrong
         uses.append(entry.last_used_at)
@@ -76,7 +79,7 @@ def _find_last_known_use(
 
 
 def compute_spending_drained_time(entry: RetiringKey, policy: RetirementPolicy) -> datetime | None:
-    """Return from when an equal reading shows that the key spends nothing, or None without a reading.
+    """Return from when an unchanged total proves that spending has stopped, or None if unread.
 
     A total that was first read well after the publication may include use after the publication,
     whether or not an earlier reading exists, so it needs the same wait as a late `last_used_at`.
@@ -98,22 +101,23 @@ def compute_baseline_reading_time(
     was taken, would come too late, or is pointless because the key has never spent anything.
     """
     window = _get_billing_delay(policy)
-    due = entry.since + window * 2 / 3  # leaves a busy daemon some time
+    due = entry.since + window * 2 / 3  # leaves a busy daemon time to act within the window
     taken = entry.looked_at is not None and entry.looked_at >= due
     too_late = now > entry.since + window or due >= entry.since + policy.grace
     return None if taken or too_late or not entry.usage else due
 
 
 def apply_first_reading(snapshot: Snapshot, before: Ledger, after: Ledger) -> Ledger:
-    """Record what the served key had spent, if a change retires it.
+    """Return the edited ledger `after`, with the spending of a served key that the edit retired.
 
-    A rotation has just looked the key up, so this reading costs no call, and a cron job has it too.
+    A rotation has just looked the key up, so this first reading needs no extra request, and it is
+    also available to a cron job that exits right after the rotation.
     """
     entry = after.find_retiring_key(before.served.hash) if before.served is not None else None
-    look = snapshot.find_lookup(entry.hash) if entry is not None else None
-    if entry is None or look is None or look.key is None:
+    lookup = snapshot.find_lookup(entry.hash) if entry is not None else None
+    if entry is None or lookup is None or lookup.key is None:
         return after
     was_read_before_grace = snapshot.vault_now <= entry.since + VAULT_CLOCK_RESOLUTION
     if entry.removal is not RemovalMode.AFTER_GRACE or not was_read_before_grace:
         return after
-    return after.with_retiring_key(replace(entry, usage=look.key.usage))
+    return after.with_retiring_key(replace(entry, usage=lookup.key.usage))
