@@ -1,1 +1,1 @@
-"""Real processes, ended and cut off at random while consumers call; the promises are then checked."""
+"""Chaos tests: real processes are killed and partitioned while consumers use their keys."""

@@ -1,4 +1,4 @@
-"""``python -m tests.chaos MINUTES MODE SEED``: kill the real thing, and check every promise."""
+"""``python -m tests.chaos MINUTES MODE SEED``: do a chaos run and check every invariant."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.chaos.run import Wanted, chaos
+from tests.chaos.run import ChaosOptions, run_chaos
 from tests.compatibility.history import COMMITS, HistoryMissingError, Release, unpack
 from tests.support.programs import find_program
 
 MODES = ("single", "raft", "releases")
-"""One Vault that is restarted, three whose leader is killed, or each release with today's program."""
+"""One Vault that is restarted, three whose leader is killed, or earlier releases running too."""
 
 
 def main(arguments: list[str]) -> int:
-    """Run, print figures and broken promises; 0 where there are none of these."""
+    """Do the runs of a mode, and return 0 if no invariant was violated."""
     minutes = float(arguments[0]) if arguments else 5.0
     mode = arguments[1] if len(arguments) > 1 else MODES[0]
     seed = int(arguments[2]) if len(arguments) > 2 else random.randrange(1_000_000)
@@ -25,11 +25,11 @@ def main(arguments: list[str]) -> int:
     if mode not in MODES:
         print(f"MODE is one of {', '.join(MODES)}")
         return 2
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that all processes are ended
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that cleanup stops all processes
     print(f"seed {seed}: make chaos MINUTES={minutes:g} MODE={mode} SEED={seed}", flush=True)
     if mode != "releases":
-        return run(Wanted(seconds=minutes * 60, seed=seed, raft=mode == "raft"), vault)
-    broken = 0
+        return run(ChaosOptions(seconds=minutes * 60, seed=seed, raft=mode == "raft"), vault)
+    exit_code = 0
     for number in COMMITS:
         print(f"\nrelease {number}", flush=True)
         with tempfile.TemporaryDirectory() as folder:
@@ -38,21 +38,23 @@ def main(arguments: list[str]) -> int:
             except HistoryMissingError as error:
                 print(error)
                 return 2
-            broken |= run(Wanted(minutes * 60 / len(COMMITS), seed, release=release), vault)
-    return broken
+            exit_code |= run(
+                ChaosOptions(minutes * 60 / len(COMMITS), seed, release=release), vault
+            )
+    return exit_code
 
 
-def run(wanted: Wanted, vault: Path) -> int:
-    """Print what came of one run; 0 if every promise was kept."""
+def run(options: ChaosOptions, vault: Path) -> int:
+    """Do one run, print its statistics and violations, and return 0 if there are no violations."""
     folder = Path(tempfile.mkdtemp(prefix="rotator-chaos-"))
-    outcome = chaos(wanted, vault, folder, lambda line: print(line, flush=True))
+    outcome = run_chaos(options, vault, folder, lambda line: print(line, flush=True))
     print(f"\n{outcome.table()}\n")
     for problem in outcome.problems:
-        print(f"BROKEN: {problem}")
+        print(f"VIOLATED: {problem}")
     if outcome.problems:
         print(f"the evidence is in {folder}")
         return 1
-    print("every promise was kept")
+    print("all invariants hold")
     return 0
 
 

@@ -1,7 +1,7 @@
-"""The consumers in a process of their own, so that nothing that the chaos does slows them down.
+"""Consumers in a separate process, so that the work of the chaos harness does not slow them down.
 
-``python -m tests.chaos.consumers`` reads its orders from the first line of standard input, prints
-what was seen as a JSON line every second, and ends with standard input.
+``python -m tests.chaos.consumers`` reads its options from the first line of standard input, prints
+a report as a JSON line every second, and exits when standard input is closed.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from typing import Any, Self
 from sandbox.consumers import ConsumerFleet, ConsumerTarget, Report
 
 READ_TIMEOUT = 1.0
-"""Seconds for a read of Vault; a consumer that waits makes no calls, and its key looks quiet."""
+"""The timeout for Vault reads. A waiting consumer makes no calls, so its key would look idle."""
 
 
 @dataclass(frozen=True, slots=True)
-class Orders:
-    """What the consumers are to do; the fields are those of `ConsumerFleet`."""
+class ConsumerOptions:
+    """The consumers' options. The fields are the parameters of `ConsumerFleet`."""
 
     targets: tuple[ConsumerTarget, ...]
     openrouter_url: str
@@ -30,17 +30,19 @@ class Orders:
     rate: float
     cache_for: float
 
-    def text(self) -> str:
-        targets = [[each.name, each.mount, each.path, each.field] for each in self.targets]
+    def to_json(self) -> str:
+        targets = [
+            [target.name, target.mount, target.path, target.field] for target in self.targets
+        ]
         fields = (self.openrouter_url, self.vault_url, self.vault_token, self.rate, self.cache_for)
         return json.dumps([targets, *fields])
 
 
 class Consumers:
-    """The process. Its last line is what was seen by the end."""
+    """The consumer process. The properties return the values of its latest report."""
 
-    def __init__(self, orders: Orders) -> None:
-        self._seen: dict[str, Any] = {
+    def __init__(self, options: ConsumerOptions) -> None:
+        self._report: dict[str, Any] = {
             "calls": 0,
             "callers": 0,
             "failures": [],
@@ -54,39 +56,39 @@ class Consumers:
             text=True,
         )
         assert self._process.stdin is not None
-        self._process.stdin.write(orders.text() + "\n")
+        self._process.stdin.write(options.to_json() + "\n")
         self._process.stdin.flush()
-        self._reader = threading.Thread(target=self._follow, name="consumers", daemon=True)
+        self._reader = threading.Thread(target=self._read_reports, name="consumers", daemon=True)
         self._reader.start()
 
-    def _follow(self) -> None:
+    def _read_reports(self) -> None:
         assert self._process.stdout is not None
         for line in self._process.stdout:
-            self._seen = json.loads(line)
+            self._report = json.loads(line)
 
     @property
     def calls(self) -> int:
-        found: int = self._seen["calls"]
-        return found
+        count: int = self._report["calls"]
+        return count
 
     @property
     def callers(self) -> int:
-        """How many targets have a consumer whose call succeeded."""
-        found: int = self._seen["callers"]
-        return found
+        """The number of targets whose consumer has made a successful call."""
+        count: int = self._report["callers"]
+        return count
 
     @property
     def reads(self) -> tuple[int, int]:
-        """Reads of Vault, and how many of them failed."""
-        return self._seen["reads"], self._seen["failed_reads"]
+        """The number of Vault reads, and how many of them failed."""
+        return self._report["reads"], self._report["failed_reads"]
 
     @property
     def failures(self) -> list[str]:
-        """Every call that failed, in words."""
-        return [" ".join(map(str, each)) for each in self._seen["failures"]]
+        """A description of each failed call."""
+        return [" ".join(map(str, failure)) for failure in self._report["failures"]]
 
     def stop(self) -> None:
-        """Let every call in hand end; `calls` and the others are final then."""
+        """Let the calls in progress finish, and wait for the final report."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         self._process.wait(timeout=60)
@@ -102,28 +104,28 @@ class Consumers:
         self._process.stdout.close()
 
 
-def _say(report: Report) -> None:
+def _print_report(report: Report) -> None:
     failures = [
-        [each.at.isoformat(), each.target, each.what, str(each.key_hash)[:12]]
-        for each in report.failures
+        [failure.at.isoformat(), failure.target, failure.what, str(failure.key_hash)[:12]]
+        for failure in report.failures
     ]
-    said = {
+    document = {
         "calls": report.calls,
         "callers": len({target for target, _ in report.calls_by_key}),
         "failures": failures,
         "reads": report.reads,
         "failed_reads": report.failed_reads,
     }
-    print(json.dumps(said), flush=True)
+    print(json.dumps(document), flush=True)
 
 
 def main() -> None:
-    """Run the consumers until standard input ends."""
+    """Run the consumers until standard input is closed."""
     targets, openrouter_url, vault_url, vault_token, rate, cache_for = json.loads(
         sys.stdin.readline()
     )
     fleet = ConsumerFleet(
-        [ConsumerTarget(*each) for each in targets],
+        [ConsumerTarget(*fields) for fields in targets],
         openrouter_url=openrouter_url,
         vault_url=vault_url,
         vault_token=vault_token,
@@ -131,17 +133,17 @@ def main() -> None:
         cache_for=cache_for,
         read_timeout=READ_TIMEOUT,
     )
-    over = threading.Event()
+    input_closed = threading.Event()
 
-    def until_the_end() -> None:
+    def wait_for_end_of_input() -> None:
         sys.stdin.read()
-        over.set()
+        input_closed.set()
 
-    threading.Thread(target=until_the_end, daemon=True).start()
+    threading.Thread(target=wait_for_end_of_input, daemon=True).start()
     with fleet:
-        while not over.wait(1.0):
-            _say(fleet.report())
-    _say(fleet.report())
+        while not input_closed.wait(1.0):
+            _print_report(fleet.report())
+    _print_report(fleet.report())
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Everything that a chaos run sets up: servers, wires, proxies, targets, consumers, a watcher."""
+"""The setup of a chaos run: servers, proxies, targets, consumers and an orphan watcher."""
 
 from __future__ import annotations
 
@@ -13,12 +13,19 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
-from tests.chaos.consumers import Consumers, Orders
-from tests.chaos.tcp_proxy import Wire
+from tests.chaos.consumers import ConsumerOptions, Consumers
+from tests.chaos.tcp_proxy import TcpProxy
 from tests.compatibility.history import Release
-from tests.e2e.harness import FIELD, NotServedError, Place, Running, SandboxProcess, eventually
-from tests.e2e.many_targets import Watcher
-from tests.e2e.proxy import Answer, Forward, Meddler, Proxy, Request, honest
+from tests.e2e.harness import (
+    FIELD,
+    Installation,
+    RotatorProcess,
+    SandboxProcess,
+    UnexpectedStatusError,
+    eventually,
+)
+from tests.e2e.many_targets import OrphanWatcher
+from tests.e2e.proxy import Forward, Interceptor, Proxy, Request, Response, pass_through
 from tests.support.servers.vault_cluster import VaultCluster
 
 T = TypeVar("T")
@@ -29,26 +36,30 @@ POLICY = {
     "drain": '{ quiet_for = "2s", deadline = "40s", then = "disable" }',
     "quarantine": '"2s"',
 }
-"""A key that may have been served, though it never was, shows no use, which is no proof: only the
-deadline ends it. By then every consumer has read again, whatever kept it from doing so before."""
+"""The rotation policy.
+
+A key that may have been served but never was shows no usage. That does not prove that it is idle,
+so only the drain deadline retires it. By then every consumer has re-read its secret, whatever
+faults delayed it.
+"""
 
 TIMEOUT = "1s"
 DAEMON = {"claim_timeout": '"4s"', "resync": '"3s"', "shutdown_grace": '"10s"'}
-CLAIM = 4.0
-"""Seconds of the claim timeout: four times the timeout, which is as short as it may be."""
+CLAIM_SECONDS = 4.0
+"""The claim timeout in seconds. It is the minimum: four times the request timeout."""
 
 EXPIRING = 'key = { expires_in = "10m" }'
-"""A retry comes earlier if the served key expires soon."""
+"""Makes retries come sooner, because the backoff is shorter if the served key expires soon."""
 
 RATE = 4.0
 CACHE_FOR = 1.0
-"""Consumers re-read well within the grace."""
+"""Seconds for which consumers cache a key, which is well within the grace period."""
 
 CUSTOMERS = tuple(f"customers/regular-{number}" for number in range(4))
-"""With an earlier release beside today's there are customers, too."""
+"""Permanent customers. They exist only in runs with an earlier release."""
 
 GUESTS = tuple(f"customers/guest-{number}" for number in range(12))
-"""Customers who come and go; no consumer uses their keys."""
+"""Customers who are added and ended during the run. No consumer uses their keys."""
 
 GROUP = """
 [[group]]
@@ -59,40 +70,40 @@ max_ended = 1000
 key = { limit = 20.0, limit_reset = "monthly" }
 """
 
-OTHER = "OTHER"
-"""A field beside ours, which has to stay as it is."""
+OTHER_FIELD = "OTHER"
+"""A field in each secret that rotator does not own, and must not change."""
 
 
 @dataclass(slots=True)
-class Ears:
-    """Listens at both proxies, and remembers every plaintext and token that passed."""
+class SecretRecorder:
+    """Interceptor that records every new key and Vault token, and then defers to `meddle`."""
 
     secrets: set[str] = field(default_factory=set)
-    meddle: Meddler = honest
+    meddle: Interceptor = pass_through
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def __call__(self, request: Request, forward: Forward) -> Answer | None:
-        def heard(*instead: Request) -> Answer:
-            answer = forward(*instead)
-            self._learn(request, answer)
-            return answer
+    def __call__(self, request: Request, forward: Forward) -> Response | None:
+        def forward_and_record(*replacement: Request) -> Response:
+            response = forward(*replacement)
+            self._record(request, response)
+            return response
 
-        return self.meddle(request, heard)
+        return self.meddle(request, forward_and_record)
 
-    def _learn(self, request: Request, answer: Answer) -> None:
-        found = None
+    def _record(self, request: Request, response: Response) -> None:
+        secret = None
         if request.method == "POST" and request.route.endswith("/api/v1/keys"):
-            found = (answer.json or {}).get("key")
+            secret = (response.json or {}).get("key")
         elif request.route.endswith("/login"):
-            found = ((answer.json or {}).get("auth") or {}).get("client_token")
-        if found:
+            secret = ((response.json or {}).get("auth") or {}).get("client_token")
+        if secret:
             with self._lock:
-                self.secrets.add(found)
+                self.secrets.add(secret)
 
 
 @dataclass(slots=True)
-class PatientWatcher(Watcher):
-    """Goes on when Vault does not answer, and sees which keys were served."""
+class RetryingWatcher(OrphanWatcher):
+    """An orphan watcher that tolerates outages, and records which keys were served."""
 
     missed: int = 0
     served: set[tuple[str, str]] = field(default_factory=set)
@@ -101,40 +112,40 @@ class PatientWatcher(Watcher):
         try:
             while not self.stop.wait(self.pause):
                 self.try_once()
-        except BaseException as error:  # noqa: BLE001 - raised again by whoever joins
-            self.broken = error
+        except BaseException as error:  # noqa: BLE001 - re-raised at the end of the run
+            self.error = error
 
     def try_once(self) -> None:
-        """Look once, unless a service is away."""
+        """Check for orphans once, and count a miss if a service is unavailable."""
         try:
             self.sample()
-        except (OSError, http.client.HTTPException, NotServedError, ValueError):
+        except (OSError, http.client.HTTPException, UnexpectedStatusError, ValueError):
             self.missed += 1
 
     def known(self) -> tuple[set[str], set[str]]:
-        for target in self.place.targets:
-            served = self.place.served(target).hash
+        for target in self.installation.targets:
+            served = self.installation.served(target).hash
             self.served |= {(target, served)} if served else set()
-        return Watcher.known(self)
+        return OrphanWatcher.known(self)
 
     @property
     def rotations(self) -> int:
-        """How many keys were seen to follow another one."""
+        """How many times the watcher saw a served key replaced."""
         return len(self.served) - len({target for target, _ in self.served})
 
 
-class Stage:
-    """The servers and what stands between them. Use it as a context manager.
+class Testbed:
+    """The servers, and the proxies in front of them. Use it as a context manager.
 
     Attributes:
-        folder: the evidence: all that any process wrote.
+        folder: the evidence, which is everything that any process wrote.
         cluster: the real Vault.
-        sandbox: the OpenRouter.
-        line: the daemon's TCP connection to Vault, which can be cut.
-        ears: what both HTTP proxies do beyond handing on: one for each service.
-        places: the same installation on three machines: `shared`, where several processes write
-            one audit file, and `a` and `b` with a file of their own. An earlier release runs in `b`.
-        consumers, watcher: there from `open` on.
+        sandbox: the simulated OpenRouter.
+        vault_link: the TCP proxy between rotator and Vault, which can be cut.
+        recorders: the interceptor of each service's HTTP proxy.
+        hosts: the same installation on three machines. On `shared`, several processes write one
+            audit file, while `a` and `b` each have their own. An earlier release runs on `b`.
+        consumers, watcher: these run once `start_consumers` has been called.
     """
 
     def __init__(
@@ -155,8 +166,8 @@ class Stage:
         self._seed = seed
         self._stack = ExitStack()
         self.cluster = VaultCluster(vault, folder, nodes)
-        self.ears = {"openrouter": Ears(), "vault": Ears()}
-        self.places: dict[str, Place] = {}
+        self.recorders = {"openrouter": SecretRecorder(), "vault": SecretRecorder()}
+        self.hosts: dict[str, Installation] = {}
 
     def __enter__(self) -> Self:
         try:
@@ -173,170 +184,184 @@ class Stage:
         stack, cluster = self._stack, self.cluster
         stack.enter_context(cluster)
         self.sandbox = stack.enter_context(SandboxProcess())
-        self.line = stack.enter_context(Wire(cluster.ready, self._seed))
-        self.safe_line = stack.enter_context(Wire(cluster.ready, self._seed))
+        self.vault_link = stack.enter_context(TcpProxy(cluster.ready, self._seed))
+        self.reliable_link = stack.enter_context(TcpProxy(cluster.ready, self._seed))
         openrouter = stack.enter_context(Proxy(self.sandbox.url, record=False))
-        vault = stack.enter_context(Proxy(self.line.url, record=False))
-        openrouter.meddle, vault.meddle = self.ears["openrouter"], self.ears["vault"]
+        vault = stack.enter_context(Proxy(self.vault_link.url, record=False))
+        openrouter.meddle, vault.meddle = self.recorders["openrouter"], self.recorders["vault"]
         for name in ("shared", "a", "b"):
             (self.folder / name).mkdir()
-            self.places[name] = self._place(name, openrouter.url, vault.url)
-            stack.callback(self.places[name].close)
-        shared = self.places["shared"]
-        self.given = {cluster.secrets[0], cluster.secrets[1], self.sandbox.management_key}
-        self.given.add(shared.use_approle())
-        for place in self.places.values():
-            place.auth, place.environment = shared.auth, dict(shared.environment)
-            place.configure()
+            self.hosts[name] = self._make_installation(name, openrouter.url, vault.url)
+            stack.callback(self.hosts[name].close)
+        shared = self.hosts["shared"]
+        self.credentials = {cluster.secrets[0], cluster.secrets[1], self.sandbox.management_key}
+        self.credentials.add(shared.use_approle())
+        for installation in self.hosts.values():
+            installation.auth, installation.environment = shared.auth, dict(shared.environment)
+            installation.configure()
         if self._release is not None:
-            self.places["b"].environment["PYTHONPATH"] = str(self._release.files)
+            self.hosts["b"].environment["PYTHONPATH"] = str(self._release.files)
         if self._customers:
             names = [name.removeprefix("customers/") for name in CUSTOMERS]
             shared.write("chaos/customers", {name: {} for name in names})
         for target in self.targets:
-            shared.write(shared.path_of(target), {OTHER: f"of {target}"})
-        self.watcher = PatientWatcher(shared, pause=1.5)
+            shared.write(shared.path_of(target), {OTHER_FIELD: f"of {target}"})
+        self.watcher = RetryingWatcher(shared, pause=1.5)
 
-    def _place(self, name: str, openrouter: str, vault: str) -> Place:
-        place = Place(
+    def _make_installation(self, name: str, openrouter: str, vault: str) -> Installation:
+        installation = Installation(
             folder=self.folder / name,
             instance="chaos",
             openrouter=openrouter,
             vault=vault,
             sandbox=self.sandbox,
-            real_vault=SafeVault(self.safe_line.url, self.cluster.root_token),
+            real_vault=ReliableVault(self.reliable_link.url, self.cluster.root_token),
             targets=self.targets,
             policy=POLICY,
             daemon=DAEMON,
-            openrouter_more="writes_per_minute = 6000",
-            target_more=EXPIRING,
+            openrouter_extra="writes_per_minute = 6000",
+            target_extra=EXPIRING,
             timeout=TIMEOUT,
             fork=False,  # Kills must also hit processes that are still starting.
         )
         if self._release is None:
-            return place
+            return installation
         if not self._customers:
             return replace(
-                place, daemon=DAEMON | {"claim_timeout": '"20s"', "lease": '"2s"'}, timeout="5s"
+                installation,
+                daemon=DAEMON | {"claim_timeout": '"20s"', "lease": '"2s"'},
+                timeout="5s",
             )
         return replace(
-            place,
+            installation,
             targets=(*self.targets, *GUESTS),
             group=GROUP,
-            policy=POLICY | {"min_age": '"1s"'},  # customers' first keys are at least so old
+            policy=POLICY | {"min_age": '"1s"'},  # the minimum age of customers' first keys
             daemon=DAEMON | {"claim_timeout": '"20s"'},
-            timeout="5s",  # nothing is to fail, however busy the machine is
+            timeout="5s",  # no request may time out, however busy the machine is
         )
 
     @property
-    def place(self) -> Place:
-        """Where to look at what became of things: past all that is cut."""
-        return self.places["shared"]
+    def installation(self) -> Installation:
+        """The installation through which checks read the state, bypassing the injected faults."""
+        return self.hosts["shared"]
 
-    def open(self) -> None:
-        """Let the consumers begin, now that every target has its first key, and the watcher.
+    def start_consumers(self) -> None:
+        """Start the consumers and the watcher. Every target must have its first key.
 
-        Nothing may go wrong with Vault before each consumer has read its key: until then it has none.
+        This waits until each consumer has read its key, because a Vault outage before that would
+        leave the consumer without a key.
         """
-        orders = Orders(
-            targets=tuple(map(self.place.consumer_of, self.targets)),
+        options = ConsumerOptions(
+            targets=tuple(map(self.installation.consumer_of, self.targets)),
             openrouter_url=self.sandbox.url,
-            vault_url=self.safe_line.url,
+            vault_url=self.reliable_link.url,
             vault_token=self.cluster.root_token,
             rate=RATE,
             cache_for=CACHE_FOR,
         )
-        self.consumers = self._stack.enter_context(Consumers(orders))
+        self.consumers = self._stack.enter_context(Consumers(options))
         eventually(
             lambda: self.consumers.callers == len(self.targets), "each consumer's first call"
         )
-        watching = threading.Thread(target=self.watcher.run, name="watcher")
-        watching.start()
-        self._stack.callback(watching.join)
+        thread = threading.Thread(target=self.watcher.run, name="watcher")
+        thread.start()
+        self._stack.callback(thread.join)
         self._stack.callback(self.watcher.stop.set)
 
-    def figures(self) -> Counter[str]:
-        """How much has happened so far."""
+    def stats(self) -> Counter[str]:
+        """Return the counts of rotations, consumer calls and orphan checks so far."""
         return Counter(
             {
                 "rotations": self.watcher.rotations,
-                "calls of consumers": self.consumers.calls,
-                "looks of the watcher": self.watcher.samples,
+                "consumer calls": self.consumers.calls,
+                "orphan checks": self.watcher.samples,
             }
         )
 
-    def everyone_served(self) -> bool:
-        """Whether every target has a key."""
+    def all_targets_served(self) -> bool:
+        """Return whether every target has a key."""
         try:
-            return all(self.place.served(target).hash for target in self.targets)
-        except (OSError, http.client.HTTPException, NotServedError):
+            return all(self.installation.served(target).hash for target in self.targets)
+        except (OSError, http.client.HTTPException, UnexpectedStatusError):
             return False
 
-    def rest(self, within: float, daemon: Running) -> list[str]:
-        """Wait until a daemon has brought all targets to rest; what is not as it must be then."""
+    def wait_until_idle(self, within: float, daemon: RotatorProcess) -> list[str]:
+        """Wait until the daemon has made all targets idle, and return the remaining problems."""
         with contextlib.suppress(AssertionError):
             eventually(
-                lambda: not self._restless() or not daemon.alive(), "rest", within, pause=1.0
+                lambda: not self._busy_targets() or not daemon.alive(),
+                "idle targets",
+                within,
+                pause=1.0,
             )
-        if restless := self._restless():
-            return [f"{each} is not at rest: {self.ledger(each)}" for each in restless]
+        if busy := self._busy_targets():
+            return [f"{target} is not idle: {self.ledger(target)}" for target in busy]
         return [
-            f"{target}: {each}"
+            f"{target}: {problem}"
             for target in self.targets
-            for each in patiently(self.place.not_clean, target)
+            for problem in with_retries(self.installation.leftovers, target)
         ]
 
-    def _restless(self) -> list[str]:
+    def _busy_targets(self) -> list[str]:
         return [
             target
             for target in self.targets
-            if not patiently(self.place.at_rest, target) or self.ledger(target)["failure"]
+            if not with_retries(self.installation.is_idle, target) or self.ledger(target)["failure"]
         ]
 
     def ledger(self, target: str) -> dict[str, Any]:
-        """A target's ledger, however long Vault takes to answer."""
-        return patiently(self.place.ledger, target) or {}
+        """Return a target's ledger, retrying while Vault is unavailable."""
+        return with_retries(self.installation.ledger, target) or {}
 
     def old_key_expires(self, target: str) -> bool:
-        """Whether an old key has so little left that, served again, it may expire before its
-        successor is served: with all that goes wrong, this may take minutes.
+        """Return whether one of the target's old keys expires within five minutes.
+
+        After a rollback to such a key, faults could delay the next rotation until it has expired.
         """
         soon = datetime.now(UTC) + timedelta(minutes=5)
-        ends = [key["expires_at"] for key in self.ledger(target).get("retiring", [])]
-        return any(datetime.fromisoformat(each) < soon for each in ends if each is not None)
+        expiries = [key["expires_at"] for key in self.ledger(target).get("retiring", [])]
+        return any(
+            datetime.fromisoformat(expiry) < soon for expiry in expiries if expiry is not None
+        )
 
     def served(self, target: str) -> str | None:
-        """The hash of what is served, however long Vault takes to answer."""
-        return patiently(self.place.served, target).hash
+        """Return the hash of the served key, retrying while Vault is unavailable."""
+        return with_retries(self.installation.served, target).hash
 
-    def fields(self) -> list[str]:
-        """The targets whose secret has lost what is not ours."""
-        lost = []
+    def targets_with_changed_fields(self) -> list[str]:
+        """Return the targets in whose secret a field that rotator does not own has changed."""
+        changed = []
         for target in self.targets:
-            read = patiently(self.place.read, self.place.path_of(target)) or {"data": {}}
-            if {name: text for name, text in read["data"].items() if name != FIELD} != {
-                OTHER: f"of {target}"
+            secret = with_retries(self.installation.read, self.installation.path_of(target)) or {
+                "data": {}
+            }
+            if {name: text for name, text in secret["data"].items() if name != FIELD} != {
+                OTHER_FIELD: f"of {target}"
             }:
-                lost.append(target)
-        return lost
+                changed.append(target)
+        return changed
 
 
-def patiently(look: Callable[[str], T], at: str) -> T:
-    """Look again for a while where Vault does not answer: slow machines elect a leader at any time."""
-    found: list[T] = []
+def with_retries(read: Callable[[str], T], argument: str) -> T:
+    """Return `read(argument)`, retrying while Vault is unavailable.
 
-    def tried() -> bool:
-        with contextlib.suppress(OSError, http.client.HTTPException, NotServedError):
-            found.append(look(at))
-        return bool(found)
+    On a slow machine, the cluster can hold an election at any time.
+    """
+    results: list[T] = []
 
-    eventually(tried, "an answer of Vault", pause=0.5)
-    return found[0]
+    def try_read() -> bool:
+        with contextlib.suppress(OSError, http.client.HTTPException, UnexpectedStatusError):
+            results.append(read(argument))
+        return bool(results)
+
+    eventually(try_read, "a response from Vault", pause=0.5)
+    return results[0]
 
 
 @dataclass(frozen=True, slots=True)
-class SafeVault:
-    """The way to Vault that is never cut, for those who look and for consumers."""
+class ReliableVault:
+    """The connection to Vault that is never cut, for checks and for consumers."""
 
     address: str
     root_token: str

@@ -1,4 +1,4 @@
-"""Today's program and an earlier release on one state: side by side, or in turns."""
+"""Actors that run this version and an earlier release on one state, concurrently or in turns."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import cycle, pairwise
 
-from tests.chaos.faults import PATIENCE, Killer, Operator
-from tests.chaos.harness import CACHE_FOR, GUESTS, Stage
+from tests.chaos.faults import COMMAND_TIMEOUT, Killer, Operator
+from tests.chaos.harness import CACHE_FOR, GUESTS, Testbed
 from tests.chaos.invariants import events
-from tests.e2e.harness import Place, Running, eventually
+from tests.e2e.harness import Installation, RotatorProcess, eventually
 
-STANDSTILL = 120.0
-"""Seconds after which a target that still serves the same key stands still: ten rotations."""
+STALL_SECONDS = 120.0
+"""Seconds with the same key after which a target counts as stalled: ten rotation intervals."""
 
-LIFE = (
+GUEST_LIFECYCLE = (
     (("add",), True),
     (("set", "--limit", "7/month"), True),
     (("suspend",), False),
@@ -22,133 +22,151 @@ LIFE = (
     (("suspend",), False),
     (("end",), False),
 )
-"""What is typed for each guest, in order, and whether its key works from then on."""
+"""The `member` commands for each guest, in order, and whether its key works after each."""
 
 
-class Neighbours(Killer):
-    """Keeps a daemon of each program running. Now and then one is killed or stopped, and started."""
+class ConcurrentReleases(Killer):
+    """Runs a daemon of each release, and occasionally restarts one with SIGKILL or SIGTERM."""
+
+    seed_label = "neighbours"
 
     def act(self) -> None:
-        daemons = {name: self._stage.places[name].start("run") for name in ("a", "b")}
-        ways = cycle((self._kill, self._stop))
-        while not self._over.wait(self._random.uniform(15, 45)):
+        daemons = {name: self._testbed.hosts[name].start("run") for name in ("a", "b")}
+        stop_methods = cycle((self._kill, self._stop))
+        while not self._stop_event.wait(self._random.uniform(15, 45)):
             name = self._random.choice(("a", "b"))
-            next(ways)(daemons[name])
-            daemons[name] = self._stage.places[name].start("run")
-        seconds, target = standstill(self._stage, datetime.now(UTC))
-        self.count["seconds with one key at most"] = round(seconds)
-        if seconds > STANDSTILL:
-            self.problems.append(f"{target} stood still for {seconds:.0f} s")
+            next(stop_methods)(daemons[name])
+            daemons[name] = self._testbed.hosts[name].start("run")
+        seconds, target = longest_stall(self._testbed, datetime.now(UTC))
+        self.count["longest time with one key (s)"] = round(seconds)
+        if seconds > STALL_SECONDS:
+            self.problems.append(f"{target} was not rotated for {seconds:.0f} s")
         for daemon in daemons.values():
             self._stop(daemon)
 
-    def _stop(self, daemon: Running) -> None:
-        done = daemon.stop(PATIENCE)
+    def _stop(self, daemon: RotatorProcess) -> None:
+        result = daemon.stop(COMMAND_TIMEOUT)
         self.count["stops"] += 1
-        if done.code != 0:
-            self.problems.append(f"a daemon ended with {done.code}: {done.err[-1000:]}")
+        if result.code != 0:
+            self.problems.append(f"a daemon exited with {result.code}: {result.err[-1000:]}")
 
 
-class Successors(Neighbours):
-    """Runs the earlier release, then today's program, then the earlier one again, and so on.
+class AlternatingReleases(ConcurrentReleases):
+    """Runs the earlier release and this version in turns.
 
-    This is for a release that stands still beside a newer one.
+    This is for release 1, which stops working while a newer release runs.
     """
 
+    seed_label = "successors"
+
     def act(self) -> None:
-        ways = cycle((self._kill, self._stop))
+        stop_methods = cycle((self._kill, self._stop))
         for name in cycle(("b", "a")):
-            daemon = self._stage.places[name].start("run")
-            over = self._over.wait(self._random.uniform(15, 30))
-            next(ways)(daemon)
-            if over:
+            daemon = self._testbed.hosts[name].start("run")
+            stopping = self._stop_event.wait(self._random.uniform(15, 30))
+            next(stop_methods)(daemon)
+            if stopping:
                 return
 
 
-class Clerk(Operator):
-    """Types the commands of both programs, also those for which Vault has to answer."""
+class MixedReleaseOperator(Operator):
+    """Runs the commands of both releases, including those that need Vault to be available."""
+
+    seed_label = "clerk"
 
     def act(self) -> None:
-        self._steps = iter([(guest, *step) for guest in GUESTS for step in LIFE])
+        self._steps = iter([(guest, *step) for guest in GUESTS for step in GUEST_LIFECYCLE])
         self._next = next(self._steps, None)
-        self._guests: dict[str, bool | None] = {}  # None: a command for it is not done yet
+        self._guests: dict[str, bool | None] = {}  # None: a command has not finished
         super().act()
 
-    def _type(self) -> None:
-        if self._held:  # for a moment only: such a target stands still
+    def _run_command(self) -> None:
+        if self._held:  # Release holds quickly, or the target would count as stalled.
             self._held -= {target for target in self._held if self._release(target)}
             return
-        common = super()._type
-        self._random.choice((common, self._look, self._retire, self._serve_guest))()
+        common = super()._run_command
+        self._random.choice((common, self._check_status, self._retire, self._advance_guest))()
 
-    def _place(self) -> Place:
-        return self._stage.places[self._random.choice(("a", "b"))]
+    def _random_host(self) -> Installation:
+        return self._testbed.hosts[self._random.choice(("a", "b"))]
 
-    def _look(self) -> None:
-        """Each program reads what both wrote."""
-        place = self._place()
-        done = place.run("status", "--json", "--all", within=PATIENCE)
-        self.count["looks at the status"] += 1
+    def _check_status(self) -> None:
+        """Check with `status` that a release can read the ledgers that both releases wrote."""
+        installation = self._random_host()
+        result = installation.run("status", "--json", "--all", within=COMMAND_TIMEOUT)
+        self.count["status commands"] += 1
         self.problems += [
-            f"{place.folder.name} cannot read the ledger of {each['name']}"
-            for each in done.json["targets"]
-            # Until today's `suspend` is done, its ledger is too new for the others, who leave it alone.
-            if each["state"] == "unreadable" and self._guests.get(each["name"], True) is not None
+            f"{installation.folder.name} cannot read the ledger of {target['name']}"
+            for target in result.json["targets"]
+            # While this version's `suspend` is unfinished, the ledger is too new for earlier
+            # releases, which leave it alone.
+            if target["state"] == "unreadable"
+            and self._guests.get(target["name"], True) is not None
         ]
 
     def _retire(self) -> None:
-        """Retire an old key that no consumer can have any more."""
+        """Retire an old key that no consumer can still have cached."""
         before = datetime.now(UTC) - timedelta(seconds=3 * CACHE_FOR)
         old = [
             (target, key["hash"])
-            for target in self._stage.targets
-            for key in self._stage.ledger(target).get("retiring", [])
+            for target in self._testbed.targets
+            for key in self._testbed.ledger(target).get("retiring", [])
             if not key["disabled_at"] and datetime.fromisoformat(key["since"]) < before
         ]
         if old:
-            done = self._place().run("retire", *self._random.choice(old), within=PATIENCE)
-            self.count["old keys retired"] += done.code == 0
+            result = self._random_host().run(
+                "retire", *self._random.choice(old), within=COMMAND_TIMEOUT
+            )
+            self.count["old keys retired"] += result.code == 0
 
-    def _serve_guest(self) -> None:
-        """Give a customer the next command of its life, if what the last ones did still holds."""
-        self._look_at_guests()
+    def _advance_guest(self) -> None:
+        """Check the guests' keys, and run the next command of a guest's lifecycle."""
+        self._check_guests()
         if self._next is None:
             return
         guest, (verb, *options), works = self._next
         name = guest.removeprefix("customers/")
         if guest in self._guests:
             self._guests[guest] = None
-        if self._place().run("member", verb, name, *options, within=PATIENCE).code == 0:
+        if (
+            self._random_host().run("member", verb, name, *options, within=COMMAND_TIMEOUT).code
+            == 0
+        ):
             self.count["commands for customers"] += 1
             self._guests[guest], self._next = works, next(self._steps, None)
-            self._look_at_guests()
+            self._check_guests()
 
-    def _look_at_guests(self) -> None:
+    def _check_guests(self) -> None:
         for guest, works in self._guests.items():
-            if works not in (None, any(key.usable for key in self._stage.place.minted(guest))):
+            if works not in (
+                None,
+                any(key.usable for key in self._testbed.installation.minted(guest)),
+            ):
                 self.problems.append(f"{guest} has a working key: {not works}")
 
-    def end(self) -> None:
-        """End what is on hold and every guest, and wait until their keys are gone."""
-        super().end()
+    def finish(self) -> None:
+        """Release all holds, end every guest, and wait until their keys are deleted."""
+        super().finish()
         for guest in self._guests:
-            eventually(partial(self._see_off, guest), f"the end of {guest}", PATIENCE)
+            eventually(partial(self._end_guest, guest), f"the end of {guest}", COMMAND_TIMEOUT)
 
-    def _see_off(self, guest: str) -> bool:
-        place = self._stage.place
-        ended = place.run("member", "end", guest.removeprefix("customers/"), within=PATIENCE)
-        return ended.code == 0 and all(key.deleted for key in place.minted(guest))
+    def _end_guest(self, guest: str) -> bool:
+        installation = self._testbed.installation
+        ended = installation.run(
+            "member", "end", guest.removeprefix("customers/"), within=COMMAND_TIMEOUT
+        )
+        return ended.code == 0 and all(key.deleted for key in installation.minted(guest))
 
 
-def standstill(stage: Stage, until: datetime) -> tuple[float, str]:
-    """The longest time for which a target served the same key, in seconds, and which target it was."""
+def longest_stall(testbed: Testbed, until: datetime) -> tuple[float, str]:
+    """Return the longest time for which any target served one key, in seconds, and that target."""
     published = [
         (event["target"], datetime.fromisoformat(event["ts"]))
-        for event in events(stage)
+        for event in events(testbed)
         if event["event"] == "secret.publish" and event["result"] == "done"
     ]
     spans = []
-    for target in stage.targets:
+    for target in testbed.targets:
         times = sorted(at for name, at in published if name == target)
         spans += [
             ((later - earlier).total_seconds(), target)

@@ -1,4 +1,4 @@
-"""One chaos run, from the first key to the table of figures."""
+"""One chaos run, from the first keys to the table of statistics."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.chaos import invariants
-from tests.chaos.faults import Actor, Killer, Operator, Troubles
-from tests.chaos.harness import Stage
-from tests.chaos.releases import Clerk, Neighbours, Successors
+from tests.chaos.faults import Actor, FaultInjector, Killer, Operator
+from tests.chaos.harness import Testbed
+from tests.chaos.releases import AlternatingReleases, ConcurrentReleases, MixedReleaseOperator
 from tests.compatibility.history import Release
 from tests.e2e.harness import eventually
 
-LONGER = 10
-"""So many times the wanted time may pass until enough has happened."""
+MAX_EXTENSION = 10
+"""The factor by which a run may exceed its duration while too few events have happened."""
 
-REST_WITHIN = 400.0
-"""Seconds until all is at rest: a target that failed often waits for its next try."""
+IDLE_WITHIN = 400.0
+"""Seconds to wait until all targets are idle. A target that failed often has a long backoff."""
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
-    """What a run is to be.
+class ChaosOptions:
+    """The parameters of a run.
 
     Attributes:
-        seconds: how long there are troubles at the least; longer, until enough has happened.
-        seed: decides what goes wrong, and when.
-        raft: three nodes whose leader is killed, else one that is restarted.
-        release: an earlier one whose program runs beside today's, or in turns with it; then
-            nothing happens to the services.
-        targets: how many.
+        seconds: the minimum duration of the faults. They continue until `minimum_counts` is met.
+        seed: determines which faults are injected, and when.
+        raft: whether Vault has three nodes whose leader is killed, or one node that is restarted.
+        release: an earlier release that runs concurrently or in turns with this version. No faults
+            are injected into the services in that case.
+        targets: the number of targets.
     """
 
     seconds: float
@@ -43,10 +43,10 @@ class Wanted:
     targets: int = 14
 
     @property
-    def least(self) -> dict[str, float]:
-        """What has to happen in a run of that length, so that its promises are not kept too easily.
+    def minimum_counts(self) -> dict[str, float]:
+        """How often each event must happen, so that the run does not pass by doing too little.
 
-        An idle machine does several times as much.
+        An idle machine reaches several times these numbers.
         """
         minutes = self.seconds / 60
         if self.release is None:
@@ -61,154 +61,167 @@ class Wanted:
         return disturbed | {
             "rotations": 4 * minutes,
             "commands that succeeded": minutes,
-            "calls of consumers": self.targets * self.seconds,
-            "looks of the watcher": self.seconds / 10,
+            "consumer calls": self.targets * self.seconds,
+            "orphan checks": self.seconds / 10,
         }
 
-    def lacking(self, figures: Mapping[str, int]) -> list[str]:
-        """What has not happened often enough."""
+    def shortfalls(self, stats: Mapping[str, int]) -> list[str]:
+        """Describe each event that has not happened often enough."""
         return [
-            f"{name}: {figures.get(name, 0)} of at least {number:.0f}"
-            for name, number in self.least.items()
-            if figures.get(name, 0) < number
+            f"{name}: {stats.get(name, 0)} of at least {number:.0f}"
+            for name, number in self.minimum_counts.items()
+            if stats.get(name, 0) < number
         ]
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What came of a run.
+    """The result of a run.
 
     Attributes:
-        figures: by name, in the order in which they are shown.
-        problems: broken promises; none where all is well.
-        folder: the evidence, if it was kept.
+        folder: the evidence, which is kept only if there are problems.
+        stats: counts by name, in display order.
+        problems: the invariant violations.
     """
 
     folder: Path
-    figures: dict[str, int] = field(default_factory=dict)
+    stats: dict[str, int] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
 
     def table(self) -> str:
-        """The figures, one a line."""
-        width = max(map(len, self.figures))
-        return "\n".join(f"{name:{width}}  {number:>9,}" for name, number in self.figures.items())
+        """Format the statistics, one per line."""
+        width = max(map(len, self.stats))
+        return "\n".join(f"{name:{width}}  {number:>9,}" for name, number in self.stats.items())
 
 
-def chaos(
-    wanted: Wanted, vault: Path, folder: Path, say: Callable[[str], None] = lambda line: None
+def run_chaos(
+    options: ChaosOptions, vault: Path, folder: Path, log: Callable[[str], None] = lambda line: None
 ) -> Outcome:
-    """Run it, check every promise, and leave the evidence in the folder where one is broken."""
+    """Do a run and check every invariant. If one is violated, keep the evidence in `folder`."""
     outcome = Outcome(folder)
-    nodes = 3 if wanted.raft else 1
-    with Stage(
+    nodes = 3 if options.raft else 1
+    with Testbed(
         folder,
         vault,
         nodes=nodes,
-        targets=wanted.targets,
-        seed=wanted.seed,
-        release=wanted.release,
-    ) as stage:
-        say(f"Vault with {nodes} node(s), {wanted.targets} targets; evidence in {folder}")
-        _troubled(stage, wanted, outcome, say)
-        say("no more troubles: waiting for rest")
+        targets=options.targets,
+        seed=options.seed,
+        release=options.release,
+    ) as testbed:
+        log(f"Vault with {nodes} node(s), {options.targets} targets; evidence in {folder}")
+        _run_actors(testbed, options, outcome, log)
+        log("no more faults: waiting until all targets are idle")
         began = time.monotonic()
-        outcome.problems += invariants.settle(stage, REST_WITHIN)
-        outcome.figures["seconds until rest"] = round(time.monotonic() - began)
-        stage.consumers.stop()
-        stage.watcher.stop.set()
-        _judge(stage, outcome)
+        outcome.problems += invariants.run_until_idle(testbed, IDLE_WITHIN)
+        outcome.stats["seconds until idle"] = round(time.monotonic() - began)
+        testbed.consumers.stop()
+        testbed.watcher.stop.set()
+        _check_invariants(testbed, outcome)
     if not outcome.problems:
         shutil.rmtree(folder)
     return outcome
 
 
-def _troubled(stage: Stage, wanted: Wanted, outcome: Outcome, say: Callable[[str], None]) -> None:
-    """Let things go wrong for as long as was wanted."""
-    over = threading.Event()
-    daemons, operator, *troubles = _actors(stage, wanted, over)
-    actors = (daemons, *troubles, operator)
+def _run_actors(
+    testbed: Testbed, options: ChaosOptions, outcome: Outcome, log: Callable[[str], None]
+) -> None:
+    """Run the actors for the requested time, and add their counts and problems to the outcome."""
+    stop = threading.Event()
+    daemons, operator, *injectors = _actors(testbed, options, stop)
+    actors = (daemons, *injectors, operator)
     began = time.monotonic()
     daemons.thread.start()
     try:
-        served = lambda: stage.everyone_served() or daemons.problems  # noqa: E731
+        served = lambda: testbed.all_targets_served() or daemons.problems  # noqa: E731
         eventually(served, "first keys", 600, pause=0.5)
         if daemons.problems:
             raise RuntimeError(daemons.problems[0])
-        stage.open()
-        for each in actors[1:]:
-            each.thread.start()
-        last = time.monotonic() + wanted.seconds * LONGER
-        while not any(each.broken for each in actors):
-            figures = sum((each.count for each in actors), stage.figures())
-            past = time.monotonic() - began
-            say(_progress(stage, figures, past))
-            if past >= wanted.seconds and (not wanted.lacking(figures) or time.monotonic() > last):
+        testbed.start_consumers()
+        for actor in actors[1:]:
+            actor.thread.start()
+        deadline = time.monotonic() + options.seconds * MAX_EXTENSION
+        while not any(actor.error for actor in actors):
+            stats = sum((actor.count for actor in actors), testbed.stats())
+            elapsed = time.monotonic() - began
+            log(_format_progress(testbed, stats, elapsed))
+            if elapsed >= options.seconds and (
+                not options.shortfalls(stats) or time.monotonic() > deadline
+            ):
                 break
-            over.wait(min(10.0, wanted.seconds - past) if past < wanted.seconds else 10.0)
+            stop.wait(min(10.0, options.seconds - elapsed) if elapsed < options.seconds else 10.0)
     finally:
-        over.set()
-        for each in actors:
-            if each.thread.is_alive():
-                each.thread.join()
-    for each in actors[:-1]:
-        each.end()
-    daemon = stage.places["shared"].start("run")  # a served key may expire before all is released
-    operator.end()
+        stop.set()
+        for actor in actors:
+            if actor.thread.is_alive():
+                actor.thread.join()
+    for actor in actors[:-1]:
+        actor.finish()
+    # A daemon must run meanwhile, because a served key may expire before all holds are released.
+    daemon = testbed.hosts["shared"].start("run")
+    operator.finish()
     daemon.stop()
-    for each in actors:
-        outcome.figures |= dict(sorted(each.count.items()))
-        outcome.problems += each.problems
+    for actor in actors:
+        outcome.stats |= dict(sorted(actor.count.items()))
+        outcome.problems += actor.problems
     outcome.problems += [
-        f"too little happened: {each}" for each in wanted.lacking(outcome.figures | stage.figures())
+        f"too little happened: {shortfall}"
+        for shortfall in options.shortfalls(outcome.stats | testbed.stats())
     ]
 
 
-def _actors(stage: Stage, wanted: Wanted, over: threading.Event) -> tuple[Actor, ...]:
-    """The programs that run as daemons and as commands, and the troubles that they meet."""
-    if wanted.release is not None:
-        if wanted.release.knows_customers:
-            return Neighbours(stage, wanted.seed, over), Clerk(stage, wanted.seed, over)
-        return Successors(stage, wanted.seed, over), Operator(stage, wanted.seed, over)
+def _actors(testbed: Testbed, options: ChaosOptions, stop: threading.Event) -> tuple[Actor, ...]:
+    """Return the actor that runs daemons, the operator, and the fault injector if there is one."""
+    if options.release is not None:
+        if options.release.knows_customers:
+            return ConcurrentReleases(testbed, options.seed, stop), MixedReleaseOperator(
+                testbed, options.seed, stop
+            )
+        return AlternatingReleases(testbed, options.seed, stop), Operator(
+            testbed, options.seed, stop
+        )
     return (
-        Killer(stage, wanted.seed, over),
-        Operator(stage, wanted.seed, over),
-        Troubles(stage, wanted.seed, over, raft=wanted.raft),
+        Killer(testbed, options.seed, stop),
+        Operator(testbed, options.seed, stop),
+        FaultInjector(testbed, options.seed, stop, raft=options.raft),
     )
 
 
-def _progress(stage: Stage, figures: Mapping[str, int], past: float) -> str:
+def _format_progress(testbed: Testbed, stats: Mapping[str, int], elapsed: float) -> str:
     return (
-        f"{past / 60:5.1f} min  {figures['kills']:4} kills  {figures['rotations']:5} rotations  "
-        f"{figures['calls of consumers']:7} calls of consumers, "
-        f"{len(stage.consumers.failures)} failed, {len(stage.watcher.orphans)} orphans"
+        f"{elapsed / 60:5.1f} min  {stats['kills']:4} kills  {stats['rotations']:5} rotations  "
+        f"{stats['consumer calls']:7} consumer calls, "
+        f"{len(testbed.consumers.failures)} failed, {len(testbed.watcher.orphans)} orphans"
     )
 
 
-def _judge(stage: Stage, outcome: Outcome) -> None:
-    """Add to the outcome what is seen in the end."""
-    problems, figures = outcome.problems, outcome.figures
-    consumers, watcher = stage.consumers, stage.watcher
-    if watcher.broken is not None:
-        raise watcher.broken
-    problems += [f"a consumer's call failed: {each}" for each in consumers.failures[:50]]
-    problems += [f"an orphan was seen: {each}" for each in watcher.orphans]
-    problems += [f"{target}: a field that is not ours was changed" for target in stage.fields()]
-    mints, states = invariants.mints_accounted_for(stage)
-    audit, lines = invariants.audit_holds(stage)
-    leaks, secrets = invariants.secrets_in_files(stage)
-    problems += mints + audit + leaks
-    figures |= stage.figures() | {
-        "publishes in the audit trail": invariants.rotations(stage),
-        "keys made": sum(states.values()),
+def _check_invariants(testbed: Testbed, outcome: Outcome) -> None:
+    """Check the final invariants, and add the violations and statistics to the outcome."""
+    problems, stats = outcome.problems, outcome.stats
+    consumers, watcher = testbed.consumers, testbed.watcher
+    if watcher.error is not None:
+        raise watcher.error
+    problems += [f"a consumer's call failed: {failure}" for failure in consumers.failures[:50]]
+    problems += [f"an orphan was seen: {orphan}" for orphan in watcher.orphans]
+    problems += [
+        f"{target}: a field that rotator does not own was changed"
+        for target in testbed.targets_with_changed_fields()
+    ]
+    key_problems, states = invariants.check_keys_accounted_for(testbed)
+    audit_problems, lines = invariants.check_audit_trail(testbed)
+    leaks, secrets = invariants.secrets_in_files(testbed)
+    problems += key_problems + audit_problems + leaks
+    stats |= testbed.stats() | {
+        "publishes in the audit trail": invariants.count_publishes(testbed),
+        "keys created": sum(states.values()),
         "keys served": states["served"],
         "keys deleted": states["deleted"],
         "keys left": states["left"],
         "orphans seen by the watcher": len(watcher.orphans),
-        "looks that Vault did not answer": watcher.missed,
+        "orphan checks missed in outages": watcher.missed,
         "failed calls": len(consumers.failures),
         "reads of consumers": consumers.reads[0],
         "failed reads": consumers.reads[1],
         "audit lines verified": lines,
-        "secrets looked for": secrets,
+        "secrets searched for": secrets,
         "files with a secret": len(leaks),
     }

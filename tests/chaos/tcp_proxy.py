@@ -1,4 +1,4 @@
-"""A TCP proxy that balances over servers, and that can be cut, reset or stalled at any time."""
+"""A load-balancing TCP proxy whose connections can be cut, reset or stalled at any time."""
 
 from __future__ import annotations
 
@@ -15,85 +15,87 @@ from typing import Self
 CHUNK = 65536
 
 
-class Line(StrEnum):
-    """How a wire is."""
+class LinkState(StrEnum):
+    """The state of a `TcpProxy`."""
 
     OPEN = "open"
     CUT = "cut"
-    """Connections end, and new ones do as soon as they are made."""
+    """Open connections are closed, and new connections are closed immediately."""
     RESET = "reset"
-    """The same, by a TCP reset."""
+    """The same, but with a TCP reset."""
     STALLED = "stalled"
-    """Nothing moves; what was sent meanwhile arrives when the wire is open again."""
+    """No data is forwarded. Data that is sent meanwhile arrives when the link is open again."""
 
 
-class Wire:
-    """Serves on a free loopback port while its context lasts.
+class TcpProxy:
+    """A TCP proxy on a free loopback port. Use it as a context manager.
 
     Args:
-        servers: gives host and port of every server that takes calls now, as a load balancer
-            knows them from its health checks.
-        seed: of the choice among them.
+        servers: returns the host and port of each server that currently accepts requests, like the
+            health checks of a load balancer.
+        seed: the seed for the random choice of a server.
     """
 
     def __init__(self, servers: Callable[[], list[tuple[str, int]]], seed: int = 0) -> None:
         self._servers = servers
         self._random = random.Random(seed)
-        self._line = Line.OPEN
-        self._open: set[asyncio.StreamWriter] = set()
+        self._state = LinkState.OPEN
+        self._writers: set[asyncio.StreamWriter] = set()
         self._listener = socket.create_server(("127.0.0.1", 0), backlog=128)
         self._loop = asyncio.new_event_loop()
-        self._moving = asyncio.Event()
-        self._moving.set()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="wire", daemon=True)
+        self._not_stalled = asyncio.Event()
+        self._not_stalled.set()
+        self._thread = threading.Thread(
+            target=self._loop.run_forever, name="tcp-proxy", daemon=True
+        )
 
     @property
     def url(self) -> str:
-        """The base URL by which the servers are reached through this wire."""
+        """The base URL that reaches the servers through this proxy."""
         return f"http://127.0.0.1:{self._listener.getsockname()[1]}"
 
-    def set(self, line: Line) -> None:
-        """Change how the wire is, from any thread."""
-        self._loop.call_soon_threadsafe(self._set, line)
+    def set(self, state: LinkState) -> None:
+        """Change the state of the link. This is safe to call from any thread."""
+        self._loop.call_soon_threadsafe(self._set, state)
 
-    def _set(self, line: Line) -> None:
-        self._line = line
-        if line is Line.STALLED:
-            self._moving.clear()
+    def _set(self, state: LinkState) -> None:
+        self._state = state
+        if state is LinkState.STALLED:
+            self._not_stalled.clear()
         else:
-            self._moving.set()
-        if line in (Line.CUT, Line.RESET):
-            for writer in list(self._open):
-                self._end(writer)
+            self._not_stalled.set()
+        if state in (LinkState.CUT, LinkState.RESET):
+            for writer in list(self._writers):
+                self._abort(writer)
 
-    def _end(self, writer: asyncio.StreamWriter) -> None:
-        if self._line is Line.RESET:
+    def _abort(self, writer: asyncio.StreamWriter) -> None:
+        if self._state is LinkState.RESET:
             with contextlib.suppress(OSError):
                 raw = writer.get_extra_info("socket")
                 raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         writer.transport.abort()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._open.add(writer)
+        self._writers.add(writer)
         upstream: asyncio.StreamWriter | None = None
         try:
-            if self._line in (Line.CUT, Line.RESET):
+            if self._state in (LinkState.CUT, LinkState.RESET):
                 return
-            found = await self._connect()
-            if found is None:
+            connection = await self._connect()
+            if connection is None:
                 return
-            back, upstream = found
-            self._open.add(upstream)
+            upstream_reader, upstream = connection
+            self._writers.add(upstream)
             async with asyncio.TaskGroup() as both:
                 both.create_task(self._pump(reader, upstream))
-                both.create_task(self._pump(back, writer))
+                both.create_task(self._pump(upstream_reader, writer))
         except* (OSError, asyncio.IncompleteReadError):
             pass
         finally:
-            for each in (writer, upstream):
-                if each is not None:
-                    self._open.discard(each)
-                    self._end(each)
+            for side in (writer, upstream):
+                if side is not None:
+                    self._writers.discard(side)
+                    self._abort(side)
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter] | None:
         servers = self._servers()
@@ -104,12 +106,12 @@ class Wire:
         return None
 
     async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Move bytes until one side ends, and end the other side with it."""
+        """Forward bytes until the sender closes its side, and then close the other side."""
         while data := await reader.read(CHUNK):
-            await self._moving.wait()
+            await self._not_stalled.wait()
             writer.write(data)
             await writer.drain()
-        await self._moving.wait()
+        await self._not_stalled.wait()
         writer.close()
 
     def __enter__(self) -> Self:
@@ -123,10 +125,10 @@ class Wire:
     def __exit__(self, *_: object) -> None:
         async def stop() -> None:
             self._server.close()
-            self._moving.set()
-            for writer in list(self._open):
+            self._not_stalled.set()
+            for writer in list(self._writers):
                 writer.transport.abort()
-            for _ in range(10):  # let every connection's task see its end
+            for _ in range(10):  # let each connection's task notice the abort
                 await asyncio.sleep(0)
 
         asyncio.run_coroutine_threadsafe(stop(), self._loop).result(10)

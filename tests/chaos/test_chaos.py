@@ -1,6 +1,7 @@
-"""The daemon is killed, paused and cut off, again and again, beside a real Vault.
+"""Short chaos runs: daemons are repeatedly killed, paused and partitioned from a real Vault.
 
-The runs are in one file, so they come one after another: side by side on a slow machine, no daemon gets anything done.
+The runs are in one file so that they run sequentially. If they ran concurrently on a slow machine,
+no daemon would make progress.
 """
 
 from __future__ import annotations
@@ -10,42 +11,44 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.run import LONGER, REST_WITHIN, Wanted, chaos
+from tests.chaos.run import IDLE_WITHIN, MAX_EXTENSION, ChaosOptions, run_chaos
 from tests.compatibility.history import Release, side_by_side
 
 SECONDS = 40.0
 SEED, RELEASES_SEED = 1, 23
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(SECONDS * LONGER + 6 * REST_WITHIN)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(SECONDS * MAX_EXTENSION + 6 * IDLE_WITHIN)]
 
 
-def test_nothing_is_lost_though_the_daemon_is_killed_again_and_again(
+def test_no_call_fails_and_no_key_is_orphaned_when_daemons_are_killed_repeatedly(
     vault_binary: Path, tmp_path: Path
 ) -> None:
-    outcome = chaos(Wanted(SECONDS, SEED), vault_binary, tmp_path / "evidence", print)
+    outcome = run_chaos(ChaosOptions(SECONDS, SEED), vault_binary, tmp_path / "evidence", print)
     print(outcome.table())
     assert outcome.problems == [], f"make chaos MINUTES=1 SEED={SEED}"
-    assert outcome.figures["failed calls"] == 0
-    assert outcome.figures["keys left"] == 0
+    assert outcome.stats["failed calls"] == 0
+    assert outcome.stats["keys left"] == 0
 
 
 @pytest.mark.full
-def test_nothing_is_lost_though_the_leader_of_a_raft_cluster_is_killed_again_and_again(
+def test_no_call_fails_and_no_key_is_orphaned_when_the_raft_leader_is_killed_repeatedly(
     vault_binary: Path, tmp_path: Path
 ) -> None:
-    outcome = chaos(Wanted(SECONDS, SEED, raft=True), vault_binary, tmp_path / "evidence", print)
+    outcome = run_chaos(
+        ChaosOptions(SECONDS, SEED, raft=True), vault_binary, tmp_path / "evidence", print
+    )
     print(outcome.table())
     assert outcome.problems == [], f"make chaos MINUTES=1 MODE=raft SEED={SEED}"
-    assert outcome.figures["failed calls"] == 0
-    assert outcome.figures["keys left"] == 0
+    assert outcome.stats["failed calls"] == 0
+    assert outcome.stats["keys left"] == 0
 
 
 @pytest.mark.parametrize("number", side_by_side())
-def test_a_release_and_today_s_program_let_no_call_fail_and_no_target_stand_still(
+def test_no_call_fails_and_no_target_stalls_while_an_earlier_release_runs_too(
     vault_binary: Path, tmp_path: Path, released: Callable[[int], Path], number: int
 ) -> None:
-    wanted = Wanted(SECONDS, RELEASES_SEED, release=Release(number, released(number)))
-    outcome = chaos(wanted, vault_binary, tmp_path / "evidence", print)
+    options = ChaosOptions(SECONDS, RELEASES_SEED, release=Release(number, released(number)))
+    outcome = run_chaos(options, vault_binary, tmp_path / "evidence", print)
     print(outcome.table())
     assert outcome.problems == [], f"make chaos MINUTES=1 MODE=releases SEED={RELEASES_SEED}"
-    assert outcome.figures["failed calls"] == 0
+    assert outcome.stats["failed calls"] == 0

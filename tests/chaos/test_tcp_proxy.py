@@ -1,4 +1,4 @@
-"""The wire does to a connection what the chaos asks of it."""
+"""`TcpProxy` forwards, cuts, resets and stalls connections as the chaos tests require."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.chaos.tcp_proxy import Line, Wire
+from tests.chaos.tcp_proxy import LinkState, TcpProxy
 
 
 class Server:
-    """Says its name to whoever connects, and repeats what it hears."""
+    """An echo server that first sends its name to each client."""
 
     def __init__(self, name: bytes) -> None:
         self._name = name
         self._listener = socket.create_server(("127.0.0.1", 0))
-        self.heard = threading.Event()
+        self.received = threading.Event()
         threading.Thread(target=self._accept, daemon=True).start()
 
     @property
-    def at(self) -> tuple[str, int]:
+    def address(self) -> tuple[str, int]:
         host, port = self._listener.getsockname()
         return host, port
 
@@ -33,14 +33,14 @@ class Server:
                 connection, _ = self._listener.accept()
             except OSError:
                 return
-            threading.Thread(target=self._talk, args=(connection,), daemon=True).start()
+            threading.Thread(target=self._echo, args=(connection,), daemon=True).start()
 
-    def _talk(self, connection: socket.socket) -> None:
+    def _echo(self, connection: socket.socket) -> None:
         with connection, contextlib.suppress(OSError):
             connection.sendall(self._name)
-            while said := connection.recv(100):
-                self.heard.set()
-                connection.sendall(said)
+            while data := connection.recv(100):
+                self.received.set()
+                connection.sendall(data)
 
     def close(self) -> None:
         self._listener.close()
@@ -52,78 +52,78 @@ def server() -> Iterator[Server]:
         yield running
 
 
-def connected(wire: Wire) -> socket.socket:
-    parts = urlsplit(wire.url)
+def connected(proxy: TcpProxy) -> socket.socket:
+    parts = urlsplit(proxy.url)
     return socket.create_connection((parts.hostname or "", parts.port or 0), timeout=30)
 
 
-def test_an_open_wire_hands_on_what_both_sides_say(server: Server) -> None:
-    with Wire(lambda: [server.at]) as wire, connected(wire) as client:
+def test_an_open_proxy_forwards_data_in_both_directions(server: Server) -> None:
+    with TcpProxy(lambda: [server.address]) as proxy, connected(proxy) as client:
         assert client.recv(100) == b"one"
         client.sendall(b"hello")
         assert client.recv(100) == b"hello"
 
 
-def test_a_wire_passes_over_a_server_that_takes_no_connection(server: Server) -> None:
+def test_the_proxy_skips_a_server_that_refuses_connections(server: Server) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         nobody = taken.getsockname()
-    with Wire(lambda: [nobody, server.at]) as wire:
+    with TcpProxy(lambda: [nobody, server.address]) as proxy:
         for _ in range(8):
-            with connected(wire) as client:
+            with connected(proxy) as client:
                 assert client.recv(100) == b"one"
 
 
-def test_a_wire_without_servers_ends_the_connection() -> None:
-    with Wire(list) as wire:
-        assert _refused(wire)
+def test_a_proxy_without_servers_closes_the_connection() -> None:
+    with TcpProxy(list) as proxy:
+        assert _refused(proxy)
 
 
-@pytest.mark.parametrize("line", [Line.CUT, Line.RESET])
-def test_a_wire_that_is_cut_ends_old_and_new_connections_until_it_is_open(
-    server: Server, line: Line
+@pytest.mark.parametrize("line", [LinkState.CUT, LinkState.RESET])
+def test_a_cut_proxy_closes_old_and_new_connections_until_it_is_reopened(
+    server: Server, line: LinkState
 ) -> None:
-    with Wire(lambda: [server.at]) as wire:
-        with connected(wire) as client:
+    with TcpProxy(lambda: [server.address]) as proxy:
+        with connected(proxy) as client:
             assert client.recv(100) == b"one"
-            wire.set(line)
-            assert _ended(client)
-        assert _refused(wire)
-        wire.set(Line.OPEN)
-        with connected(wire) as client:
+            proxy.set(line)
+            assert _is_closed(client)
+        assert _refused(proxy)
+        proxy.set(LinkState.OPEN)
+        with connected(proxy) as client:
             assert client.recv(100) == b"one"
 
 
-def test_a_wire_that_is_reset_says_so_to_its_client(server: Server) -> None:
-    with Wire(lambda: [server.at]) as wire, connected(wire) as client:
+def test_the_client_sees_a_connection_reset(server: Server) -> None:
+    with TcpProxy(lambda: [server.address]) as proxy, connected(proxy) as client:
         assert client.recv(100) == b"one"
-        wire.set(Line.RESET)
+        proxy.set(LinkState.RESET)
         with pytest.raises(ConnectionResetError):
             client.recv(100)
 
 
-def test_what_was_said_while_a_wire_was_stalled_arrives_though_the_client_has_gone(
+def test_data_sent_during_a_stall_arrives_even_if_the_client_has_disconnected(
     server: Server,
 ) -> None:
-    with Wire(lambda: [server.at]) as wire:
-        with connected(wire) as client:
+    with TcpProxy(lambda: [server.address]) as proxy:
+        with connected(proxy) as client:
             assert client.recv(100) == b"one"
-            wire.set(Line.STALLED)
+            proxy.set(LinkState.STALLED)
             client.sendall(b"late")
-        assert not server.heard.is_set()
-        wire.set(Line.OPEN)
-        assert server.heard.wait(30)
+        assert not server.received.is_set()
+        proxy.set(LinkState.OPEN)
+        assert server.received.wait(30)
 
 
-def _refused(wire: Wire) -> bool:
-    """Whether a new connection ends at once; a reset may come while it is being made."""
+def _refused(proxy: TcpProxy) -> bool:
+    """Return whether a new connection is closed immediately, or reset while it is being made."""
     try:
-        with connected(wire) as client:
+        with connected(proxy) as client:
             return client.recv(100) == b""
     except ConnectionResetError:
         return True
 
 
-def _ended(client: socket.socket) -> bool:
+def _is_closed(client: socket.socket) -> bool:
     try:
         return client.recv(100) == b""
     except ConnectionResetError:

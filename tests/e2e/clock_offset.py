@@ -1,6 +1,7 @@
-"""Another time for a whole installation: ``python -m tests.e2e.clock_offset SECONDS …`` is ``rotator …`` with a clock that is ahead.
+"""Run a whole installation with a clock that is ahead of the system's.
 
-The real Vault has no such clock, so a proxy changes the times in its answers.
+``python -m tests.e2e.clock_offset SECONDS …`` is ``rotator …`` with such a clock. The clock of a
+real Vault cannot be changed, so a proxy rewrites the timestamps in its responses.
 """
 
 from __future__ import annotations
@@ -11,54 +12,57 @@ from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 from unittest.mock import patch
 
-from tests.e2e.proxy import Answer, Forward, Request
+from tests.e2e.proxy import Forward, Request, Response
 
-_TIME = re.compile(rb'"(created|deletion)_time":"(\d[^"]+)"')
+_TIMESTAMP = re.compile(rb'"(created|deletion)_time":"(\d[^"]+)"')
 
 
-class Times:
-    """A time that leaps forward. What happened before a leap keeps its time."""
+class OffsetClock:
+    """A clock that can jump forward. Events before a jump keep their timestamps."""
 
     def __init__(self) -> None:
-        self._leaps = [(datetime.min.replace(tzinfo=UTC), timedelta())]
+        self._jumps = [(datetime.min.replace(tzinfo=UTC), timedelta())]
 
     @property
-    def ahead(self) -> timedelta:
-        return self._leaps[-1][1]
+    def offset(self) -> timedelta:
+        return self._jumps[-1][1]
 
     def now(self) -> datetime:
-        return datetime.now(UTC) + self.ahead
+        return datetime.now(UTC) + self.offset
 
-    def leap_to(self, when: datetime) -> None:
-        """Stop every process that has been told the time before."""
+    def jump_to(self, when: datetime) -> None:
+        """Jump to `when`. Processes with the old offset must be stopped first."""
         assert when > self.now(), f"it is {self.now()} already"
         now = datetime.now(UTC)
-        self._leaps.append((now, when - now))
+        self._jumps.append((now, when - now))
 
-    def shown(self, at: datetime) -> datetime:
-        return at + next(ahead for since, ahead in reversed(self._leaps) if since <= at)
+    def convert(self, at: datetime) -> datetime:
+        """Convert a system time to this clock, with the offset that applied at that time."""
+        return at + next(offset for since, offset in reversed(self._jumps) if since <= at)
 
-    def of_vault(self, _: Request, forward: Forward) -> Answer:
-        """Let a proxy before Vault tell this time."""
-        answer = forward()
-        headers = {**answer.headers, "Date": format_datetime(self.now(), usegmt=True)}
-        return Answer(answer.status, headers, _TIME.sub(self._moved, answer.body))
+    def intercept_vault(self, _: Request, forward: Forward) -> Response:
+        """Interceptor that converts the timestamps in Vault's responses to this clock."""
+        response = forward()
+        headers = {**response.headers, "Date": format_datetime(self.now(), usegmt=True)}
+        return Response(
+            response.status, headers, _TIMESTAMP.sub(self._convert_match, response.body)
+        )
 
-    def _moved(self, found: re.Match[bytes]) -> bytes:
-        at = self.shown(datetime.fromisoformat(found[2].decode()))
-        return b'"%b_time":"%b"' % (found[1], at.isoformat().encode())
+    def _convert_match(self, match: re.Match[bytes]) -> bytes:
+        at = self.convert(datetime.fromisoformat(match[2].decode()))
+        return b'"%b_time":"%b"' % (match[1], at.isoformat().encode())
 
 
 def main() -> None:
-    """Run the command line."""
+    """Run the command line, with the clock offset in seconds from the first argument."""
     from rotator.adapters.clock import SystemClock
     from rotator.cli import main as rotator
     from rotator.daemon.controller import timers
 
-    ahead, now = timedelta(seconds=float(sys.argv.pop(1))), SystemClock.now
-    # APScheduler reads the system's clock by itself, so its jobs keep that.
+    offset, now = timedelta(seconds=float(sys.argv.pop(1))), SystemClock.now
+    # APScheduler reads the system clock directly, so its jobs must stay on that clock.
     patch.object(timers, "SystemClock", type("Unmoved", (SystemClock,), {"now": now})).start()
-    patch.object(SystemClock, "now", lambda clock: now(clock) + ahead).start()
+    patch.object(SystemClock, "now", lambda clock: now(clock) + offset).start()
     rotator()
 
 

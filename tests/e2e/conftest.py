@@ -1,4 +1,4 @@
-"""The bench of the end-to-end tests: one sandbox for all of them, and places that clean up."""
+"""Fixtures of the end-to-end tests: one shared sandbox, and a factory for installations."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.harness import Place, SandboxProcess
+from tests.e2e.harness import Installation, SandboxProcess
 from tests.support.servers.vault_server import VaultServer
 
 _NUMBERS = itertools.count(1)
@@ -17,19 +17,19 @@ _NUMBERS = itertools.count(1)
 
 @pytest.fixture(scope="session")
 def sandbox() -> Iterator[SandboxProcess]:
-    """An OpenRouter of our own in a process of its own, without faults."""
+    """The simulated OpenRouter in a separate process, without faults."""
     with SandboxProcess() as running:
         yield running
 
 
 @pytest.fixture
-def make_place(
+def make_installation(
     tmp_path: Path, sandbox: SandboxProcess, real_vault: VaultServer
-) -> Iterator[Callable[..., Place]]:
-    """Makes places; their processes are ended with the test."""
-    places: list[Place] = []
+) -> Iterator[Callable[..., Installation]]:
+    """A factory for installations. Their processes are killed at the end of the test."""
+    installations: list[Installation] = []
 
-    def make(**settings: Any) -> Place:
+    def make(**settings: Any) -> Installation:
         instance = f"place-{next(_NUMBERS)}"
         folder = tmp_path / instance
         folder.mkdir()
@@ -39,12 +39,12 @@ def make_place(
             "targets": ("billing",),
             **settings,
         }
-        place = Place(
+        installation = Installation(
             folder=folder, instance=instance, sandbox=sandbox, real_vault=real_vault, **settings
         )
-        places.append(place)
-        return place
+        installations.append(installation)
+        return installation
 
     yield make
-    for place in places:
-        place.close()
+    for installation in installations:
+        installation.close()

@@ -1,8 +1,9 @@
-"""Servers that answer with everything that they were sent, and a search for what must not show.
+"""Malformed responses that echo secrets, and a search for those secrets in rotator's output.
 
-`Echo` stands in both proxies. It hands every call on, and spoils the answers of one route in as many
-ways as there are targets: the n-th target gets the n-th way, so that one process meets them all.
-What the server answered is in the spoilt answer too, plaintext of new keys and all.
+`EchoInterceptor` runs in both proxies. It forwards every request, and corrupts the responses of one
+route. There are as many targets as kinds of corruption, and the n-th target gets the n-th kind, so
+that one process sees all kinds. A corrupted response contains the request and the real response,
+including the plaintext of new keys.
 """
 
 from __future__ import annotations
@@ -19,96 +20,102 @@ from typing import Any
 from urllib.parse import quote
 
 from rotator.core.keys.marker import parse_marker
-from tests.e2e.harness import Place
-from tests.e2e.proxy import Answer, Forward, Request, digest
+from tests.e2e.harness import Installation
+from tests.e2e.proxy import Forward, Request, Response, digest
 
 ANYWHERE = "anywhere"
-"""Stands for all routes: one call of `EACH` is spoilt, whatever it is."""
+"""A route name that matches all routes. One in `CORRUPT_ONE_IN` responses is then corrupted."""
 
-EACH = 7
+CORRUPT_ONE_IN = 7
 
-LEAST = 12
-"""So many characters of a secret in a row count as the secret."""
-
-
-_LEAD = itertools.count()
+MIN_FRAGMENT_LENGTH = 12
+"""The number of consecutive characters of a secret that count as a leak."""
 
 
-def _text(request: Request, answer: Answer) -> str:
-    """All that caller and server said: bare secrets first, since a long message is cut short."""
+_ECHO_COUNTER = itertools.count()
+
+
+def _echo_text(request: Request, response: Response) -> str:
+    """Return the contents of a request and its response.
+
+    The parts with secrets come first, and take turns in leading, because rotator truncates long
+    messages.
+    """
     headers = request.headers
     bare = [
         request.bearer or headers.get("x-vault-token", ""),
         request.body.decode("utf-8", "replace"),
-        answer.body.decode("utf-8", "replace"),
-        " ".join(_values(answer.json)),
+        response.body.decode("utf-8", "replace"),
+        " ".join(_long_strings(response.json)),
     ]
-    turn = next(_LEAD) % len(bare)
+    first = next(_ECHO_COUNTER) % len(bare)
     lines = [f"{request.method} {request.path}", *(f"{name}: {headers[name]}" for name in headers)]
-    return "\n".join([*bare[turn:], *bare[:turn], *lines])
+    return "\n".join([*bare[first:], *bare[:first], *lines])
 
 
-def _values(document: Any) -> Iterator[str]:
-    """What in a JSON document looks as if it were secret, whatever stands around it."""
+def _long_strings(document: Any) -> Iterator[str]:
+    """Yield the strings in a JSON document that are long enough to be secrets."""
     if isinstance(document, dict):
         document = list(document.values())
     if isinstance(document, list):
-        for each in document:
-            yield from _values(each)
+        for value in document:
+            yield from _long_strings(value)
     elif isinstance(document, str) and len(document) > 32:
         yield document
 
 
 def _json_error(status: int) -> Any:
-    def spoil(request: Request, answer: Answer) -> Answer:
-        said = _text(request, answer)
+    def corrupt(request: Request, response: Response) -> Response:
+        echoed = _echo_text(request, response)
         body = {
-            "error": {"message": said, "code": status, "metadata": {"raw": said}},
-            "errors": [said],
+            "error": {"message": echoed, "code": status, "metadata": {"raw": echoed}},
+            "errors": [echoed],
         }
-        headers = {"Content-Type": "application/json", "X-Echo": quote(said)[:8000]}
+        headers = {"Content-Type": "application/json", "X-Echo": quote(echoed)[:8000]}
         if status == 429:
             headers["Retry-After"] = "1"
-        return Answer(status, headers, json.dumps(body).encode())
+        return Response(status, headers, json.dumps(body).encode())
 
-    return spoil
-
-
-def _html(request: Request, answer: Answer) -> Answer:
-    page = f"<html><head><title>{_text(request, answer)}</title></head></html>"
-    return Answer(502, {"Content-Type": "text/html"}, page.encode())
+    return corrupt
 
 
-def _redirect(request: Request, answer: Answer) -> Answer:
-    there = f"http://127.0.0.1:9/elsewhere?said={quote(_text(request, answer))}"
-    return Answer(302, {"Location": there[:8000], "Content-Type": "text/plain"}, b"")
+def _html(request: Request, response: Response) -> Response:
+    page = f"<html><head><title>{_echo_text(request, response)}</title></head></html>"
+    return Response(502, {"Content-Type": "text/html"}, page.encode())
 
 
-def _truncated(request: Request, answer: Answer) -> Answer:
-    return replace(answer, cut=max(1, len(answer.body) - 2))
+def _redirect(request: Request, response: Response) -> Response:
+    location = f"http://127.0.0.1:9/elsewhere?said={quote(_echo_text(request, response))}"
+    return Response(302, {"Location": location[:8000], "Content-Type": "text/plain"}, b"")
 
 
-def _no_json(request: Request, answer: Answer) -> Answer:
-    return replace(answer, body=_text(request, answer).encode())
+def _truncated(request: Request, response: Response) -> Response:
+    return replace(response, cut=max(1, len(response.body) - 2))
 
 
-def _other_shape(request: Request, answer: Answer) -> Answer:
-    said = _text(request, answer)
-    data = {"hash": said, "name": [said], "keys": said, "metadata": said, "data": said}
-    return replace(answer, body=json.dumps({"data": data, "key": said, "auth": said}).encode())
+def _no_json(request: Request, response: Response) -> Response:
+    return replace(response, body=_echo_text(request, response).encode())
 
 
-def _bad_start(request: Request, answer: Answer) -> Answer:
-    said = quote(_text(request, answer), safe=" :.-")[:6000]
-    return replace(answer, start=f"HTTP/1.1 {said}")
+def _wrong_schema(request: Request, response: Response) -> Response:
+    echoed = _echo_text(request, response)
+    data = {"hash": echoed, "name": [echoed], "keys": echoed, "metadata": echoed, "data": echoed}
+    return replace(
+        response, body=json.dumps({"data": data, "key": echoed, "auth": echoed}).encode()
+    )
 
 
-def _reason(request: Request, answer: Answer) -> Answer:
-    said = quote(_text(request, answer), safe=" :.-")[:6000]
-    return replace(answer, status=500, start=f"HTTP/1.1 500 {said}")
+def _bad_status_line(request: Request, response: Response) -> Response:
+    echoed = quote(_echo_text(request, response), safe=" :.-")[:6000]
+    return replace(response, start=f"HTTP/1.1 {echoed}")
 
 
-WAYS = {
+def _echo_in_reason_phrase(request: Request, response: Response) -> Response:
+    echoed = quote(_echo_text(request, response), safe=" :.-")[:6000]
+    return replace(response, status=500, start=f"HTTP/1.1 500 {echoed}")
+
+
+CORRUPTIONS = {
     "400": _json_error(400),
     "403": _json_error(403),
     "404": _json_error(404),
@@ -119,87 +126,87 @@ WAYS = {
     "redirect": _redirect,
     "truncated": _truncated,
     "no json": _no_json,
-    "other shape": _other_shape,
-    "bad start": _bad_start,
-    "reason": _reason,
+    "other shape": _wrong_schema,
+    "bad start": _bad_status_line,
+    "reason": _echo_in_reason_phrase,
 }
-"""How an answer is spoilt."""
+"""The kinds of corruption, by name."""
 
-TARGETS = tuple(f"spoilt-{way.replace(' ', '-')}" for way in WAYS)
+TARGETS = tuple(f"spoilt-{kind.replace(' ', '-')}" for kind in CORRUPTIONS)
 
 
 @dataclass(slots=True)
-class Echo:
-    """Stands in both proxies of a place.
+class EchoInterceptor:
+    """Interceptor for both proxies of an installation, which corrupts responses.
 
     Attributes:
-        management_key: what the process is given, and what the sandbox knows instead.
-        mask: whether new keys are handed out under another form, which no pattern knows.
-        route: whose answers are spoilt, or None.
-        struck: how often each way struck, by route.
-        secrets: everything that must not show.
+        management_key: the key that rotator is given, and the sandbox's key that replaces it.
+        mask: whether new keys are returned in a format that no redaction pattern matches.
+        route: the route whose responses are corrupted, or None.
+        counts: how often each kind of corruption was applied, by route and kind.
+        secrets: everything that must not appear in rotator's output.
     """
 
     management_key: tuple[str, str]
     mask: bool
     route: str | None = None
-    struck: Counter[tuple[str, str]] = field(default_factory=Counter)
+    counts: Counter[tuple[str, str]] = field(default_factory=Counter)
     secrets: set[str] = field(default_factory=set)
-    _owner: dict[str, str] = field(default_factory=dict)
-    _real: dict[str, str] = field(default_factory=dict)
-    _turn: Iterator[str] = field(default_factory=lambda: itertools.cycle(WAYS))
+    _target_by_hash: dict[str, str] = field(default_factory=dict)
+    _real_keys: dict[str, str] = field(default_factory=dict)
+    _kinds: Iterator[str] = field(default_factory=lambda: itertools.cycle(CORRUPTIONS))
     _count: Iterator[int] = field(default_factory=itertools.count)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def __call__(self, request: Request, forward: Forward) -> Answer | None:
-        answer = self._learn(request, forward(self._translated(request)))
-        route, target = self._place_of(request)
+    def __call__(self, request: Request, forward: Forward) -> Response | None:
+        response = self._record_secrets(request, forward(self._with_real_key(request)))
+        route, target = self._classify(request)
         if route is None or self.route not in (route, ANYWHERE):
-            return answer
+            return response
         with self._lock:
             if self.route == ANYWHERE:
-                way = next(self._turn) if next(self._count) % EACH == 0 else None
+                kind = next(self._kinds) if next(self._count) % CORRUPT_ONE_IN == 0 else None
             else:
-                way = list(WAYS)[TARGETS.index(target)] if target else next(self._turn)
-            if way is None:
-                return answer
-            self.struck[self.route, way] += 1
-        spoilt: Answer = WAYS[way](request, answer)
-        return spoilt
+                kind = list(CORRUPTIONS)[TARGETS.index(target)] if target else next(self._kinds)
+            if kind is None:
+                return response
+            self.counts[self.route, kind] += 1
+        corrupted: Response = CORRUPTIONS[kind](request, response)
+        return corrupted
 
-    def _translated(self, request: Request) -> Request:
-        """Put the plaintexts that the sandbox knows in the place of ours."""
+    def _with_real_key(self, request: Request) -> Request:
+        """Replace a disguised bearer token with the key that the sandbox knows."""
         bearer = request.bearer
         ours, theirs = self.management_key
-        real = theirs if bearer == ours else self._real.get(bearer or "")
+        real = theirs if bearer == ours else self._real_keys.get(bearer or "")
         if real is None:
             return request
         return replace(request, headers=request.headers | {"authorization": f"Bearer {real}"})
 
-    def _learn(self, request: Request, answer: Answer) -> Answer:
-        """Note the secrets in an answer, and whose key is whose."""
-        said = answer.json
+    def _record_secrets(self, request: Request, response: Response) -> Response:
+        """Record the secrets in a response and each new key's target, and disguise new keys."""
+        body = response.json
         if request.method == "POST" and request.route.endswith("/api/v1/keys"):
-            if answer.status != 201:
-                return answer
-            plain, key_hash = said["key"], said["data"]["hash"]
-            marker = parse_marker(said["data"]["name"])
+            if response.status != 201:
+                return response
+            plain, key_hash = body["key"], body["data"]["hash"]
+            marker = parse_marker(body["data"]["name"])
             assert marker is not None
             shown = f"unknown-kind-{plain[::-1]}" if self.mask else plain
             with self._lock:
                 self.secrets |= {plain, shown}
-                self._owner[key_hash] = self._owner[digest(shown)] = marker.target
-                self._real[shown] = plain
-            return replace(answer, body=json.dumps(said | {"key": shown}).encode())
-        if request.route.endswith("/login") and answer.status == 200:
+                self._target_by_hash[key_hash] = self._target_by_hash[digest(shown)] = marker.target
+                self._real_keys[shown] = plain
+            return replace(response, body=json.dumps(body | {"key": shown}).encode())
+        if request.route.endswith("/login") and response.status == 200:
             with self._lock:
-                self.secrets.add(said["auth"]["client_token"])
-        return answer
+                self.secrets.add(body["auth"]["client_token"])
+        return response
 
-    def _place_of(self, request: Request) -> tuple[str | None, str | None]:
-        """The name of a call's route, and the target that it is about."""
+    def _classify(self, request: Request) -> tuple[str | None, str | None]:
+        """Return the name of a request's route, and the target that the request concerns."""
         last = request.route.rpartition("/")[2]
-        mine = last if last in TARGETS else None
+        target = last if last in TARGETS else None
         match request.method, request.route.split("/")[1:]:
             case "GET", ["api", "v1", "keys"]:
                 return "list", None
@@ -210,20 +217,20 @@ class Echo:
                 bearer = request.bearer or ""
                 if bearer == self.management_key[0]:
                     return "whoami", None
-                return "verify", self._owner.get(digest(bearer))
+                return "verify", self._target_by_hash.get(digest(bearer))
             case method, ["api", "v1", "keys", key_hash]:
                 name = {"GET": "look", "PATCH": "disable", "DELETE": "delete"}[method]
-                return name, self._owner.get(key_hash)
+                return name, self._target_by_hash.get(key_hash)
             case "GET", ["v1", "secret", "data", _, "state", *_]:
-                return ("ledger read" if mine else "installation"), mine
+                return ("ledger read" if target else "installation"), target
             case "POST" | "PUT", ["v1", "secret", "data", _, "state", *_]:
-                return "ledger write", mine
+                return "ledger write", target
             case "GET", ["v1", "secret", "metadata", *_]:
-                return "metadata", mine
+                return "metadata", target
             case "GET", ["v1", "secret", "data", _, "apps", _]:
-                return "read", mine
+                return "read", target
             case "POST" | "PUT", ["v1", "secret", "data", _, "apps", _]:
-                return "publish", mine
+                return "publish", target
             case _, ["v1", "auth", _, "login"]:
                 return "login", None
             case _, ["v1", "auth", "token", *_]:
@@ -233,48 +240,52 @@ class Echo:
         return None, None
 
 
-def forms(secret: str) -> Iterator[str]:
-    """Every run of characters of a secret that counts as the secret, plain and in base64."""
+def fragments(secret: str) -> Iterator[str]:
+    """Yield every substring of a secret that counts as a leak, in plain text and in base64."""
     for text in (secret, base64.b64encode(secret.encode()).decode()):
         body = text.removeprefix("sk-or-v1-").removeprefix("unknown-kind-")
-        for start in range(max(1, len(body) - LEAST + 1)):
-            yield body[start : start + LEAST]
+        for offset in range(max(1, len(body) - MIN_FRAGMENT_LENGTH + 1)):
+            yield body[offset : offset + MIN_FRAGMENT_LENGTH]
 
 
-def unmet(echo: Echo, route: str) -> set[str]:
-    """The ways in which no answer of a route was spoilt."""
-    return set(WAYS) - {way for name, way in echo.struck if name == route}
+def unapplied_corruptions(echo: EchoInterceptor, route: str) -> set[str]:
+    """Return the kinds of corruption that have not yet been applied to a route."""
+    return set(CORRUPTIONS) - {kind for name, kind in echo.counts if name == route}
 
 
-def leaks(secrets: Iterable[str], texts: dict[str, str]) -> list[str]:
-    """Where a secret shows: names of texts, with the line, the secret itself left out.
+def find_leaks(secrets: Iterable[str], texts: dict[str, str]) -> list[str]:
+    """Return the name and the line of each text that leaks a secret, with the leak masked.
 
-    Each text is gone through once, whatever the number of secrets: logs have megabytes.
+    Each text is scanned once regardless of the number of secrets, because logs have megabytes.
     """
-    whose = {run: secret for secret in secrets for run in forms(secret)}
-    found = []
+    secret_by_fragment = {fragment: secret for secret in secrets for fragment in fragments(secret)}
+    results = []
     for name, text in texts.items():
-        shown: dict[str, str] = {}
-        for length in {len(run) for run in whose}:
+        leaked: dict[str, str] = {}
+        for length in {len(fragment) for fragment in secret_by_fragment}:
             for start in range(len(text) - length + 1):
-                run = text[start : start + length]
-                if run in whose:
-                    shown.setdefault(whose[run], run)
-        for hit in shown.values():
+                fragment = text[start : start + length]
+                if fragment in secret_by_fragment:
+                    leaked.setdefault(secret_by_fragment[fragment], fragment)
+        for hit in leaked.values():
             line = next(line for line in text.splitlines() if hit in line)
-            found.append(f"{name}: {line.replace(hit, '<SECRET>')[:1500]}")
-    return found
+            results.append(f"{name}: {line.replace(hit, '<SECRET>')[:1500]}")
+    return results
 
 
-def everything_written(place: Place) -> dict[str, str]:
-    """All that a place's processes printed, logged, recorded, kept in Vault or named keys by."""
+def everything_written(installation: Installation) -> dict[str, str]:
+    """Return everything that an installation wrote: output, audit trail, state and key names."""
     texts = {
-        str(path.relative_to(place.folder)): path.read_text(encoding="utf-8", errors="replace")
-        for path in sorted(Path(place.folder).iterdir())
+        str(path.relative_to(installation.folder)): path.read_text(
+            encoding="utf-8", errors="replace"
+        )
+        for path in sorted(Path(installation.folder).iterdir())
         if path.name != "config.toml"
     }
-    for target in place.targets:
-        texts[f"ledger of {target}"] = json.dumps(place.ledger(target))
-    texts["installation"] = json.dumps(place.read(f"{place.instance}/state/installation"))
-    texts["names of keys"] = json.dumps([key.name for key in place.minted()])
+    for target in installation.targets:
+        texts[f"ledger of {target}"] = json.dumps(installation.ledger(target))
+    texts["installation"] = json.dumps(
+        installation.read(f"{installation.instance}/state/installation")
+    )
+    texts["names of keys"] = json.dumps([key.name for key in installation.minted()])
     return texts

@@ -1,4 +1,4 @@
-"""The real parts on one bench: the sandbox's OpenRouter and ``rotator`` as processes, real Vault."""
+"""End-to-end harness: ``rotator`` and the simulated OpenRouter as processes, with a real Vault."""
 
 from __future__ import annotations
 
@@ -23,40 +23,40 @@ from rotator.adapters.audit.verify import read_lines, verify_audit_trail
 from rotator.cli.app import cli
 from rotator.core.keys.marker import KeyMarker, parse_marker
 from sandbox.consumers import ConsumerTarget
-from tests.e2e.proxy import IDLE, digest
+from tests.e2e.proxy import IDLE_SECONDS, digest
 from tests.support.forkserver import ForkedCommand, can_fork
 
 T = TypeVar("T")
 
 FIELD = "OPENROUTER_API_KEY"
 MOUNT = "secret"
-PATIENCE = 240.0
-"""Seconds that anything may take; what is waited for comes far sooner on an idle machine."""
+WAIT_SECONDS = 240.0
+"""The default timeout in seconds. It is generous, so that a busy machine does not fail tests."""
 
 
 def eventually(
-    probe: Callable[[], T], what: str, within: float = PATIENCE, *, pause: float = 0.1
+    probe: Callable[[], T], what: str, within: float = WAIT_SECONDS, *, pause: float = 0.1
 ) -> T:
-    """Ask again and again until the answer is true, and return it.
+    """Poll until `probe` returns a true value, and return that value.
 
     Raises:
-        AssertionError: It was not in time.
+        AssertionError: `within` seconds have passed. The message names the condition `what`.
     """
     deadline = time.monotonic() + within
     while True:
-        found = probe()
-        if found:
-            return found
-        assert time.monotonic() < deadline, f"not within {within:.0f} s: {what}"
+        result = probe()
+        if result:
+            return result
+        assert time.monotonic() < deadline, f"timed out after {within:.0f} s waiting for: {what}"
         time.sleep(pause)
 
 
-class NotServedError(AssertionError):
-    """A service answered, but not with what was asked for."""
+class UnexpectedStatusError(AssertionError):
+    """A service responded with an unexpected status."""
 
 
 class AnyVault(Protocol):
-    """A real Vault, however it was started."""
+    """The address and root token of a real Vault, however it was started."""
 
     @property
     def address(self) -> str: ...
@@ -65,8 +65,8 @@ class AnyVault(Protocol):
     def root_token(self) -> str: ...
 
 
-class Client:
-    """A JSON client with a connection for each thread."""
+class JsonClient:
+    """A thread-safe JSON client with one persistent connection."""
 
     def __init__(self, url: str, headers: Mapping[str, str] | None = None) -> None:
         parts = urlsplit(url)
@@ -77,34 +77,34 @@ class Client:
         self._connection = http.client.HTTPConnection(self._host, self._port, timeout=30)
 
     def call(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
-        """Return status and decoded body."""
+        """Send a request, and return the status and the decoded body."""
         payload = None if body is None else json.dumps(body)
         with self._lock:
-            if time.monotonic() - self._used_at > IDLE:
+            if time.monotonic() - self._used_at > IDLE_SECONDS:
                 self._connection.close()  # The server may have closed it meanwhile.
             try:
                 self._connection.request(method, self._base + path, payload, self._headers)
-                answer = self._connection.getresponse()
-                text = answer.read()
+                response = self._connection.getresponse()
+                text = response.read()
             except (OSError, http.client.HTTPException):
                 self._connection.close()
                 raise
             self._used_at = time.monotonic()
-        return answer.status, json.loads(text) if text else None
+        return response.status, json.loads(text) if text else None
 
     def close(self) -> None:
         self._connection.close()
 
 
 class SandboxProcess:
-    """``python -m sandbox`` in a process of its own, of which the OpenRouter half is used."""
+    """The simulated OpenRouter (``python -m sandbox --no-vault``) in a separate process."""
 
     def __init__(self, *, port: int = 0) -> None:
         self._port = port
         self.start()
 
     def start(self) -> None:
-        """Start, and read from its output where it serves."""
+        """Start the process, and read the URL and the management key from its output."""
         self._process = subprocess.Popen(
             [sys.executable, "-m", "sandbox", "--no-vault", f"--openrouter-port={self._port}"],
             stdin=subprocess.DEVNULL,
@@ -113,27 +113,27 @@ class SandboxProcess:
             text=True,
         )
         assert self._process.stdout is not None
-        said = ""
-        while "Serving" not in said:
+        output = ""
+        while "Serving" not in output:
             line = self._process.stdout.readline()
-            assert line, f"the sandbox ended at once: {said}"
-            said += line
-        self.url = _found(r"^OpenRouter +(\S+)$", said)
-        self.management_key = _found(r"^Management key +(\S+)$", said)
-        self._control = Client(self.url.removesuffix("/api/v1"))
+            assert line, f"the sandbox exited during startup: {output}"
+            output += line
+        self.url = _first_group(r"^OpenRouter +(\S+)$", output)
+        self.management_key = _first_group(r"^Management key +(\S+)$", output)
+        self._control = JsonClient(self.url.removesuffix("/api/v1"))
 
     def all_keys(self) -> list[SandboxKey]:
-        """Every key that there ever was, deleted ones too, but no management key."""
-        status, found = self._control.call("GET", "/_sandbox/keys")
-        assert status == 200, found
+        """Return all keys, including deleted keys but excluding management keys."""
+        status, keys = self._control.call("GET", "/_sandbox/keys")
+        assert status == 200, keys
         return [
-            SandboxKey(each["hash"], each["name"], each["disabled"], each["deleted"])
-            for each in found
-            if not each["management"]
+            SandboxKey(key["hash"], key["name"], key["disabled"], key["deleted"])
+            for key in keys
+            if not key["management"]
         ]
 
     def keys_of(self, instance: str, target: str | None = None) -> list[SandboxKey]:
-        """Every key that an instance made, for one target where it is named."""
+        """Return all keys that an instance created, optionally only those of one target."""
         return [
             key
             for key in self.all_keys()
@@ -142,19 +142,17 @@ class SandboxProcess:
             and target in (None, key.marker.target)
         ]
 
-    def fault(self, **fault: Any) -> int:
-        """Switch a fault on; see `sandbox.faults.Fault`."""
-        status, found = self._control.call("POST", "/_sandbox/faults", fault)
-        assert status == 200, found
-        number: int = found["id"]
-        return number
+    def add_fault(self, **fault: Any) -> int:
+        """Inject a fault (see `sandbox.faults.Fault`), and return its id."""
+        status, body = self._control.call("POST", "/_sandbox/faults", fault)
+        assert status == 200, body
+        fault_id: int = body["id"]
+        return fault_id
 
-    def no_faults(self) -> None:
-        """Switch all faults off."""
+    def clear_faults(self) -> None:
         self._control.call("DELETE", "/_sandbox/faults")
 
     def stop(self) -> None:
-        """End the process."""
         self._control.close()
         self._process.terminate()
         self._process.wait(timeout=240)
@@ -168,15 +166,15 @@ class SandboxProcess:
         self.stop()
 
 
-def _found(pattern: str, text: str) -> str:
-    found = re.search(pattern, text, re.MULTILINE)
-    assert found, text
-    return found[1]
+def _first_group(pattern: str, text: str) -> str:
+    match = re.search(pattern, text, re.MULTILINE)
+    assert match, text
+    return match[1]
 
 
 @dataclass(frozen=True, slots=True)
 class SandboxKey:
-    """A key as the account keeps it."""
+    """A key as the simulated account stores it."""
 
     hash: str
     name: str
@@ -193,16 +191,16 @@ class SandboxKey:
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
-    """What a target's secret holds: the SHA-256 of its value (None: no value), and its version."""
+class ServedValue:
+    """A target's secret: the SHA-256 of its value (None if there is no value), and its version."""
 
     hash: str | None
     version: int
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
-    """A command that has ended."""
+class CommandResult:
+    """The exit code and the output of a finished command."""
 
     code: int
     out: str
@@ -210,12 +208,12 @@ class Done:
 
     @property
     def json(self) -> Any:
-        """The document in the last line of standard output."""
+        """The JSON document in the last line of standard output."""
         return json.loads(self.out.splitlines()[-1])
 
 
-class Running:
-    """A ``rotator`` process; its output goes to files, which can be read at any time."""
+class RotatorProcess:
+    """A ``rotator`` process. Its output goes to files, so that it can be read at any time."""
 
     def __init__(
         self,
@@ -226,7 +224,7 @@ class Running:
         fork: bool,
         module: Sequence[str] = ("rotator",),
     ) -> None:
-        """Start it from the fork server if that is allowed and possible, else as `python -m module`."""
+        """Start it from the fork server if `fork` is set and possible, else with `python -m`."""
         self._out, self._err = stem.with_suffix(".out"), stem.with_suffix(".err")
         with self._out.open("wb") as out, self._err.open("wb") as err:
             if fork and can_fork(environment):
@@ -253,48 +251,49 @@ class Running:
         return self.process.poll() is None
 
     def kill(self) -> None:
-        """SIGKILL, and wait until the process is gone."""
+        """Send SIGKILL, and wait until the process has exited."""
         self.process.kill()
         self.process.wait(timeout=240)
 
-    def wait(self, within: float = PATIENCE) -> Done:
-        """Wait for its end by itself."""
+    def wait(self, within: float = WAIT_SECONDS) -> CommandResult:
+        """Wait until the process exits by itself."""
         code = self.process.wait(timeout=within)
-        return Done(code, self.out, self.err)
+        return CommandResult(code, self.out, self.err)
 
-    def reload(self, within: float = PATIENCE) -> None:
-        """SIGHUP once the daemon has begun, and wait until the changed configuration is in force.
+    def reload(self, within: float = WAIT_SECONDS) -> None:
+        """Send SIGHUP once the daemon has started, and wait until it has reloaded or exited.
 
-        It may be ended meanwhile. One that is the same is not taken, and would be waited for.
+        The configuration must have changed: the daemon does not log the reload of an identical
+        file, so the wait would time out.
         """
-        eventually(lambda: "started" in self.err or not self.alive(), "its start", within)
+        eventually(lambda: "started" in self.err or not self.alive(), "the daemon's start", within)
         before = self.err.count("reloaded")
-        self.process.send_signal(signal.SIGHUP)  # nothing to a process that is gone
-        over = lambda: self.err.count("reloaded") > before or not self.alive()  # noqa: E731
-        eventually(over, "the reload", within)
+        self.process.send_signal(signal.SIGHUP)  # does nothing if the process has exited
+        reloaded_or_exited = lambda: self.err.count("reloaded") > before or not self.alive()  # noqa: E731
+        eventually(reloaded_or_exited, "the reload", within)
 
-    def stop(self, within: float = PATIENCE) -> Done:
-        """SIGTERM, and wait for its end; a daemon that has hardly begun is let begin first."""
-        eventually(lambda: "started" in self.err or not self.alive(), "its start", within)
+    def stop(self, within: float = WAIT_SECONDS) -> CommandResult:
+        """Send SIGTERM once the daemon has started, and wait until it exits."""
+        eventually(lambda: "started" in self.err or not self.alive(), "the daemon's start", within)
         if self.alive():
             self.process.send_signal(signal.SIGTERM)
         return self.wait(within)
 
 
 @dataclass(slots=True)
-class Place:
-    """One installation: a configuration, a folder with its audit trail, and a state prefix.
+class Installation:
+    """One rotator installation: a configuration, a directory and a state prefix in Vault.
 
     Attributes:
-        folder: where its files are.
-        instance: its name, and the first part of all its paths in Vault.
-        openrouter, vault: base URLs, of the servers or of proxies before them.
-        sandbox, real_vault: the servers, to look at what became of things.
-        targets: names of the targets; one with a slash is a customer of the group.
-        policy: the policy's lines.
-        daemon: lines of the daemon's table.
-        timeout: of both services.
-        management_key, vault_token: what the process is given.
+        folder: the directory for its configuration, audit trail and process output.
+        instance: its name, which is also the first segment of all its paths in Vault.
+        openrouter, vault: the base URLs that rotator uses, of the servers or of proxies.
+        sandbox, real_vault: the servers themselves, which tests inspect directly.
+        targets: the target names. A name with a slash is a customer of `group`.
+        policy, daemon: settings for those tables, with the values as TOML.
+        openrouter_extra, target_extra: more TOML for `[openrouter]` and for each `[[target]]`.
+        timeout: the request timeout for both services.
+        management_key: the key that rotator is given, if not the sandbox's.
         fork: whether its processes come from the fork server.
     """
 
@@ -307,16 +306,16 @@ class Place:
     targets: tuple[str, ...]
     policy: Mapping[str, str]
     daemon: Mapping[str, str] = field(default_factory=dict)
-    openrouter_more: str = "writes_per_minute = 600"
-    target_more: str = ""
+    openrouter_extra: str = "writes_per_minute = 600"
+    target_extra: str = ""
     group: str = ""
     timeout: str = "5s"
     auth: str = '{ method = "token", token = { env = "E2E_VAULT_TOKEN" } }'
     management_key: str | None = None
     environment: dict[str, str] = field(default_factory=dict)
     fork: bool = True
-    processes: list[Running] = field(default_factory=list)
-    _client: Client | None = None
+    processes: list[RotatorProcess] = field(default_factory=list)
+    _client: JsonClient | None = None
 
     @property
     def state(self) -> str:
@@ -327,14 +326,14 @@ class Place:
         return self.folder / "audit.jsonl"
 
     def path_of(self, target: str) -> str:
-        """A target's path below the mount."""
+        """Return the path of a target's secret below the mount."""
         return f"{self.instance}/apps/{target}"
 
     def consumer_of(self, target: str) -> ConsumerTarget:
         return ConsumerTarget(target, MOUNT, self.path_of(target), FIELD)
 
     def configuration(self, **policy: str) -> str:
-        """The text of the configuration, with some lines of the policy replaced."""
+        """Return the text of the configuration, with the given policy settings overridden."""
         daemon = {
             "heartbeat": '"500ms"',
             "resync": '"1h"',
@@ -347,7 +346,7 @@ class Place:
             f'base_url = "{self.openrouter}"',
             'management_key = { env = "E2E_MANAGEMENT_KEY" }',
             f'timeout = "{self.timeout}"',
-            self.openrouter_more,
+            self.openrouter_extra,
             "[vault]",
             f'address = "{self.vault}"',
             f"auth = {self.auth}",
@@ -360,18 +359,18 @@ class Place:
             "[policy.standard]",
             *(f"{name} = {text}" for name, text in (dict(self.policy) | policy).items()),
         ]
-        for target in (each for each in self.targets if "/" not in each):
+        for target in (name for name in self.targets if "/" not in name):
             secret = f'secret = "{MOUNT}/{self.path_of(target)}"'
             lines += ["[[target]]", f'name = "{target}"', secret, f'field = "{FIELD}"']
-            lines += [self.target_more]
+            lines += [self.target_extra]
         return "\n".join([*lines, self.group]) + "\n"
 
     def configure(self, **policy: str) -> None:
-        """Write the configuration, with some lines of the policy replaced."""
+        """Write the configuration file, with the given policy settings overridden."""
         (self.folder / "config.toml").write_text(self.configuration(**policy), encoding="utf-8")
 
     def use_approle(self) -> str:
-        """Let it log in with an AppRole of its own from now on, and return the secret id."""
+        """Create an AppRole, configure rotator to log in with it, and return the secret id."""
         mount, client = f"approle-{self.instance}", self.client
         rules = f'path "{MOUNT}/*" {{ capabilities = ["create", "read", "update"] }}'
         for path, body in (
@@ -379,11 +378,11 @@ class Place:
             (f"sys/policies/acl/{mount}", {"policy": rules}),
             (f"auth/{mount}/role/rotator", {"token_policies": [mount]}),
         ):
-            status, said = client.call("POST", f"/v1/{path}", body)
-            assert status == 204, said
+            status, error = client.call("POST", f"/v1/{path}", body)
+            assert status == 204, error
         _, role = client.call("GET", f"/v1/auth/{mount}/role/rotator/role-id")
-        _, made = client.call("POST", f"/v1/auth/{mount}/role/rotator/secret-id", {})
-        secret_id: str = made["data"]["secret_id"]
+        _, credentials = client.call("POST", f"/v1/auth/{mount}/role/rotator/secret-id", {})
+        secret_id: str = credentials["data"]["secret_id"]
         self.environment["E2E_SECRET_ID"] = secret_id
         self.auth = (
             f'{{ method = "approle", mount = "{mount}", role_id = "{role["data"]["role_id"]}", '
@@ -391,116 +390,120 @@ class Place:
         )
         return secret_id
 
-    def start(self, *arguments: str) -> Running:
-        """Start ``rotator`` with this configuration: another one than today's if PYTHONPATH has it."""
+    def start(self, *arguments: str) -> RotatorProcess:
+        """Start ``rotator`` with this configuration. PYTHONPATH can select an earlier release."""
         if not (self.folder / "config.toml").exists():
             self.configure()
-        kept = {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ}
+        inherited = {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ}
         environment = {
-            **kept,
+            **inherited,
             "E2E_VAULT_TOKEN": self.real_vault.root_token,
             "E2E_MANAGEMENT_KEY": self.management_key or self.sandbox.management_key,
             **self.environment,
         }
         config = ["--config", f"{self.folder}/config.toml"]
-        words = "-".join(each.strip("-").replace("/", "-") for each in arguments[:3])
-        number = f"{len(self.processes):03}-{words}"
-        running = Running([*config, *arguments], environment, self.folder / number, fork=self.fork)
-        self.processes.append(running)
-        return running
+        words = "-".join(argument.strip("-").replace("/", "-") for argument in arguments[:3])
+        stem = f"{len(self.processes):03}-{words}"
+        process = RotatorProcess(
+            [*config, *arguments], environment, self.folder / stem, fork=self.fork
+        )
+        self.processes.append(process)
+        return process
 
-    def run(self, *arguments: str, within: float = PATIENCE) -> Done:
-        """Run ``rotator`` to its end."""
+    def run(self, *arguments: str, within: float = WAIT_SECONDS) -> CommandResult:
+        """Run ``rotator`` and wait until it exits."""
         return self.start(*arguments).wait(within)
 
-    def served(self, target: str) -> Served:
-        """What a consumer of the target would be served."""
+    def served(self, target: str) -> ServedValue:
+        """Return what a consumer of the target would read."""
         data = self.read(self.path_of(target))
         if data is None:
-            return Served(None, 0)
+            return ServedValue(None, 0)
         value = data["data"].get(FIELD)
-        return Served(None if value is None else digest(value), data["metadata"]["version"])
+        return ServedValue(None if value is None else digest(value), data["metadata"]["version"])
 
     def ledger(self, target: str) -> dict[str, Any] | None:
-        """A target's ledger, or None where there is none yet."""
-        found = self.read(f"{self.instance}/state/targets/{target}")
-        return None if found is None else found["data"]
+        """Return a target's ledger, or None if there is none yet."""
+        secret = self.read(f"{self.instance}/state/targets/{target}")
+        return None if secret is None else secret["data"]
 
     def read(self, path: str) -> dict[str, Any] | None:
-        """What stands at a path below the mount, with its metadata."""
-        status, found = self.client.call("GET", f"/v1/{MOUNT}/data/{path}")
+        """Return the data and metadata at a path below the mount, or None if there are none."""
+        status, body = self.client.call("GET", f"/v1/{MOUNT}/data/{path}")
         if status == 404:
             return None
         if status != 200:
-            raise NotServedError(f"{path}: {status} {found}")
-        data: dict[str, Any] = found["data"]
+            raise UnexpectedStatusError(f"{path}: {status} {body}")
+        data: dict[str, Any] = body["data"]
         return data
 
     def write(self, path: str, data: Mapping[str, Any]) -> None:
-        """Write by hand, as a person would."""
-        status, found = self.client.call("POST", f"/v1/{MOUNT}/data/{path}", {"data": data})
-        assert status == 200, found
+        """Write a secret outside rotator, as an operator would."""
+        status, body = self.client.call("POST", f"/v1/{MOUNT}/data/{path}", {"data": data})
+        assert status == 200, body
 
     @property
-    def client(self) -> Client:
+    def client(self) -> JsonClient:
         if self._client is None:
             token = self.real_vault.root_token
-            self._client = Client(self.real_vault.address, {"X-Vault-Token": token})
+            self._client = JsonClient(self.real_vault.address, {"X-Vault-Token": token})
         return self._client
 
     def minted(self, target: str | None = None) -> list[SandboxKey]:
-        """Every key that this installation ever made."""
+        """Return every key that this installation has created, optionally for one target."""
         return self.sandbox.keys_of(self.instance, target)
 
-    def at_rest(self, target: str) -> bool:
-        """Whether nothing of the target is under way: one served key, no claim, nothing retiring."""
-        book = self.ledger(target)
+    def is_idle(self, target: str) -> bool:
+        """Return whether the target's ledger has the served key, no claim and no old keys."""
+        ledger = self.ledger(target)
         return (
-            book is not None
-            and book.get("claim", book.get("pending")) is None  # as release 1 calls it
-            and not book["retiring"]
-            and book["served"] is not None
-            and book["served"]["hash"] == self.served(target).hash
+            ledger is not None
+            and ledger.get("claim", ledger.get("pending")) is None  # "pending" in release 1
+            and not ledger["retiring"]
+            and ledger["served"] is not None
+            and ledger["served"]["hash"] == self.served(target).hash
         )
 
-    def not_clean(self, target: str) -> list[str]:
-        """What is not as it must be once a target is at rest: an empty list where all is well."""
-        book, served = self.ledger(target), self.served(target)
-        left = [key for key in self.minted(target) if not key.deleted]
+    def leftovers(self, target: str) -> list[str]:
+        """Return what an idle target should not have, such as extra keys or a recorded failure."""
+        ledger, served = self.ledger(target), self.served(target)
+        remaining = [key for key in self.minted(target) if not key.deleted]
         problems = []
-        if [key.hash for key in left] != [served.hash]:
-            hashes = [key.hash[:8] for key in left]
+        if [key.hash for key in remaining] != [served.hash]:
+            hashes = [key.hash[:8] for key in remaining]
             problems.append(f"keys left: {hashes}; served: {str(served.hash)[:8]}")
-        problems += [f"{key.hash[:8]} is disabled" for key in left if key.disabled]
-        if book is None:
+        problems += [f"{key.hash[:8]} is disabled" for key in remaining if key.disabled]
+        if ledger is None:
             return [*problems, "no ledger"]
         for name in ("claim", "retiring", "failure", "hold", "foreign"):
-            if book[name]:
-                problems.append(f"ledger: {name} = {book[name]}")
-        if (book["served"] or {}).get("hash") != served.hash:
-            problems.append(f"ledger: served = {book['served']}")
+            if ledger[name]:
+                problems.append(f"ledger: {name} = {ledger[name]}")
+        if (ledger["served"] or {}).get("hash") != served.hash:
+            problems.append(f"ledger: served = {ledger['served']}")
         return problems
 
     def close(self) -> None:
-        """End what still runs."""
-        for running in self.processes:
-            if running.alive():
-                running.kill()
+        """Kill the processes that are still running."""
+        for process in self.processes:
+            if process.alive():
+                process.kill()
         if self._client is not None:
             self._client.close()
 
-    def story(self) -> str:
-        """What all its processes said, for the message of a failed assertion."""
-        return "\n".join(f"--- {each._err.name}\n{each.err[-2000:]}" for each in self.processes)
+    def logs(self) -> str:
+        """Return the end of each process's standard error, for an assertion message."""
+        return "\n".join(
+            f"--- {process._err.name}\n{process.err[-2000:]}" for process in self.processes
+        )
 
 
-def verified(files: Iterable[Path], heads: Iterable[str] = ()) -> Done:
-    """What ``rotator audit verify`` says of audit files; in this process, which is quicker."""
-    known = [argument for head in heads for argument in ("--head", head)]
-    done = CliRunner().invoke(cli, ["audit", "verify", "--json", *known, *map(str, files)])
-    return Done(done.exit_code, done.stdout, done.stderr)
+def verify_audit_files(files: Iterable[Path], heads: Iterable[str] = ()) -> CommandResult:
+    """Run ``rotator audit verify`` on audit files, in this process because that is faster."""
+    head_options = [argument for head in heads for argument in ("--head", head)]
+    result = CliRunner().invoke(cli, ["audit", "verify", "--json", *head_options, *map(str, files)])
+    return CommandResult(result.exit_code, result.stdout, result.stderr)
 
 
-def left_open(file: Path) -> bool:
-    """Whether an intent of an audit trail has no outcome."""
+def has_open_intents(file: Path) -> bool:
+    """Return whether an audit trail has an intent without an outcome."""
     return bool(verify_audit_trail([(file.name, read_lines(file))]).findings)

@@ -1,7 +1,7 @@
-"""Twenty targets that rotate every twenty seconds while their consumers call without a pause.
+"""Load test: twenty targets rotate every twenty seconds while consumers keep using their keys.
 
-`live` runs it and says what was seen: by the consumers, by a watcher over both services, and by the
-proxies that count what each rotation cost.
+`run_under_load` runs it and returns three kinds of evidence: the consumers' report, the orphaned
+keys that a watcher found, and the number of requests that each rotation took.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from datetime import datetime
 
 from rotator.core.keys.marker import parse_marker
 from sandbox.consumers import ConsumerFleet, Report
-from tests.e2e.harness import Place, eventually
+from tests.e2e.harness import Installation, eventually
 from tests.e2e.proxy import Exchange, Proxy, digest
 
 POLICY = {
@@ -24,38 +24,43 @@ POLICY = {
     "drain": '{ quiet_for = "2s", deadline = "60s", then = "keep" }',
     "quarantine": '"5s"',
 }
-SILENCE = 8.0
-"""Seconds of grace and `quiet_for`, and one that Vault's clock leaves out: so long a key must be unused
-that somebody still had when the new one came."""
-FRESH = 2.5
-"""Seconds for which a look allows a removal: half of grace and of quarantine."""
+IDLE_AFTER = 8.0
+"""Seconds for which an old key must be unused before it can count as idle.
+
+This is the grace period plus `quiet_for`, plus one second for the resolution of Vault's clock.
+"""
+LOOKUP_VALID_FOR = 2.5
+"""Seconds for which a lookup justifies a disable or delete: half of grace and of quarantine."""
 CACHE_FOR = 1.0
-"""Seconds for which consumers keep a key: well within the grace period."""
+"""Seconds for which consumers cache a key, which is well within the grace period."""
 
 WAIT = 240.0
-"""Seconds that a busy machine may take longer than an idle one."""
+"""Extra seconds that a busy machine may need."""
 
-PROVIDER_CALLS = {"making a key": 4, "removing one": 4}
-VAULT_CALLS = {"making a key": 7, "removing one": 11}
-"""What each half of a rotation may cost. They are counted apart: if an old key stays in use for long,
-the next one is made before it is gone."""
+PROVIDER_CALLS = {"create": 4, "remove": 4}
+VAULT_CALLS = {"create": 7, "remove": 11}
+"""The request budget for each half of a rotation.
+
+The halves are counted separately, because the next key is created before the old key is deleted if
+the old key stays in use for long.
+"""
 
 
 @dataclass(frozen=True, slots=True)
-class Life:
-    """What was called for a target until an old key was gone.
+class RotationCost:
+    """The requests for one target from one deletion of an old key to the next.
 
     Attributes:
-        target: whose.
-        made: how many keys were made meanwhile.
-        provider, vault: the calls, as `METHOD route`.
-        busy: how many looks found the old key in use.
-        stale: how many calls repeated a look or read that had grown stale.
-        log: all calls with their times, as lines.
+        target: the target's name.
+        keys_created: how many keys were created in that time.
+        provider, vault: the requests to each service, as `METHOD route`.
+        busy: how many lookups found the old key in use.
+        stale: how many lookups or reads were repeated because they had become stale.
+        log: one line for each request, with its time.
     """
 
     target: str
-    made: int
+    keys_created: int
     provider: tuple[str, ...]
     vault: tuple[str, ...]
     busy: int
@@ -63,67 +68,68 @@ class Life:
     log: tuple[str, ...]
 
     @property
-    def too_dear(self) -> bool:
-        """Whether it cost more than it may."""
-        provider = _allowed(PROVIDER_CALLS, self.made) + self.busy + self.stale
-        vault = _allowed(VAULT_CALLS, self.made) + 3 * self.busy + self.stale
+    def over_budget(self) -> bool:
+        """Whether the rotation took more requests than its budget allows."""
+        provider = _budget(PROVIDER_CALLS, self.keys_created) + self.busy + self.stale
+        vault = _budget(VAULT_CALLS, self.keys_created) + 3 * self.busy + self.stale
         return len(self.provider) > provider or len(self.vault) > vault
 
-    def story(self) -> str:
-        """The calls one by one, for the message of a failed assertion."""
+    def describe(self) -> str:
+        """Return the list of requests, for the message of a failed assertion."""
         return "\n".join([self.target, *self.log])
 
 
-def _allowed(calls: dict[str, int], made: int) -> int:
-    return made * calls["making a key"] + calls["removing one"]
+def _budget(budget: dict[str, int], keys_created: int) -> int:
+    return keys_created * budget["create"] + budget["remove"]
 
 
 @dataclass(slots=True)
-class Seen:
-    """What was seen of everything.
+class LoadTestResult:
+    """The result of a load test.
 
     Attributes:
         consumers: the consumers' report.
-        orphans: enabled keys of ours that nothing accounted for.
-        samples: how often it was looked for them.
-        lives: every rotation that was watched from due to deleted.
-        unattributed: calls that belong to no target, nor to start, login and resync.
-        minted: how many keys were made.
+        orphans: rotator's enabled keys that were in no ledger and no secret.
+        samples: how often the watcher checked for orphans.
+        rotations: every rotation that was observed until its old key was deleted.
+        unattributed: requests that belong neither to a target nor to startup, login or resync.
+        minted: how many keys were created.
     """
 
     consumers: Report
     orphans: list[str]
     samples: int
-    lives: list[Life]
+    rotations: list[RotationCost]
     unattributed: list[str]
     minted: int
 
 
 @dataclass(slots=True)
-class Watcher:
-    """Looks, again and again, for enabled keys of ours that nothing accounts for.
+class OrphanWatcher:
+    """Repeatedly checks for orphans: enabled keys of rotator's that are in no ledger or secret.
 
-    The account is listed before the ledgers and secrets are read, so that a key's claim must be
-    there; one that was removed in between is no longer enabled when it is looked for again.
+    The keys are listed before the ledgers and secrets are read, so the claim of every listed key
+    has already been written. A key that rotator removed in between is no longer enabled when a
+    second listing confirms the suspects.
     """
 
-    place: Place
+    installation: Installation
     pause: float = 0.1
     stop: threading.Event = field(default_factory=threading.Event)
     orphans: list[str] = field(default_factory=list)
     samples: int = 0
-    broken: BaseException | None = None
+    error: BaseException | None = None
 
     def run(self) -> None:
         try:
             while not self.stop.wait(self.pause):
                 self.sample()
-        except BaseException as error:  # noqa: BLE001 - raised again by whoever joins
-            self.broken = error
+        except BaseException as error:  # noqa: BLE001 - re-raised by the thread that joins this one
+            self.error = error
 
     def sample(self) -> None:
-        """Look once."""
-        enabled = [key for key in self.place.minted() if key.usable]
+        """Check for orphans once."""
+        enabled = [key for key in self.installation.minted() if key.usable]
         hashes, nonces = self.known()
         suspects = [
             key
@@ -131,84 +137,101 @@ class Watcher:
             if key.hash not in hashes and key.marker is not None and key.marker.nonce not in nonces
         ]
         if suspects:
-            still = {key.hash for key in self.place.minted() if key.usable}
-            self.orphans += [f"{key.name} {key.hash}" for key in suspects if key.hash in still]
+            still_enabled = {key.hash for key in self.installation.minted() if key.usable}
+            self.orphans += [
+                f"{key.name} {key.hash}" for key in suspects if key.hash in still_enabled
+            ]
         self.samples += 1
 
     def known(self) -> tuple[set[str], set[str]]:
-        """The hashes that are served or in a ledger, and the nonces of claims and abandoned ones."""
+        """Return the hashes in secrets and ledgers, and the nonces of open and abandoned claims."""
         hashes: set[str] = set()
         nonces: set[str] = set()
-        for target in self.place.targets:
-            book = self.place.ledger(target)
-            served = self.place.served(target).hash
+        for target in self.installation.targets:
+            ledger = self.installation.ledger(target)
+            served = self.installation.served(target).hash
             hashes |= {served} if served else set()
-            if book is None:
+            if ledger is None:
                 continue
-            hashes |= {entry["hash"] for entry in book["retiring"]}
-            hashes |= {book["served"]["hash"]} if book["served"] else set()
-            nonces |= {each.removeprefix("?") for each in book["abandoned"]}
-            claim = book.get("claim", book.get("pending"))  # as release 1 calls it
+            hashes |= {entry["hash"] for entry in ledger["retiring"]}
+            hashes |= {ledger["served"]["hash"]} if ledger["served"] else set()
+            nonces |= {nonce.removeprefix("?") for nonce in ledger["abandoned"]}
+            claim = ledger.get("claim", ledger.get("pending"))  # "pending" in release 1
             if claim is not None:
                 nonces |= {claim["nonce"]} if claim["nonce"] else set()
                 hashes |= {claim["key"]} if claim["key"] else set()
         return hashes, nonces
 
 
-def live(place: Place, openrouter: Proxy, vault: Proxy, seconds: float, whole: int) -> Seen:
-    """Run the daemon under consumers, then stop it and say what was seen.
+def run_under_load(
+    installation: Installation, openrouter: Proxy, vault: Proxy, seconds: float, min_rotations: int
+) -> LoadTestResult:
+    """Run the daemon while consumers use its keys, then stop it and return the result.
 
     Args:
-        place, openrouter, vault: with the two proxies before its services.
-        seconds: so long at least.
-        whole: until so many old keys of each target are gone; on a busy machine that takes longer.
+        installation: an installation that reaches its services through the two proxies.
+        openrouter, vault: the proxies.
+        seconds: the minimum duration.
+        min_rotations: how many old keys of each target must be deleted before the run ends.
     """
-    daemon = place.start("run")
-    eventually(lambda: all(map(place.at_rest, place.targets)), "a first key for every target", WAIT)
+    daemon = installation.start("run")
+    eventually(
+        lambda: all(map(installation.is_idle, installation.targets)),
+        "a first key for every target",
+        WAIT,
+    )
     fleet = ConsumerFleet(
-        [place.consumer_of(target) for target in place.targets],
-        openrouter_url=place.sandbox.url,
-        vault_url=place.real_vault.address,
-        vault_token=place.real_vault.root_token,
+        [installation.consumer_of(target) for target in installation.targets],
+        openrouter_url=installation.sandbox.url,
+        vault_url=installation.real_vault.address,
+        vault_token=installation.real_vault.root_token,
         cache_for=CACHE_FOR,
     )
-    watcher = Watcher(place)
+    watcher = OrphanWatcher(installation)
     thread = threading.Thread(target=watcher.run, name="watcher")
     with fleet:
         thread.start()
-        over = time.monotonic() + seconds
+        earliest_end = time.monotonic() + seconds
         eventually(
-            lambda: not daemon.alive() or (time.monotonic() > over and _gone(place) >= whole),
-            f"{whole} whole lives of each key",
+            lambda: (
+                not daemon.alive()
+                or (
+                    time.monotonic() > earliest_end
+                    and _min_deleted_keys(installation) >= min_rotations
+                )
+            ),
+            f"{min_rotations} complete rotations of each target",
             2 * seconds + WAIT,
             pause=0.5,
         )
-        done = daemon.stop(WAIT)
+        result = daemon.stop(WAIT)
         watcher.stop.set()
         thread.join()
-    assert done.code == 0, done.err
-    if watcher.broken is not None:
-        raise watcher.broken
-    lives, unattributed = lives_of(place, openrouter.exchanges(), vault.exchanges())
-    return Seen(
+    assert result.code == 0, result.err
+    if watcher.error is not None:
+        raise watcher.error
+    rotations, unattributed = rotation_costs(
+        installation, openrouter.exchanges(), vault.exchanges()
+    )
+    return LoadTestResult(
         consumers=fleet.report(),
         orphans=watcher.orphans,
         samples=watcher.samples,
-        lives=lives,
+        rotations=rotations,
         unattributed=unattributed,
-        minted=len(place.minted()),
+        minted=len(installation.minted()),
     )
 
 
-def _gone(place: Place) -> int:
-    """How many old keys of each target are deleted, at the least."""
-    gone = Counter(
-        key.marker.target for key in place.minted() if key.deleted and key.marker is not None
+def _min_deleted_keys(installation: Installation) -> int:
+    """Return the lowest number of deleted keys of any target."""
+    deleted = Counter(
+        key.marker.target for key in installation.minted() if key.deleted and key.marker is not None
     )
-    return min(gone[target] for target in place.targets)
+    return min(deleted[target] for target in installation.targets)
 
 
-# --- what a rotation cost ------------------------------------------------------------------------
+# --- requests per rotation -----------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,42 +242,44 @@ class _Call:
     exchange: Exchange
 
 
-def lives_of(
-    place: Place, openrouter: Iterable[Exchange], vault: Iterable[Exchange]
-) -> tuple[list[Life], list[str]]:
-    """Divide all calls among the rotations that they belong to.
+def rotation_costs(
+    installation: Installation, openrouter: Iterable[Exchange], vault: Iterable[Exchange]
+) -> tuple[list[RotationCost], list[str]]:
+    """Assign all requests to rotations. Also return the requests that belong to no target.
 
-    A life ends with the ledger's record that the old key is deleted; whatever follows belongs to
-    the next one, so that no call of a target goes uncounted. A target's calls up to its first key
-    are the start's.
+    A rotation ends with the ledger write that records the deletion of the old key. Everything after
+    that belongs to the next rotation, so that no request goes uncounted. A target's requests up to
+    its first key count as startup.
     """
     calls: dict[str, list[_Call]] = defaultdict(list)
     unattributed: list[str] = []
-    owner = {key.hash: key.marker.target for key in place.minted() if key.marker is not None}
+    owner = {key.hash: key.marker.target for key in installation.minted() if key.marker is not None}
     for service, exchanges in (("openrouter", openrouter), ("vault", vault)):
         for exchange in exchanges:
             request = exchange.request
-            found = _target_of(place, service, exchange, owner)
+            request_target = _target_of(installation, service, exchange, owner)
             name = f"{request.method} {request.route}"
-            if found is None:
-                if not _apart(place, service, request.method, request.route):
+            if request_target is None:
+                if not _is_background_request(installation, service, request.method, request.route):
                     unattributed.append(name)
                 continue
-            calls[found].append(_Call(exchange.at, service, name, exchange))
-    lives = []
-    for target, its in calls.items():
-        its.sort(key=lambda call: call.at)
-        lives += _divided(target, its)
-    return lives, unattributed
+            calls[request_target].append(_Call(exchange.at, service, name, exchange))
+    rotations = []
+    for target, target_calls in calls.items():
+        target_calls.sort(key=lambda call: call.at)
+        rotations += _split_into_rotations(target, target_calls)
+    return rotations, unattributed
 
 
-def _apart(place: Place, service: str, method: str, route: str) -> bool:
-    """Whether a call belongs to start, login or resync, which are counted apart."""
+def _is_background_request(
+    installation: Installation, service: str, method: str, route: str
+) -> bool:
+    """Return whether a request belongs to startup, login or resync, and so to no rotation."""
     if service == "vault":
         state = "/state/" in route and "/state/targets/" not in route
         return state or not route.startswith("/v1/secret/")
     return (method, route) in {
-        ("GET", "/api/v1/key"),  # of the management key; others belong to a target
+        ("GET", "/api/v1/key"),  # with the management key; otherwise it belongs to a target
         ("GET", "/api/v1/keys"),
         ("GET", "/api/v1/guardrails/assignments/keys"),
         *(
@@ -268,12 +293,14 @@ def _apart(place: Place, service: str, method: str, route: str) -> bool:
     }
 
 
-def _target_of(place: Place, service: str, exchange: Exchange, owner: dict[str, str]) -> str | None:
-    """The target that a call is about."""
+def _target_of(
+    installation: Installation, service: str, exchange: Exchange, owner: dict[str, str]
+) -> str | None:
+    """Return the target that a request concerns, or None."""
     request = exchange.request
     last = request.route.rpartition("/")[2]
     if service == "vault":
-        return last if last in place.targets else None
+        return last if last in installation.targets else None
     if request.method == "POST" and request.route == "/api/v1/keys":
         marker = parse_marker(request.json["name"])
         return marker.target if marker is not None else None
@@ -282,8 +309,8 @@ def _target_of(place: Place, service: str, exchange: Exchange, owner: dict[str, 
     return owner.get(last)
 
 
-def _divided(target: str, calls: list[_Call]) -> list[Life]:
-    """Cut the calls of one target into lives, and leave out what is not whole."""
+def _split_into_rotations(target: str, calls: list[_Call]) -> list[RotationCost]:
+    """Split one target's requests into rotations, and drop the last one if it is incomplete."""
     ends = [
         index
         for index, call in enumerate(calls)
@@ -297,62 +324,69 @@ def _divided(target: str, calls: list[_Call]) -> list[Life]:
         for index, call in enumerate(calls)
         if index > first and call.name.startswith("POST /v1/secret/data") and _promotes(call)
     )
-    lives = []
+    rotations = []
     for end in ends:
-        lives.append(_life(target, calls[begin : end + 1]))
+        rotations.append(_count_requests(target, calls[begin : end + 1]))
         begin = end + 1
-    return lives
+    return rotations
 
 
 def _promotes(call: _Call) -> bool:
+    """Return whether a request writes a ledger that has a served key and no claim."""
     body = call.exchange.request.json["data"]
     return bool(body.get("served")) and body.get("claim") is None
 
 
-def _life(target: str, calls: list[_Call]) -> Life:
-    """Count what one rotation cost."""
-    made = [call for call in calls if call.name == "POST /api/v1/keys"]
-    gone = [call for call in calls if call.name.startswith("DELETE ")]
-    old = gone[-1].name.rpartition("/")[2]
-    replaced = made[0].at if made else calls[0].at
-    looks = [
-        call for call in calls if call.name == f"GET /api/v1/keys/{old}" and call.at > replaced
+def _count_requests(target: str, calls: list[_Call]) -> RotationCost:
+    """Count the requests of one rotation."""
+    creates = [call for call in calls if call.name == "POST /api/v1/keys"]
+    deletes = [call for call in calls if call.name.startswith("DELETE ")]
+    old_hash = deletes[-1].name.rpartition("/")[2]
+    replaced_at = creates[0].at if creates else calls[0].at
+    lookups = [
+        call
+        for call in calls
+        if call.name == f"GET /api/v1/keys/{old_hash}" and call.at > replaced_at
     ]
-    changed = [call for call in calls if call.name.startswith(("PATCH ", "DELETE "))]
-    return Life(
+    writes = [call for call in calls if call.name.startswith(("PATCH ", "DELETE "))]
+    return RotationCost(
         target=target,
-        made=len(made),
+        keys_created=len(creates),
         provider=tuple(call.name for call in calls if call.service == "openrouter"),
         vault=tuple(call.name for call in calls if call.service == "vault"),
-        busy=sum(map(_found_busy, looks)),
-        stale=sum(_grew_stale(call, calls) for call in changed),
-        log=tuple(_line(call, calls[0].at) for call in calls),
+        busy=sum(map(_found_busy, lookups)),
+        stale=sum(_grew_stale(call, calls) for call in writes),
+        log=tuple(_format_call(call, calls[0].at) for call in calls),
     )
 
 
-def _line(call: _Call, begun: float) -> str:
-    """One call as a line of the life's story."""
-    answer = call.exchange.answer
-    status = answer.status if answer is not None else "no answer"
-    return f"{call.at - begun:7.3f}  {call.name} -> {status}"
+def _format_call(call: _Call, started_at: float) -> str:
+    """Format a request as a line of a rotation's log."""
+    response = call.exchange.response
+    status = response.status if response is not None else "no response"
+    return f"{call.at - started_at:7.3f}  {call.name} -> {status}"
 
 
-def _found_busy(look: _Call) -> bool:
-    """Whether a look found the key in use, by what the answer says itself."""
-    answer = look.exchange.answer
-    data = answer.json["data"] if answer is not None else {}
-    used = data.get("last_used_at")
-    if data.get("disabled") or used is None:
+def _found_busy(lookup: _Call) -> bool:
+    """Return whether the response to a lookup shows that the key was in use."""
+    response = lookup.exchange.response
+    data = response.json["data"] if response is not None else {}
+    last_used_at = data.get("last_used_at")
+    if data.get("disabled") or last_used_at is None:
         return False
-    return look.at - datetime.fromisoformat(used).timestamp() < SILENCE
+    return lookup.at - datetime.fromisoformat(last_used_at).timestamp() < IDLE_AFTER
 
 
-def _grew_stale(change: _Call, calls: list[_Call]) -> bool:
-    """Whether a look that allowed a change may have been too old for it, and was repeated."""
-    route = change.exchange.request.route
-    looks = [
+def _grew_stale(write: _Call, calls: list[_Call]) -> bool:
+    """Return whether the lookup before a write was repeated, possibly because it was stale."""
+    route = write.exchange.request.route
+    lookups = [
         call.at
         for call in calls
-        if call.name == f"GET {route}" and change.at - 30 < call.at < change.at
+        if call.name == f"GET {route}" and write.at - 30 < call.at < write.at
     ]
-    return len(looks) > 1 and change.at - looks[-2] > FRESH and looks[-1] - looks[-2] < 2 * FRESH
+    return (
+        len(lookups) > 1
+        and write.at - lookups[-2] > LOOKUP_VALID_FOR
+        and lookups[-1] - lookups[-2] < 2 * LOOKUP_VALID_FOR
+    )

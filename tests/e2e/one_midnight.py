@@ -1,9 +1,10 @@
-"""``python -m tests.e2e.one_midnight CUSTOMERS CHANGES PACE``: many dated changes come at one midnight.
+"""``python -m tests.e2e.one_midnight CUSTOMERS CHANGES RATE``: many changes at one midnight.
 
-Customers on four plans have their keys in a real Vault. On the last day of a month, some of them get
-another plan from the first on; on that day, as many are to end at the next midnight. Each midnight
-comes to a daemon that began the evening before, and what it sends to the account from then on is counted.
-It may make a quarter of PACE changes a minute; first keys come at the whole PACE.
+Customers on four plans have their keys in a real Vault. On the last day of a month, CHANGES of them
+are scheduled to get another plan on the first. On the first, they are scheduled to end at the next
+midnight. For each midnight, a daemon starts shortly before, and the run counts its writes to
+OpenRouter from midnight on. The first keys are created at RATE writes per minute, and the scheduled
+changes at a quarter of that.
 """
 
 from __future__ import annotations
@@ -18,102 +19,105 @@ from pathlib import Path
 from typing import Any
 
 from rotator.core.customers.scheduled_settings import append_schedule_step, utc_midnight
-from tests.e2e.clock_offset import Times
+from tests.e2e.clock_offset import OffsetClock
 from tests.e2e.harness import eventually
-from tests.e2e.new_prices import PLANS, Program, Shop, Wanted, run_with_vault
+from tests.e2e.new_prices import PLANS, Program, RunOptions, Shop, run_with_vault
 from tests.e2e.proxy import Proxy
 from tests.support.paths import ROOT
 
 DAY = timedelta(days=1)
 
 
-class Night:
-    """Two midnights, step by step; `problems` has what went wrong."""
+class MidnightScenario:
+    """One run of the scenario, over two midnights. Any failure is added to `problems`."""
 
-    def __init__(self, shop: Shop, changes: int, say: Callable[[str], None]) -> None:
-        self.shop, self.say, self.times = shop, say, Times()
+    def __init__(self, shop: Shop, changes: int, log: Callable[[str], None]) -> None:
+        self.shop, self.log, self.clock = shop, log, OffsetClock()
         self.problems: list[str] = []
         self.vault = shop.stack.enter_context(Proxy(shop.vault.address, record=False))
-        self.vault.meddle = self.times.of_vault
-        shop.sandbox.account.now = self.times.now
+        self.vault.meddle = self.clock.intercept_vault
+        shop.sandbox.account.now = self.clock.now
         self.program = Program(shop, "today", ROOT)
         self.program.configure(PLANS)
-        customers = shop.wanted.customers
-        self.chosen = [f"c{each * customers // changes:05}" for each in range(changes)]
-        self.others = sorted({f"c{each:05}" for each in range(customers)} - {*self.chosen})
+        customers = shop.options.customers
+        self.chosen = [f"c{number * customers // changes:05}" for number in range(changes)]
+        self.others = sorted({f"c{number:05}" for number in range(customers)} - {*self.chosen})
 
-    def whole(self) -> None:
-        shop, patience = self.shop, self.shop.wanted.patience
+    def run(self) -> None:
+        shop, timeout = self.shop, self.shop.options.timeout
         self.daemon = self.program.start("run")
         plans, began = shop.sign_up(), time.monotonic()
-        eventually(lambda: shop.served() >= len(plans), "first keys", patience, pause=1)
-        self.say(f"{len(plans)} first keys in {time.monotonic() - began:.0f} s")
-        shop.wanted = replace(shop.wanted, writes_per_minute=shop.wanted.writes_per_minute // 4)
+        eventually(lambda: shop.served() >= len(plans), "first keys", timeout, pause=1)
+        self.log(f"{len(plans)} first keys in {time.monotonic() - began:.0f} s")
+        shop.options = replace(shop.options, writes_per_minute=shop.options.writes_per_minute // 4)
         shop.sandbox.account.total_credits = 1e9
         for name, key in shop.keys().items():
             shop.sandbox.account.spend(key["hash"], 0.4 * PLANS[plans[name]])
 
-        soon = self.times.now() + timedelta(hours=1)
+        soon = self.clock.now() + timedelta(hours=1)
         first = utc_midnight((soon.replace(day=1) + 31 * DAY).date().replace(day=1))
         names = list(PLANS)
-        later = {name: names[names.index(plans[name]) - 1] for name in self.chosen}
+        next_plans = {name: names[names.index(plans[name]) - 1] for name in self.chosen}
         self.write(
             {
-                name: {"plan": append_schedule_step(plans[name], first, later[name])}
-                for name in later
+                name: {"plan": append_schedule_step(plans[name], first, next_plans[name])}
+                for name in next_plans
             }
         )
-        if self.asks():
-            self.problems.append("rotator asks before a change that stops nobody")
-        self.midnight(first, "other plans", lambda name, key: key["limit"] == PLANS[later[name]])
+        if self.asks_for_release():
+            self.problems.append("rotator asks for a release of a change that blocks no customer")
+        self.midnight(
+            first, "other plans", lambda name, key: key["limit"] == PLANS[next_plans[name]]
+        )
 
         ends = append_schedule_step("active", first + DAY, "ended")
         self.write({name: {"state": ends} for name in self.chosen})
-        if not self.asks():
-            self.problems.append("nobody is asked before many end")
-        done = self.program.run("release", "customers")
-        if done.code != 0:
-            self.problems.append(f"release customers: {done.out}{done.err}")
+        if not self.asks_for_release():
+            self.problems.append("rotator does not ask for a release before many customers end")
+        result = self.program.run("release", "customers")
+        if result.code != 0:
+            self.problems.append(f"release customers: {result.out}{result.err}")
         self.midnight(first + DAY, "ended customers", lambda _, key: key["disabled"])
-        if self.asks():
-            self.problems.append("rotator asks at midnight, too")
+        if self.asks_for_release():
+            self.problems.append("rotator asks for a release again at midnight")
         self.stop()
 
-    def leap_to(self, when: datetime) -> None:
-        """End the daemon, and begin another one at a later time."""
+    def jump_to(self, when: datetime) -> None:
+        """Stop the daemon, move the clock forward, and start a new daemon."""
         shop = self.shop
         self.stop()
-        self.times.leap_to(when)
+        self.clock.jump_to(when)
         shop.vault_url = self.vault.url
-        shop.program = ("tests.e2e.clock_offset", str(self.times.ahead.total_seconds()))
+        shop.program = ("tests.e2e.clock_offset", str(self.clock.offset.total_seconds()))
         self.program.configure(PLANS)
         self.daemon = self.program.start("run")
 
     def stop(self) -> None:
-        done = self.daemon.stop(self.shop.wanted.patience)
-        if done.code != 0:
-            self.problems.append(f"a daemon ended with {done.code}: {done.err[-1000:]}")
+        result = self.daemon.stop(self.shop.options.timeout)
+        if result.code != 0:
+            self.problems.append(f"a daemon exited with {result.code}: {result.err[-1000:]}")
 
-    def asks(self) -> bool:
+    def asks_for_release(self) -> bool:
+        """Return whether the daemon has asked an operator to release the group."""
         return "rotator release customers" in self.daemon.err
 
     def write(self, settings: dict[str, dict[str, str]]) -> None:
-        """Write settings with a day, and wait until the daemon has followed them, or asks."""
+        """Write scheduled settings. Wait until the daemon accepts them or asks for a release."""
         self.shop.sandbox.calls.reset()
         before, began = self.program.rosters_written(), time.monotonic()
         self.shop.change(settings)
         eventually(
-            lambda: self.program.rosters_written() > before or self.asks(),
-            "a look at the list",
-            self.shop.wanted.patience,
+            lambda: self.program.rosters_written() > before or self.asks_for_release(),
+            "a sync of the customer list",
+            self.shop.options.timeout,
         )
-        what = "asked" if self.asks() else "accepted"
-        self.say(
-            f"{len(settings)} settings with a day: {what} after {time.monotonic() - began:.0f} s"
+        outcome = "asked" if self.asks_for_release() else "accepted"
+        self.log(
+            f"{len(settings)} scheduled settings: {outcome} after {time.monotonic() - began:.0f} s"
         )
 
-    def meanwhile(self) -> None:
-        """See how long a first key and a suspension take while many others are changed."""
+    def time_urgent_changes(self) -> None:
+        """Log how long a first key and a suspension take while the scheduled changes run."""
         began, suspended, new = time.monotonic(), self.others.pop(), f"new-{len(self.others)}"
         self.shop.change({new: {"plan": "pro"}, suspended: {"state": "suspended"}})
         waits: dict[str, Callable[[dict[str, dict[str, Any]]], bool]] = {
@@ -121,31 +125,31 @@ class Night:
             "a first key": lambda keys: new in keys,
         }
 
-        def over() -> bool:
+        def all_done() -> bool:
             keys = self.shop.keys()
-            for what in [each for each, is_done in waits.items() if is_done(keys)]:
-                del waits[what]
-                self.say(f"{what} meanwhile took {time.monotonic() - began:.0f} s")
+            for task in [name for name, is_done in waits.items() if is_done(keys)]:
+                del waits[task]
+                self.log(f"{task} meanwhile took {time.monotonic() - began:.0f} s")
             return not waits
 
-        eventually(over, "a suspension and a first key", self.shop.wanted.patience, pause=1)
+        eventually(all_done, "a suspension and a first key", self.shop.options.timeout, pause=1)
 
-    def sent(self) -> Counter[str]:
-        """How many changes arrived at the account, by method."""
+    def writes_sent(self) -> Counter[str]:
+        """Return how many writes OpenRouter received, by HTTP method."""
         return Counter(
             call.method for call in self.shop.sandbox.calls.last() if call.method != "GET"
         )
 
     def midnight(
-        self, day: datetime, what: str, is_done: Callable[[str, dict[str, Any]], bool]
+        self, day: datetime, step: str, is_done: Callable[[str, dict[str, Any]], bool]
     ) -> None:
-        """Let a day come for a daemon that began in the evening, and see what it changes."""
-        wanted, calls = self.shop.wanted, self.shop.sandbox.calls
-        self.leap_to(day - timedelta(seconds=30 + wanted.customers / 30))
-        eventually(lambda: "resync" in self.daemon.err, "a look at every key", wanted.patience)
-        self.say(f"every key was looked at {day - self.times.now()} before midnight")
-        eventually(lambda: self.times.now() >= day, "midnight", wanted.patience)
-        if early := self.sent():
+        """Start a daemon shortly before `day`, and check the writes that it sends at midnight."""
+        options, calls = self.shop.options, self.shop.sandbox.calls
+        self.jump_to(day - timedelta(seconds=30 + options.customers / 30))
+        eventually(lambda: "resync" in self.daemon.err, "the first resync", options.timeout)
+        self.log(f"the first resync finished {day - self.clock.now()} before midnight")
+        eventually(lambda: self.clock.now() >= day, "midnight", options.timeout)
+        if early := self.writes_sent():
             self.problems.append(f"changed before midnight: {dict(early)}")
         calls.reset()
         began = time.monotonic()
@@ -155,44 +159,46 @@ class Night:
             return [name for name in self.chosen if not is_done(name, keys[name])]
 
         def is_over() -> bool:
-            return self.sent().total() >= len(self.chosen) and not waiting()
+            return self.writes_sent().total() >= len(self.chosen) and not waiting()
 
-        eventually(self.sent, "the first change", wanted.patience)
-        self.meanwhile()
+        eventually(self.writes_sent, "the first change", options.timeout)
+        self.time_urgent_changes()
         try:
-            eventually(is_over, what, wanted.patience, pause=0.5)
+            eventually(is_over, step, options.timeout, pause=0.5)
         except AssertionError:
-            self.problems.append(f"{what}: {len(waiting())} keys were never changed")
+            self.problems.append(f"{step}: {len(waiting())} keys were never changed")
         took = time.monotonic() - began
-        reads = len(calls.last()) - self.sent().total()
-        self.program.listed()
-        sent, number = self.sent(), len(self.chosen)
-        pace = 60 * number / wanted.writes_per_minute
-        self.say(
-            f"{what}: {number} in {took:.0f} s after midnight; by the pace {pace:.0f} s; "
+        reads = len(calls.last()) - self.writes_sent().total()
+        self.program.wait_for_listing()
+        sent, number = self.writes_sent(), len(self.chosen)
+        minimum_seconds = 60 * number / options.writes_per_minute
+        self.log(
+            f"{step}: {number} in {took:.0f} s after midnight; rate limit: at least {minimum_seconds:.0f} s; "
             f"changes sent: {dict(sent)}; reads until then: {reads}"
         )
         if sent != {"PATCH": number + 1, "POST": 1}:
-            self.problems.append(f"{what}: {number} customers took {dict(sent)}")
+            self.problems.append(f"{step}: {number} customers took {dict(sent)}")
 
 
-def one_midnight(
-    wanted: Wanted, changes: int, vault: Path, folder: Path, say: Callable[[str], None]
+def run_midnight_scenario(
+    options: RunOptions, changes: int, vault: Path, folder: Path, log: Callable[[str], None]
 ) -> list[str]:
-    """Run it, and return what went wrong."""
-    with Shop(wanted, folder, vault) as shop:
-        night = Night(shop, changes, say)
-        night.whole()
+    """Run the scenario, and return its problems."""
+    with Shop(options, folder, vault) as shop:
+        night = MidnightScenario(shop, changes, log)
+        night.run()
         return night.problems
 
 
 def main(arguments: list[str]) -> int:
-    """Run, print figures and problems; 0 where there are none of these."""
-    usual = (5000, 1000, 1200)
-    customers, changes, pace = (*map(int, arguments), *usual[len(arguments) :])
+    """Run the scenario, print its log and its problems, and return 0 if there are no problems."""
+    defaults = (5000, 1000, 1200)
+    customers, changes, rate = (*map(int, arguments), *defaults[len(arguments) :])
     return run_with_vault(
-        lambda *given: one_midnight(Wanted(customers, pace, patience=3000), changes, *given),
-        "each change came at its midnight",
+        lambda *rest: run_midnight_scenario(
+            RunOptions(customers, rate, timeout=3000), changes, *rest
+        ),
+        "every change took effect at its midnight",
     )
 
 

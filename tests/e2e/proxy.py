@@ -1,8 +1,8 @@
-"""A reverse proxy in front of one service: it counts, and it can do harm.
+"""An HTTP reverse proxy for one service, which records requests and can inject faults.
 
-What arrives here is what arrives at the server, so its record is the count that tests judge by. A
-test may put a function of its own between the two, to end a process, to answer in the server's
-place, or to spoil its answer.
+Everything that reaches the server passes through the proxy, so tests count requests here. A test
+can set `Proxy.meddle` to an interceptor, for example to kill a process, to respond instead of the
+server, or to corrupt the server's response.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Self
 from urllib.parse import urlsplit
 
-IDLE = 20.0
-"""Seconds after which a connection is opened anew: servers close idle ones."""
+IDLE_SECONDS = 20.0
+"""Seconds after which an idle connection is reopened, because servers close idle connections."""
 
 HOP_BY_HOP = {"connection", "keep-alive", "transfer-encoding", "content-length", "host"}
 
 
 def digest(text: str) -> str:
-    """The SHA-256 by which a plaintext is named."""
+    """Return the SHA-256 hash that identifies a plaintext key."""
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One call as it arrived."""
+    """An HTTP request as received, with header names in lower case."""
 
     method: str
     path: str
@@ -47,19 +47,24 @@ class Request:
 
     @property
     def bearer(self) -> str | None:
-        """The key that the caller shows, where it shows one."""
-        scheme, _, text = self.headers.get("authorization", "").partition(" ")
-        return text if scheme.lower() == "bearer" else None
+        """The bearer token, or None if the request has none."""
+        scheme, _, token = self.headers.get("authorization", "").partition(" ")
+        return token if scheme.lower() == "bearer" else None
 
     @property
     def json(self) -> Any:
-        """The body, where it is JSON; else None."""
+        """The decoded body, or None if it is not JSON."""
         return _json(self.body)
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """One answer: `cut` ends it after so many bytes of its body, `start` is its status line."""
+class Response:
+    """An HTTP response.
+
+    Attributes:
+        cut: if set, the connection closes after this many bytes of the body.
+        start: if set, this text replaces the status line.
+    """
 
     status: int
     headers: dict[str, str]
@@ -69,28 +74,33 @@ class Answer:
 
     @property
     def json(self) -> Any:
-        """The body, where it is JSON; else None."""
+        """The decoded body, or None if it is not JSON."""
         return _json(self.body)
 
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """A call, its answer (None: the connection was dropped), and when it was over (UTC seconds)."""
+    """A request and its response.
+
+    Attributes:
+        at: when the exchange finished, as a Unix timestamp.
+        response: None if the connection was dropped instead.
+    """
 
     at: float
     request: Request
-    answer: Answer | None
+    response: Response | None
 
 
-Forward = Callable[..., Answer]
-"""Hands the call on, or another in its place where one is given."""
+Forward = Callable[..., Response]
+"""Sends the current request upstream, or the replacement that is passed as an argument."""
 
-Meddler = Callable[[Request, Forward], Answer | None]
-"""Gets a call and a function that hands it on; returns what the caller gets, None for no answer."""
+Interceptor = Callable[[Request, Forward], Response | None]
+"""Handles a request in the proxy. Returns the response, or None to drop the connection."""
 
 
-def honest(_request: Request, forward: Forward) -> Answer | None:
-    """Hand the call on and its answer back."""
+def pass_through(_request: Request, forward: Forward) -> Response | None:
+    """Forward the request and return its response unchanged."""
     return forward()
 
 
@@ -102,11 +112,12 @@ def _json(body: bytes) -> Any:
 
 
 class Proxy:
-    """Serves on a free loopback port while its context lasts. `url` takes the server's place.
+    """A proxy on a free loopback port. Use it as a context manager, and point clients to `url`.
 
     Args:
         upstream: the server's base URL.
-        record: whether `exchanges` keeps what was said; a long run has no room for it.
+        record: whether to keep all requests and responses for `exchanges`. A long run turns this
+            off to save memory.
     """
 
     def __init__(self, upstream: str, *, record: bool = True) -> None:
@@ -115,17 +126,17 @@ class Proxy:
         self._record = record
         self._lock = threading.Lock()
         self._exchanges: list[Exchange] = []
-        self._open: set[socket.socket] = set()
-        self.meddle: Meddler = honest
+        self._connections: set[socket.socket] = set()
+        self.meddle: Interceptor = pass_through
         self._server = _Server(("127.0.0.1", 0), self._handler())
 
     @property
     def url(self) -> str:
-        """The base URL by which the server is reached through this proxy."""
+        """The base URL that reaches the server through this proxy."""
         return f"http://127.0.0.1:{self._server.server_address[1]}{self._base}"
 
     def exchanges(self) -> list[Exchange]:
-        """Everything so far, in the order in which it was answered."""
+        """Return all exchanges so far, in the order in which they finished."""
         with self._lock:
             return list(self._exchanges)
 
@@ -139,28 +150,28 @@ class Proxy:
         self._server.shutdown()
         self._server.server_close()
         with self._lock:
-            still_open = list(self._open)
-        for each in still_open:
+            still_open = list(self._connections)
+        for connection in still_open:
             with contextlib.suppress(OSError):
-                each.shutdown(socket.SHUT_RDWR)
+                connection.shutdown(socket.SHUT_RDWR)
 
-    def _note(self, exchange: Exchange) -> None:
+    def _record_exchange(self, exchange: Exchange) -> None:
         if not self._record:
             return
         with self._lock:
             self._exchanges.append(exchange)
 
-    def _forward(self, upstream: http.client.HTTPConnection, request: Request) -> Answer:
+    def _forward(self, upstream: http.client.HTTPConnection, request: Request) -> Response:
         headers = {
-            name: text for name, text in request.headers.items() if name not in HOP_BY_HOP
+            name: value for name, value in request.headers.items() if name not in HOP_BY_HOP
         } | {"Content-Length": str(len(request.body))}
         upstream.request(request.method, request.path, request.body, headers)
         response = upstream.getresponse()
         body = response.read()
-        kept = {
-            name: text for name, text in response.getheaders() if name.lower() not in HOP_BY_HOP
+        response_headers = {
+            name: value for name, value in response.getheaders() if name.lower() not in HOP_BY_HOP
         }
-        return Answer(response.status, kept, body)
+        return Response(response.status, response_headers, body)
 
     def _handler(self) -> type[BaseHTTPRequestHandler]:
         proxy = self
@@ -174,11 +185,11 @@ class Proxy:
                 self.upstream = http.client.HTTPConnection(proxy._host, proxy._port, timeout=30)
                 self.used_at = time.monotonic()
                 with proxy._lock:
-                    proxy._open.add(self.connection)
+                    proxy._connections.add(self.connection)
 
             def finish(self) -> None:
                 with proxy._lock:
-                    proxy._open.discard(self.connection)
+                    proxy._connections.discard(self.connection)
                 self.upstream.close()
                 with contextlib.suppress(OSError):
                     super().finish()
@@ -192,40 +203,40 @@ class Proxy:
                 request = Request(
                     self.command,
                     self.path,
-                    {name.lower(): text for name, text in self.headers.items()},
+                    {name.lower(): value for name, value in self.headers.items()},
                     self.rfile.read(length),
                 )
-                if time.monotonic() - self.used_at > IDLE:
+                if time.monotonic() - self.used_at > IDLE_SECONDS:
                     self.upstream.close()
                 self.used_at = time.monotonic()
                 try:
-                    answer = proxy.meddle(
+                    response = proxy.meddle(
                         request,
-                        lambda instead=request: proxy._forward(self.upstream, instead),
+                        lambda replacement=request: proxy._forward(self.upstream, replacement),
                     )
                 except (OSError, http.client.HTTPException):
-                    answer = None  # The server is away: the caller's connection ends as well.
+                    response = None  # The server is unreachable: drop the client's connection.
                     self.upstream.close()
-                proxy._note(Exchange(time.time(), request, answer))
-                if answer is None:
+                proxy._record_exchange(Exchange(time.time(), request, response))
+                if response is None:
                     self.close_connection = True
                     return
-                self.reply(answer)
+                self.reply(response)
 
             def __getattr__(self, name: str) -> Callable[[], None]:
-                if name.startswith("do_"):  # http.server asks for a method by this name
+                if name.startswith("do_"):  # http.server looks up its handler by this name
                     return self.serve
                 raise AttributeError(name)
 
-            def reply(self, answer: Answer) -> None:
-                lines = [answer.start or f"HTTP/1.1 {answer.status} Answer"]
-                lines += [f"{name}: {text}" for name, text in answer.headers.items()]
-                if answer.status != 204:
-                    lines.append(f"Content-Length: {len(answer.body)}")
+            def reply(self, response: Response) -> None:
+                lines = [response.start or f"HTTP/1.1 {response.status} Answer"]
+                lines += [f"{name}: {value}" for name, value in response.headers.items()]
+                if response.status != 204:
+                    lines.append(f"Content-Length: {len(response.body)}")
                 head = "\r\n".join([*lines, "", ""]).encode("latin-1", "replace")
-                body = answer.body if answer.cut is None else answer.body[: answer.cut]
+                body = response.body if response.cut is None else response.body[: response.cut]
                 self.wfile.write(head + body)
-                if answer.cut is not None:
+                if response.cut is not None:
                     self.close_connection = True
 
             def log_message(self, *_: object) -> None:
@@ -240,35 +251,43 @@ class _Server(ThreadingHTTPServer):
     request_queue_size = 128
 
     def handle_error(self, *_: object) -> None:
-        """A caller that was ended is no error."""
+        """Ignore errors, because tests kill clients on purpose."""
 
 
 @dataclass(slots=True)
-class Guillotine:
-    """Calls `strike` at the first call that is a certain step: before it is handed on, or answered.
+class KillAtStep:
+    """Interceptor that kills the client at the first request of a given step.
 
-    `step_of` names the step that a call is, or returns None. After the stroke nobody is answered.
+    Afterwards it drops every request.
+
+    Attributes:
+        step_of: returns the name of the step that a request performs, or None.
+        fatal_step: the step at which to kill the client, or None to never kill it.
+        after: whether the server processes that request first, so that only the response is lost.
+        kill: kills the client.
+        steps_seen: the steps of all requests until the kill.
+        triggered: whether the fatal step was reached.
     """
 
     step_of: Callable[[Request], str | None]
-    fatal: str | None
+    fatal_step: str | None
     after: bool
-    strike: Callable[[], None]
-    seen: list[str] = field(default_factory=list)
-    fell: bool = False
+    kill: Callable[[], None]
+    steps_seen: list[str] = field(default_factory=list)
+    triggered: bool = False
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def __call__(self, request: Request, forward: Forward) -> Answer | None:
+    def __call__(self, request: Request, forward: Forward) -> Response | None:
         with self._lock:
-            if self.fell:
+            if self.triggered:
                 return None
             step = self.step_of(request)
             if step is not None:
-                self.seen.append(step)
-            if step is None or step != self.fatal:
+                self.steps_seen.append(step)
+            if step is None or step != self.fatal_step:
                 return forward()
             if self.after:
                 forward()
-            self.fell = True
-        self.strike()
+            self.triggered = True
+        self.kill()
         return None

@@ -1,7 +1,8 @@
-"""One rotation whose process is ended by SIGKILL at one of its steps, and what comes of it.
+"""One rotation whose process is killed with SIGKILL at a given step, and the recovery from that.
 
-Nothing is due until all is ready for it, and nothing more once another key is served: however slow
-the machine is, no other rotation is under way when everything is looked at.
+The configuration makes the key due only once the test is ready, and stops further rotations once
+the new key is served. So no other rotation is in progress during the final checks, however slow the
+machine is.
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ from pathlib import Path
 from typing import Any
 
 from sandbox.consumers import ConsumerFleet, Report
-from tests.e2e.harness import Done, Place, eventually, left_open
-from tests.e2e.proxy import Guillotine, Proxy, Request, honest
+from tests.e2e.harness import CommandResult, Installation, eventually, has_open_intents
+from tests.e2e.proxy import KillAtStep, Proxy, Request, pass_through
 
 TARGET = "billing"
-CALM, DUE = '"1h"', '"4s"'
+NOT_DUE, DUE = '"1h"', '"4s"'
 POLICY = {
-    "every": CALM,
+    "every": NOT_DUE,
     "grace": '"2s"',
     "drain": '{ quiet_for = "1s", deadline = "60s", then = "keep" }',
     "quarantine": '"1s"',
@@ -26,9 +27,9 @@ POLICY = {
 DAEMON = {"claim_timeout": '"12s"', "resync": '"3s"', "heartbeat": '"1s"'}
 TIMEOUT = "3s"
 WITHIN = 240.0
-"""Seconds that anything may take on a busy machine; on an idle one it takes a tenth of that."""
+"""The timeout of each wait, in seconds. An idle machine needs a tenth of it."""
 PAUSE = 0.3
-"""Seconds between two looks: many such rotations are under way side by side."""
+"""Seconds between polls. It is long because several of these rotations run concurrently."""
 
 STEPS = (
     "claim the rotation",
@@ -43,20 +44,20 @@ STEPS = (
     "delete",
     "record the delete",
 )
-"""Every step of a rotation that changes something or that proves the new key, in order."""
+"""Every step of a rotation that writes something or verifies the new key, in order."""
 
 CLAIMS = {"rotate": "claim the rotation", "disable": STEPS[5], "delete": STEPS[8]}
 
 
-class Steps:
-    """Names the step that a call is; what a ledger records is told from the version before."""
+class StepClassifier:
+    """Maps a request to its step. A ledger write is classified by comparison with the last one."""
 
-    def __init__(self, place: Place) -> None:
-        self._management_key = place.sandbox.management_key
-        self._before = place.ledger(TARGET) or {}
+    def __init__(self, installation: Installation) -> None:
+        self._management_key = installation.sandbox.management_key
+        self._previous_ledger = installation.ledger(TARGET) or {}
 
     def __call__(self, request: Request) -> str | None:
-        """Return the step, or None for a call that changes nothing."""
+        """Return the request's step, or None if it is not a step."""
         match request.method, request.route.split("/")[1:]:
             case "POST", ["api", "v1", "keys"]:
                 return "mint"
@@ -69,110 +70,113 @@ class Steps:
             case "POST" | "PUT", ["v1", "secret", "data", _, "apps", _]:
                 return "publish"
             case "POST" | "PUT", ["v1", "secret", "data", _, "state", "targets", _]:
-                return self._recorded(request.json["data"])
+                return self._classify_ledger_write(request.json["data"])
         return None
 
-    def _recorded(self, book: dict[str, Any]) -> str | None:
-        before, self._before = self._before, book
-        if book["claim"] is not None:
-            kind = book["claim"]["kind"]
+    def _classify_ledger_write(self, ledger: dict[str, Any]) -> str | None:
+        before, self._previous_ledger = self._previous_ledger, ledger
+        if ledger["claim"] is not None:
+            kind = ledger["claim"]["kind"]
             return CLAIMS.get(kind, f"claim the {kind}")
-        if book["served"]["hash"] != before["served"]["hash"]:
+        if ledger["served"]["hash"] != before["served"]["hash"]:
             return "promote"
-        if len(book["retiring"]) < len(before["retiring"]):
+        if len(ledger["retiring"]) < len(before["retiring"]):
             return "record the delete"
-        if _disabled(book) > _disabled(before):
+        if _count_disabled(ledger) > _count_disabled(before):
             return "record the disable"
-        return None  # a look at a key that is still used
+        return None  # This only records a lookup of a key that is still in use.
 
 
-def _disabled(book: dict[str, Any]) -> int:
-    return sum(entry["disabled_at"] is not None for entry in book["retiring"])
+def _count_disabled(ledger: dict[str, Any]) -> int:
+    return sum(entry["disabled_at"] is not None for entry in ledger["retiring"])
 
 
 @dataclass(frozen=True, slots=True)
-class Aftermath:
-    """What there was to be seen in the end.
+class RecoveryResult:
+    """The state after the recovery.
 
     Attributes:
-        seen: the steps of the process that was killed, each once, the fatal one last.
-        first, served: hashes of the key served before the rotation and in the end.
-        problems: what is not as it must be at rest.
+        steps: the steps that were seen until the kill, each once, with the fatal step last.
+        first, served: the hashes of the key that was served before and after the rotation.
+        problems: what `Installation.leftovers` returned.
         consumers: the consumers' report.
-        stopped: how the second process ended.
-        audit: the audit trail.
-        story: what all processes said.
+        stopped: the result of the last daemon.
+        audit: the path of the audit trail.
+        logs: the standard error of all processes.
     """
 
-    seen: tuple[str, ...]
+    steps: tuple[str, ...]
     first: str | None
     served: str | None
     problems: tuple[str, ...]
     consumers: Report
-    stopped: Done
+    stopped: CommandResult
     audit: Path
-    story: str
+    logs: str
 
 
 def rotate_and_kill(
-    place: Place, openrouter: Proxy, vault: Proxy, step: str | None, after: bool
-) -> Aftermath:
-    """Let a daemon begin a rotation, kill it at a step, start it again, let it rest.
+    installation: Installation, openrouter: Proxy, vault: Proxy, step: str | None, after: bool
+) -> RecoveryResult:
+    """Start a rotation, kill the daemon at a step, restart it, and wait until it is idle.
 
     Args:
-        place: with the two proxies before its services.
+        installation: an installation that reaches its services through the two proxies.
         openrouter, vault: the proxies.
-        step: the step; None lets the rotation end.
-        after: whether the server acts before the process dies, and only its answer is lost.
+        step: the step at which to kill the daemon, or None to let the rotation finish.
+        after: whether the server processes the request first, so that only the response is lost.
     """
-    daemon = place.start("run")
-    _come(lambda: place.at_rest(TARGET), "a first key")
-    first = place.served(TARGET).hash
-    blade = Guillotine(Steps(place), step, after, daemon.kill)
-    openrouter.meddle = vault.meddle = blade
-    place.configure(every=DUE)
+    daemon = installation.start("run")
+    _wait_for(lambda: installation.is_idle(TARGET), "a first key")
+    first = installation.served(TARGET).hash
+    killer = KillAtStep(StepClassifier(installation), step, after, daemon.kill)
+    openrouter.meddle = vault.meddle = killer
+    installation.configure(every=DUE)
     daemon.reload(WITHIN)
     with ConsumerFleet(
-        [place.consumer_of(TARGET)],
-        openrouter_url=place.sandbox.url,
-        vault_url=place.real_vault.address,
-        vault_token=place.real_vault.root_token,
+        [installation.consumer_of(TARGET)],
+        openrouter_url=installation.sandbox.url,
+        vault_url=installation.real_vault.address,
+        vault_token=installation.real_vault.root_token,
         rate=5,
         cache_for=0.3,
     ) as fleet:
 
         def rotated() -> bool:
-            return place.served(TARGET).hash != first
+            return installation.served(TARGET).hash != first
 
-        _come(lambda: blade.fell or rotated(), "another key, or the fatal step")
+        _wait_for(lambda: killer.triggered or rotated(), "another key, or the fatal step")
         if rotated():
-            place.configure(every=CALM)
+            installation.configure(every=NOT_DUE)
             daemon.reload(WITHIN)
         if step is not None:
-            _come(lambda: blade.fell and not daemon.alive(), "the fatal step")
-            openrouter.meddle = vault.meddle = honest
+            _wait_for(lambda: killer.triggered and not daemon.alive(), "the fatal step")
+            openrouter.meddle = vault.meddle = pass_through
             due = not rotated()
-            place.configure(every=DUE if due else CALM)
-            daemon = place.start("run")
-            _come(rotated, "another key")
+            installation.configure(every=DUE if due else NOT_DUE)
+            daemon = installation.start("run")
+            _wait_for(rotated, "another key")
             if due:
-                place.configure(every=CALM)
+                installation.configure(every=NOT_DUE)
                 daemon.reload(WITHIN)
-        _come(lambda: place.at_rest(TARGET) and not place.not_clean(TARGET), "a clean end")
-        served, problems = place.served(TARGET).hash, place.not_clean(TARGET)
-        _come(lambda: not left_open(place.audit), "an outcome for every intent")
+        _wait_for(
+            lambda: installation.is_idle(TARGET) and not installation.leftovers(TARGET),
+            "a clean end",
+        )
+        served, problems = installation.served(TARGET).hash, installation.leftovers(TARGET)
+        _wait_for(lambda: not has_open_intents(installation.audit), "an outcome for every intent")
         stopped = daemon.stop(WITHIN)
-    return Aftermath(
-        seen=tuple(dict.fromkeys(blade.seen)),
+    return RecoveryResult(
+        steps=tuple(dict.fromkeys(killer.steps_seen)),
         first=first,
         served=served,
         problems=tuple(problems),
         consumers=fleet.report(),
         stopped=stopped,
-        audit=place.audit,
-        story=place.story(),
+        audit=installation.audit,
+        logs=installation.logs(),
     )
 
 
-def _come(probe: Callable[[], bool], what: str) -> None:
+def _wait_for(probe: Callable[[], bool], what: str) -> None:
     eventually(probe, what, WITHIN, pause=PAUSE)

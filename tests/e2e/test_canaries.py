@@ -1,4 +1,4 @@
-"""No plaintext shows anywhere, whatever a server does: not at DEBUG, not where it is echoed."""
+"""No secret appears in any output, even at log level debug and when a server echoes it."""
 
 from __future__ import annotations
 
@@ -13,8 +13,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.echo_servers import ANYWHERE, TARGETS, WAYS, Echo, everything_written, leaks, unmet
-from tests.e2e.harness import Place, SandboxProcess, eventually
+from tests.e2e.echo_servers import (
+    ANYWHERE,
+    CORRUPTIONS,
+    TARGETS,
+    EchoInterceptor,
+    everything_written,
+    find_leaks,
+    unapplied_corruptions,
+)
+from tests.e2e.harness import Installation, SandboxProcess, eventually
 from tests.e2e.proxy import Proxy, digest
 from tests.support.servers.vault_server import VaultServer
 from tests.support.tiers import FULL
@@ -45,7 +53,7 @@ FOR_EACH_TARGET: dict[str, Commands] = {
     "read": (ROTATE, ("run", "--once")),
     "publish": (ROTATE, ("run", "--once")),
 }
-"""Commands that are run while a route is spoilt: each target's calls in another way."""
+"""The commands to run for each route that is called per target. Each target gets one corruption."""
 
 ONCE: dict[str, Commands] = {
     "list": (("run", "--once"), ("run", "--once", "--json")),
@@ -56,53 +64,55 @@ ONCE: dict[str, Commands] = {
     "health": (("check",), ("check", "--json")),
     "capabilities-self": (("check",), ("check", "--json")),
 }
-"""The same for routes that are called once by a process: each call is spoilt in another way."""
+"""The commands to run for each route that a process calls once. The corruptions take turns."""
 
-ENOUGH = 0 if FULL else 8
-"""So many ways may be unmet at a route that is called once by a process; none in the long form."""
+MAX_UNTESTED = 0 if FULL else 8
+"""How many kinds of corruption may stay untested on a route in `ONCE`. None in a full run."""
 
 BY_APPROLE = {"login", "token", "health", "capabilities-self", "ledger read", "read", ANYWHERE}
-"""Routes whose place logs in with an AppRole; the others use a token."""
+"""The routes whose installation logs in with an AppRole. The others use a token."""
 
 CASES = [
     *((route, True) for route in (*FOR_EACH_TARGET, *ONCE, ANYWHERE)),
     ("mint", False),
     (ANYWHERE, False),
 ]
-"""A route, and whether keys and tokens have a form that no pattern could mask."""
+"""A route, and whether keys and tokens have a format that no redaction pattern matches."""
 
-PATIENCE = 200.0
-"""Seconds until a daemon of which every third call goes wrong has met every way: most take 30."""
+WAIT_SECONDS = 200.0
+"""Seconds to wait until a daemon has seen every kind of corruption. Most runs take 30."""
 
-AT_ONCE = 4
+CONCURRENCY = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
-    """What came of one case.
+class CaseResult:
+    """The result of one case.
 
     Attributes:
-        echo: what the proxies did.
-        texts: everything that was written.
-        secrets: everything that must not show.
+        echo: the interceptor, with its counts.
+        texts: everything that rotator wrote.
+        secrets: everything that must not appear in those texts.
     """
 
-    echo: Echo
+    echo: EchoInterceptor
     texts: dict[str, str]
     secrets: frozenset[str]
 
 
-def _one(
+def _run_case(
     folder: Path, sandbox: SandboxProcess, server: VaultServer, route: str, mask: bool
-) -> Found:
+) -> CaseResult:
     shown = f"a-credential-of-no-kind-{secrets.token_hex(24)}"
-    echo = Echo((shown if mask else sandbox.management_key, sandbox.management_key), mask)
+    echo = EchoInterceptor(
+        (shown if mask else sandbox.management_key, sandbox.management_key), mask
+    )
     echo.secrets |= {shown, sandbox.management_key}
     folder.mkdir()
     with ExitStack() as stack:
         openrouter = stack.enter_context(Proxy(sandbox.url))
         vault = stack.enter_context(Proxy(server.address))
-        place = Place(
+        installation = Installation(
             folder=folder,
             instance=folder.name,
             openrouter=openrouter.url,
@@ -111,74 +121,80 @@ def _one(
             real_vault=server,
             targets=TARGETS,
             policy=POLICY,
-            openrouter_more="writes_per_minute = 6000",
+            openrouter_extra="writes_per_minute = 6000",
             daemon={"claim_timeout": '"8s"', "workers": str(len(TARGETS))},
             timeout="2s",
             management_key=echo.management_key[0],
         )
-        stack.callback(place.close)
+        stack.callback(installation.close)
         if route in BY_APPROLE:
-            echo.secrets.add(place.use_approle())
+            echo.secrets.add(installation.use_approle())
         else:
             echo.secrets.add(server.root_token)
         openrouter.meddle = vault.meddle = echo
         once = ("--log-level", "debug", "run", "--once")
-        eventually(lambda: place.run(*once).code == 0, "first keys", PATIENCE)
+        eventually(lambda: installation.run(*once).code == 0, "first keys", WAIT_SECONDS)
         echo.route = route
-        _give_commands(place, echo, route)
+        _run_commands(installation, echo, route)
         echo.route = None
-        texts = everything_written(place)
-    return Found(echo, texts, frozenset(echo.secrets))
+        texts = everything_written(installation)
+    return CaseResult(echo, texts, frozenset(echo.secrets))
 
 
-def _give_commands(place: Place, echo: Echo, route: str) -> None:
-    """Run what meets a route, until it was spoilt in enough ways."""
+def _run_commands(installation: Installation, echo: EchoInterceptor, route: str) -> None:
+    """Run commands that use a route, until enough kinds of corruption were applied to it."""
     debug = ("--log-level", "debug")
     if route == ANYWHERE:
-        place.configure(every='"2s"')
-        daemon = place.start(*debug, "run")
-        eventually(lambda: len(unmet(echo, route)) == 0, "each way at least once", PATIENCE)
+        installation.configure(every='"2s"')
+        daemon = installation.start(*debug, "run")
+        eventually(
+            lambda: len(unapplied_corruptions(echo, route)) == 0,
+            "each way at least once",
+            WAIT_SECONDS,
+        )
         daemon.stop()
     commands = itertools.cycle(FOR_EACH_TARGET.get(route) or ONCE.get(route) or ())
     least = len(FOR_EACH_TARGET.get(route, ()))
-    for number, command in zip(range(4 * len(WAYS)), commands, strict=False):
-        if number >= least and len(unmet(echo, route)) <= (ENOUGH if route in ONCE else 0):
+    for number, command in zip(range(4 * len(CORRUPTIONS)), commands, strict=False):
+        if number >= least and len(unapplied_corruptions(echo, route)) <= (
+            MAX_UNTESTED if route in ONCE else 0
+        ):
             break
-        place.run(*debug, *command)
+        installation.run(*debug, *command)
 
 
 @pytest.fixture(scope="module")
 def found(
     tmp_path_factory: pytest.TempPathFactory, sandbox: SandboxProcess, vault_session: VaultServer
-) -> Iterator[dict[tuple[str, bool], Future[Found]]]:
-    """All cases, a few at a time."""
+) -> Iterator[dict[tuple[str, bool], Future[CaseResult]]]:
+    """The future result of each case. A few cases run at a time."""
     vault_session.start()
     folder = tmp_path_factory.mktemp("canaries")
-    with ThreadPoolExecutor(AT_ONCE) as pool:
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
         yield {
             (route, mask): pool.submit(
-                _one, folder / f"canary-{number}", sandbox, vault_session, route, mask
+                _run_case, folder / f"canary-{number}", sandbox, vault_session, route, mask
             )
             for number, (route, mask) in enumerate(CASES)
         }
 
 
 @pytest.mark.parametrize(("route", "mask"), CASES)
-def test_no_plaintext_shows_though_a_server_echoes_it(
-    found: dict[tuple[str, bool], Future[Found]], route: str, mask: bool
+def test_no_secret_is_leaked_when_a_server_echoes_it(
+    found: dict[tuple[str, bool], Future[CaseResult]], route: str, mask: bool
 ) -> None:
     what = found[route, mask].result()
-    assert leaks(what.secrets, what.texts) == []
-    assert len(unmet(what.echo, route)) <= (ENOUGH if route in ONCE else 0)
+    assert find_leaks(what.secrets, what.texts) == []
+    assert len(unapplied_corruptions(what.echo, route)) <= (MAX_UNTESTED if route in ONCE else 0)
     assert len(what.secrets) > len(TARGETS)
     assert sum(map(len, what.texts.values())) > 10_000
 
 
-def test_the_search_finds_what_it_searches_for() -> None:
+def test_the_leak_search_finds_fragments_and_base64_but_not_hashes() -> None:
     secret = "sk-or-v1-" + secrets.token_hex(32)
-    assert leaks([secret], {"log": f"a line\nwith {secret[20:32]}, a part of it\n"}) == [
+    assert find_leaks([secret], {"log": f"a line\nwith {secret[20:32]}, a part of it\n"}) == [
         "log: with <SECRET>, a part of it"
     ]
     encoded = base64.b64encode(secret.encode()).decode()
-    assert leaks([secret], {"log": encoded})
-    assert leaks([secret], {"log": secret[20:31], "digest": digest(secret)}) == []
+    assert find_leaks([secret], {"log": encoded})
+    assert find_leaks([secret], {"log": secret[20:31], "digest": digest(secret)}) == []

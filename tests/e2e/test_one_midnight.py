@@ -1,4 +1,4 @@
-"""Changes with a day come at their midnight, one call for each, and nobody is asked then."""
+"""Scheduled changes take effect at midnight with one write each, and need no release then."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.new_prices import Wanted
-from tests.e2e.one_midnight import one_midnight
+from tests.e2e.new_prices import RunOptions
+from tests.e2e.one_midnight import run_midnight_scenario
 
 
 @pytest.mark.full
-def test_each_change_comes_at_its_midnight_and_a_person_is_asked_before(
+def test_scheduled_changes_apply_at_midnight_and_any_release_is_requested_in_advance(
     vault_binary: Path, tmp_path: Path
 ) -> None:
-    wanted = Wanted(40, writes_per_minute=6000, heartbeat="1s", watch="2s", patience=60)
-    problems = one_midnight(wanted, 20, vault_binary, tmp_path, print)
+    wanted = RunOptions(40, writes_per_minute=6000, heartbeat="1s", watch="2s", timeout=60)
+    problems = run_midnight_scenario(wanted, 20, vault_binary, tmp_path, print)
     assert not problems, "\n".join(problems)

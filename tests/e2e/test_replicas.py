@@ -1,4 +1,4 @@
-"""Several daemons of one installation over a real Vault.
+"""Several daemons of one installation share a real Vault.
 
 `make test-full` kills twenty of them instead of three.
 """
@@ -12,8 +12,8 @@ from collections.abc import Callable
 import pytest
 
 from sandbox.consumers import ConsumerFleet
-from tests.e2e.harness import Place, Running, eventually, verified
-from tests.e2e.many_targets import Watcher
+from tests.e2e.harness import Installation, RotatorProcess, eventually, verify_audit_files
+from tests.e2e.many_targets import OrphanWatcher
 from tests.support.pause import pause
 from tests.support.tiers import FULL
 
@@ -32,80 +32,86 @@ POLICY = {
 DAEMON = {"claim_timeout": '"6s"', "resync": '"5s"'}
 
 
-def consumers_of(place: Place) -> ConsumerFleet:
+def consumers_of(installation: Installation) -> ConsumerFleet:
     return ConsumerFleet(
-        [place.consumer_of(target) for target in place.targets],
-        openrouter_url=place.sandbox.url,
-        vault_url=place.real_vault.address,
-        vault_token=place.real_vault.root_token,
+        [installation.consumer_of(target) for target in installation.targets],
+        openrouter_url=installation.sandbox.url,
+        vault_url=installation.real_vault.address,
+        vault_token=installation.real_vault.root_token,
         cache_for=0.5,
     )
 
 
-def ends_well(place: Place, processes: list[Running], *, killed: bool = False) -> None:
-    """The schedule is stilled, everything comes to rest, and the trail is whole.
+def assert_clean_end(
+    installation: Installation, processes: list[RotatorProcess], *, killed: bool = False
+) -> None:
+    """Stop further rotations, wait until all targets are idle, and verify the audit trail.
 
-    Where processes were killed, a rotation that one of them began counts as a failure until its
-    next try, which may be later than this.
+    If processes were `killed`, a rotation that one of them started is recorded as a failure until
+    its retry, which may come after this check.
     """
     for each in processes:
-        assert each.stop().code == 0, place.story()
-    place.configure(every='"1h"')
-    last = place.start("run")
-    eventually(lambda: all(map(place.at_rest, place.targets)), "the end of the old keys")
-    assert last.stop().code == 0, place.story()
-    left = [each for target in place.targets for each in place.not_clean(target)]
+        assert each.stop().code == 0, installation.logs()
+    installation.configure(every='"1h"')
+    last = installation.start("run")
+    eventually(
+        lambda: all(map(installation.is_idle, installation.targets)), "the end of the old keys"
+    )
+    assert last.stop().code == 0, installation.logs()
+    left = [each for target in installation.targets for each in installation.leftovers(target)]
     if killed:
         waits = re.compile(r"ledger: failure = .*'reason': 'claim_expired'")
         left = [each for each in left if not waits.match(each)]
-    assert left == [], place.story()
-    verdict = verified([place.audit])
+    assert left == [], installation.logs()
+    verdict = verify_audit_files([installation.audit])
     assert verdict.code == 0, verdict.out
 
 
-def rotated(place: Place) -> None:
-    """Wait until every target serves another key."""
-    before = {target: place.served(target).hash for target in place.targets}
+def wait_for_rotation(installation: Installation) -> None:
+    """Wait until every target serves a new key."""
+    before = {target: installation.served(target).hash for target in installation.targets}
     eventually(
-        lambda: all(place.served(each).hash != before[each] for each in place.targets),
+        lambda: all(
+            installation.served(each).hash != before[each] for each in installation.targets
+        ),
         "a rotation of each",
     )
 
 
-def test_three_daemons_share_the_work_and_go_on_when_one_is_killed(
-    make_place: Callable[..., Place],
+def test_three_daemons_share_the_work_and_continue_when_one_is_killed(
+    make_installation: Callable[..., Installation],
 ) -> None:
-    place = make_place(policy=POLICY, daemon=DAEMON, targets=TARGETS, timeout=TIMEOUT)
-    running = [place.start("run") for _ in range(3)]
-    eventually(lambda: all(place.served(each).hash for each in TARGETS), "first keys")
-    watcher = Watcher(place)
-    with consumers_of(place) as fleet:
+    installation = make_installation(policy=POLICY, daemon=DAEMON, targets=TARGETS, timeout=TIMEOUT)
+    running = [installation.start("run") for _ in range(3)]
+    eventually(lambda: all(installation.served(each).hash for each in TARGETS), "first keys")
+    watcher = OrphanWatcher(installation)
+    with consumers_of(installation) as fleet:
         for _ in range(TRIES):
-            rotated(place)
+            wait_for_rotation(installation)
             running.pop(0).kill()
-            running.append(place.start("run"))
+            running.append(installation.start("run"))
             watcher.sample()
-        ends_well(place, running, killed=True)
+        assert_clean_end(installation, running, killed=True)
         watcher.sample()
     assert watcher.orphans == []
     assert fleet.report().failures == ()
 
 
-def test_a_daemon_that_was_paused_past_its_claims_does_no_harm_when_it_wakes(
-    make_place: Callable[..., Place],
+def test_a_daemon_that_was_paused_until_its_claims_expired_does_no_harm_when_resumed(
+    make_installation: Callable[..., Installation],
 ) -> None:
-    place = make_place(policy=POLICY, daemon=DAEMON, targets=TARGETS, timeout=TIMEOUT)
-    running = [place.start("run"), place.start("run")]
-    eventually(lambda: all(place.served(each).hash for each in TARGETS), "first keys")
-    watcher = Watcher(place)
-    with consumers_of(place) as fleet:
-        pause(running[0].process, place.audit)
+    installation = make_installation(policy=POLICY, daemon=DAEMON, targets=TARGETS, timeout=TIMEOUT)
+    running = [installation.start("run"), installation.start("run")]
+    eventually(lambda: all(installation.served(each).hash for each in TARGETS), "first keys")
+    watcher = OrphanWatcher(installation)
+    with consumers_of(installation) as fleet:
+        pause(running[0].process, installation.audit)
         for _ in range(2):  # the second lies past any claim of the paused one
-            rotated(place)
+            wait_for_rotation(installation)
         running[0].process.send_signal(signal.SIGCONT)
-        rotated(place)
+        wait_for_rotation(installation)
         watcher.sample()
-        ends_well(place, running)
+        assert_clean_end(installation, running)
         watcher.sample()
     assert watcher.orphans == []
     assert fleet.report().failures == ()

@@ -7,12 +7,12 @@ import threading
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
-from tests.e2e.proxy import Answer, Forward, Request
+from tests.e2e.proxy import Forward, Request, Response
 
 
-def rejection(status: int, *messages: str) -> Answer:
+def rejection(status: int, *messages: str) -> Response:
     """Return a Vault error response."""
-    return Answer(status, {}, json.dumps({"errors": messages}).encode())
+    return Response(status, {}, json.dumps({"errors": messages}).encode())
 
 
 SEALED = rejection(503, "Vault is sealed")
@@ -28,20 +28,20 @@ class LoadBalancer:
         requests: the node and the method of each request.
     """
 
-    def __init__(self, nodes: Iterable[Answer | None]) -> None:
+    def __init__(self, nodes: Iterable[Response | None]) -> None:
         self.nodes = list(nodes)
         self.connections = 0
         self.requests: list[tuple[int, str]] = []
         self._connection = threading.local()  # the proxy has a thread for each connection
 
-    def __call__(self, request: Request, forward: Forward) -> Answer:
+    def __call__(self, request: Request, forward: Forward) -> Response:
         if not hasattr(self._connection, "node"):
             self._connection.node = self.connections % len(self.nodes)
             self.connections += 1
         self.requests.append((self._connection.node, request.method))
         response = self.nodes[self._connection.node]
         if response is SEALED and request.route == "/v1/sys/health":
-            return Answer(200, {}, b'{"initialized": true, "sealed": true}')
+            return Response(200, {}, b'{"initialized": true, "sealed": true}')
         return response or forward()
 
 
@@ -52,10 +52,10 @@ class LaggingStandby:
         self.stale_reads = 0
         self._monotonic = monotonic
         self._lag = lag
-        self._stale_responses: dict[str, list[tuple[float, Answer]]] = {}
+        self._stale_responses: dict[str, list[tuple[float, Response]]] = {}
         self._token_valid_from: dict[str, float] = {}
 
-    def __call__(self, request: Request, forward: Forward) -> Answer:
+    def __call__(self, request: Request, forward: Forward) -> Response:
         now = self._monotonic()
         if now < self._token_valid_from.get(request.headers.get("x-vault-token", ""), now):
             return rejection(403, "permission denied")

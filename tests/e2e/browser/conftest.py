@@ -1,4 +1,4 @@
-"""A real browser."""
+"""A headless Chromium for the browser tests."""
 
 from __future__ import annotations
 
@@ -15,6 +15,6 @@ FLAGS = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-u
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     with sync_playwright() as playwright:
-        found = playwright.chromium.launch(executable_path=find_program("chromium"), args=FLAGS)
-        yield found
-        found.close()
+        chromium = playwright.chromium.launch(executable_path=find_program("chromium"), args=FLAGS)
+        yield chromium
+        chromium.close()

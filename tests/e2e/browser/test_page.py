@@ -1,7 +1,7 @@
-"""The status page in a real browser: no violation, no message, nothing to scroll sideways.
+"""The status page in a real browser: no CSP violation, console message or horizontal scrolling.
 
-With ``ROTATOR_PICTURES=docs/images`` in the environment it writes the pictures that the
-documentation shows.
+With ``ROTATOR_PICTURES=docs/images`` in the environment, the tests also write the screenshots for
+the documentation.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ OVERLAP = """() => {
   }
   return seen;
 }"""
-"""Returns the texts that stand outside of the window."""
+"""A script that returns the texts that extend beyond the window."""
 
 
-TROUBLE: dict[str, Any] = {
+DAEMON_PROBLEMS: dict[str, Any] = {
     "key_refused": "openrouter list keys: 401, the management key is not accepted",
     "reload_error": 'config.toml:31: policy.standard.evry: unknown key, did you mean "every"?',
     "resync_error": "openrouter list keys: 401",
     "hanging": True,
     "key_expires_at": NOW + 3 * DAY,
 }
-"""Everything that can be wrong with the process."""
+"""Every problem that the daemon's state can report."""
 
 FLEETS: dict[str, Callable[[], Sample]] = {
     "none": lambda: fleet(0),
@@ -63,27 +63,27 @@ SHOWN = {
     ("thousand", "phone", "light"): "page-phone",
     ("thousand-wrong", "desktop", "light"): "page-thousand",
 }
-"""The pictures that the documentation has."""
+"""The screenshots that the documentation shows."""
 
 
 @dataclass(slots=True)
 class Visit:
-    """What a browser made of the page.
+    """A page that is open in the browser.
 
     Attributes:
-        page: the page, still open.
-        said: messages on the console, errors and violations.
-        asked: what was asked of the server, by path, with the status.
+        page: the Playwright page.
+        messages: console messages, errors and policy violations.
+        statuses: the HTTP status of each requested URL.
     """
 
     page: Any
-    said: list[str] = field(default_factory=list)
-    asked: dict[str, int] = field(default_factory=dict)
+    messages: list[str] = field(default_factory=list)
+    statuses: dict[str, int] = field(default_factory=dict)
 
 
 @contextmanager
 def serving(sample: Sample, state: DaemonState | None = None, **more: Any) -> Iterator[str]:
-    """Serve a fleet; gives the address."""
+    """Serve the status page for a sample fleet, and yield its URL."""
     clock = FakeClock(NOW)
     state = state or sample.state(clock, **more)
     app = WebApp(state, sample_recorder(clock), host="127.0.0.1", page=True)
@@ -110,17 +110,17 @@ def visiting(
     )
     page = context.new_page()
     visit = Visit(page)
-    page.on("console", lambda message: visit.said.append(message.text))
-    page.on("pageerror", lambda error: visit.said.append(str(error)))
-    page.on("requestfailed", lambda request: visit.said.append(f"failed: {request.url}"))
-    page.on("response", lambda got: visit.asked.update({got.url: got.status}))
+    page.on("console", lambda message: visit.messages.append(message.text))
+    page.on("pageerror", lambda error: visit.messages.append(str(error)))
+    page.on("requestfailed", lambda request: visit.messages.append(f"failed: {request.url}"))
+    page.on("response", lambda got: visit.statuses.update({got.url: got.status}))
     page.goto(address, wait_until="load")
     yield visit
     context.close()
 
 
 def pictures() -> Path | None:
-    """Where pictures for the documentation are to be written, or None."""
+    """Return the directory for the documentation's screenshots, or None to write none."""
     where = os.environ.get("ROTATOR_PICTURES")
     return Path(where) if where else None
 
@@ -128,7 +128,7 @@ def pictures() -> Path | None:
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("width", list(WIDTHS))
 @pytest.mark.parametrize("name", list(FLEETS))
-def test_the_page_is_quiet_and_fits(
+def test_the_page_causes_no_console_messages_and_fits_the_window(
     name: str,
     width: str,
     scheme: Literal["light", "dark"],
@@ -136,11 +136,11 @@ def test_the_page_is_quiet_and_fits(
     tmp_path: Path,
 ) -> None:
     with (
-        serving(FLEETS[name](), **(TROUBLE if name == "thirty-wrong" else {})) as address,
+        serving(FLEETS[name](), **(DAEMON_PROBLEMS if name == "thirty-wrong" else {})) as address,
         visiting(browser, address, width=width, scheme=scheme, scripts=True) as visit,
     ):
-        assert visit.said == []
-        assert set(visit.asked.values()) == {200}
+        assert visit.messages == []
+        assert set(visit.statuses.values()) == {200}
         inside = visit.page.evaluate("[document.documentElement.scrollWidth, window.innerWidth]")
         assert inside[0] <= inside[1]
         assert visit.page.evaluate(OVERLAP) == []
@@ -151,8 +151,8 @@ def test_the_page_is_quiet_and_fits(
             visit.page.screenshot(path=folder / f"{shown}.png")
 
 
-def test_a_person_sees_at_once_what_is_wrong(browser: Browser) -> None:
-    """The sentence, the counts and the first target are in the window without scrolling."""
+def test_problems_are_visible_without_scrolling(browser: Browser) -> None:
+    """The headline, the counts and the first target are inside the window."""
     with serving(FLEETS["thirty-some-wrong"]()) as address:
         for width, (_, height) in WIDTHS.items():
             with visiting(browser, address, width=width) as visit:
@@ -162,7 +162,7 @@ def test_a_person_sees_at_once_what_is_wrong(browser: Browser) -> None:
                     assert box["y"] + box["height"] <= height, (what, width)
 
 
-def test_it_works_without_scripts_filters_and_pages_included(browser: Browser) -> None:
+def test_filters_search_and_pagination_work_without_javascript(browser: Browser) -> None:
     with serving(FLEETS["thousand"]()) as address, visiting(browser, address) as visit:
         page = visit.page
         page.get_by_role("link", name="Next →").click()
@@ -178,10 +178,10 @@ def test_it_works_without_scripts_filters_and_pages_included(browser: Browser) -
         assert page.locator(".row .name").all_inner_texts()[0].startswith("billing-agent-2")
         page.get_by_role("link", name="Show all").click()
         assert page.url == address
-        assert visit.said == []
+        assert visit.messages == []
 
 
-def test_the_browser_would_stop_a_script_and_an_inline_style(browser: Browser) -> None:
+def test_the_content_security_policy_blocks_scripts_and_inline_styles(browser: Browser) -> None:
     with (
         serving(FLEETS["one"]()) as address,
         visiting(browser, address, scripts=True) as visit,
@@ -196,10 +196,10 @@ def test_the_browser_would_stop_a_script_and_an_inline_style(browser: Browser) -
         )
         assert visit.page.title() != "acted"
         assert visit.page.locator("h1").is_visible()
-        assert any("Content Security Policy" in said for said in visit.said)
+        assert any("Content Security Policy" in said for said in visit.messages)
 
 
-def test_it_asks_for_itself_again(browser: Browser) -> None:
+def test_the_page_refreshes_itself(browser: Browser) -> None:
     sample = fleet(2)
     clock = FakeClock(NOW)
     state = sample.state(clock)
@@ -219,8 +219,8 @@ def test_it_asks_for_itself_again(browser: Browser) -> None:
             module.REFRESH_SECONDS = before
 
 
-def test_it_can_be_read_aloud(browser: Browser) -> None:
-    """Landmarks, one first heading, and a text for each picture."""
+def test_the_page_is_accessible_to_screen_readers(browser: Browser) -> None:
+    """It has landmarks, one top-level heading, and a label for each image."""
     with (
         serving(FLEETS["thirty-some-wrong"]()) as address,
         visiting(browser, address, scripts=True) as visit,

@@ -1,4 +1,4 @@
-"""The example of a shop, as its customers see it."""
+"""The example shop in a real browser, from a customer's point of view."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.repo.test_sign_up import GROUP, PLANS, shop
 from tests.support.stand import CALM, Stand, eventually
 
 
-def test_a_customer_signs_up_asks_upgrades_and_cancels(
+def test_a_customer_signs_up_sends_a_prompt_upgrades_and_cancels(
     browser: Browser, stand: Stand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stand.write(

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from rotator.adapters.clock import SystemClock
-from tests.e2e.proxy import Answer, Forward, Proxy, Request
+from tests.e2e.proxy import Forward, Proxy, Request, Response
 from tests.integration.cli.test_leaked import works
 from tests.support.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
 from tests.support.stand import Stand
@@ -56,7 +56,7 @@ def test_check_warns_of_a_sealed_node_beside_working_ones(stand: Stand, proxy: P
 
 
 def test_check_asks_for_health_in_the_root_namespace_only(stand: Stand, proxy: Proxy) -> None:
-    def namespaced(request: Request, forward: Forward) -> Answer:
+    def namespaced(request: Request, forward: Forward) -> Response:
         wanted = None if request.route == "/v1/sys/health" else "team-a"
         if request.headers.get("x-vault-namespace") != wanted:
             return rejection(404, "unsupported path")

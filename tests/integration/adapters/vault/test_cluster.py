@@ -17,7 +17,7 @@ from rotator.errors import CheckAndSetConflictError, OutcomeUnknownError, Transi
 from rotator.secret import Secret, SecretFields
 from rotator.wait_budget import WaitBudget
 from sandbox.server import Sandbox
-from tests.e2e.proxy import Answer, Proxy
+from tests.e2e.proxy import Proxy, Response
 from tests.integration.adapters.vault.conftest import Connect, ManualClock
 from tests.integration.adapters.vault.raw_vault import RawVault, errors, value, written
 from tests.support.cluster import SEALED, LaggingStandby, LoadBalancer, rejection
@@ -35,7 +35,7 @@ UNAVAILABLE = {
     **NOT_STARTED,
     "sealed": SEALED,
     "no leader": rejection(500, "local node not active but active cluster node not found"),
-    "redirect": Answer(307, {"Location": "http://127.0.0.1:1/"}, b""),
+    "redirect": Response(307, {"Location": "http://127.0.0.1:1/"}, b""),
 }
 
 
@@ -75,7 +75,7 @@ def cluster(box: Sandbox, proxy: Proxy, connect: Connect, clock: SkippingClock) 
 
 @pytest.mark.parametrize("response", UNAVAILABLE.values(), ids=UNAVAILABLE)
 def test_reads_and_writes_leave_an_unavailable_node_and_a_read_precedes_the_repeated_write(
-    cluster: VaultSecretStore, proxy: Proxy, response: Answer
+    cluster: VaultSecretStore, proxy: Proxy, response: Response
 ) -> None:
     proxy.meddle = balancer = LoadBalancer([response, None, None])
     assert cluster.read("secret/a").version == 0
@@ -87,7 +87,7 @@ def test_reads_and_writes_leave_an_unavailable_node_and_a_read_precedes_the_repe
 
 @pytest.mark.parametrize("response", NOT_STARTED.values(), ids=NOT_STARTED)
 def test_while_no_node_works_each_request_is_sent_once_and_a_rejected_write_is_not_in_doubt(
-    cluster: VaultSecretStore, proxy: Proxy, response: Answer
+    cluster: VaultSecretStore, proxy: Proxy, response: Response
 ) -> None:
     proxy.meddle = balancer = LoadBalancer([None])
     cluster.read("secret/a")
