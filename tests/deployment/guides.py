@@ -39,7 +39,7 @@ def on_a_hardened_server(block: str) -> str:
 
 def advice(told: str) -> str:
     """Return the command that a message says to type."""
-    (command,) = re.findall(r"type `(.+?)`", " ".join(told.split()))
+    (command,) = re.findall(r"administrator, run `(.+?)`", " ".join(told.split()))
     return str(command)
 
 

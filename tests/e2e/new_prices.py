@@ -378,7 +378,7 @@ class PlanLimitScenario:
     def check_status_shows_block(self, name: str) -> None:
         """Check that `status` says until when a customer's requests are rejected."""
         result = self.current.run("status", f"customers/{name}")
-        if "nothing until" not in result.out:
+        if "Requests are rejected until" not in " ".join(result.out.split()):
             self.problems.append(f"{name} is blocked, but status says: {result.out}{result.err}")
 
     def check_final_state(self) -> None:
